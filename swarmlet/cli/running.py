@@ -107,7 +107,7 @@ def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, An
     """Raises Failure, ClientError."""
     from swarmlet.api.client import Refused
 
-    query = {"name": options["name"], "platform": options["platform"]}
+    query = {"name": options["name"], "platform": options["platform"], "strict": "1"}
     if options["pull"] == "always":
         _pull(app, image, options)
     try:

@@ -192,7 +192,7 @@ class Runtime:
         seccomp = "" if file is None else await trio.to_thread.run_sync(_read_profile, file)
         name, document = records.write_container(pod, config, sandbox, seccomp)
         self._fit(document["HostConfig"])
-        made = await self._daemon.ask("POST", "/containers/create", document, name=name)
+        made = await self._daemon.ask("POST", "/containers/create", document, name=name, strict=1)
         return MESSAGES["CreateContainerResponse"](container_id=made["Id"])
 
     async def _name_user(self, config: Any) -> None:

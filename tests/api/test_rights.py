@@ -150,7 +150,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /swarmlet/tokens",
     ]
     assert by_right[Right.BOTH] == [
-        "DELETE /networks/{id}",
+        "DELETE /networks/{id...}",
         "GET /networks",
         "GET /networks/",
         "GET /networks/{id...}",

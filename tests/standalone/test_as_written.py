@@ -25,6 +25,7 @@ async def test_paths_may_climb_and_options_without_effect_are_taken() -> None:
         options += ["--mount", f"type=bind,src={folder}/deploy/../size,dst=/a/../size"]
         options += ["-v", f"{folder}/size:/proc/meminfo:ro", "--log-opt", "max-file=365"]
         await b.docker("run", "-d", "--name", "web", *options, "busybox", "sleep", "1000")
+        assert {one["Source"] for one in (await b.inspect("web"))["Mounts"]} == {f"{folder}/size"}
         said = await b.out("exec", "web", "sh", "-c", "pwd; cat /size /proc/meminfo")
         assert said.splitlines() == ["/tmp", "MemTotal: 1 kB", "MemTotal: 1 kB"]
         assert await b.out("exec", "-w", "/tmp/../etc", "web", "pwd") == "/etc"
@@ -163,18 +164,49 @@ async def test_a_link_follows_a_container_that_starts_again_with_another_address
         assert line.split()[0] == await b.out(*address) != before
 
 
+async def test_networks_may_be_made_after_their_containers() -> None:
+    async with box() as b:
+        for mode, missing in (("yard", "yard not found"), ("container:web", "container: web")):
+            refused = await b.swarmlet("create", "--network", mode, "busybox", "top", check=False)
+            assert missing in refused.stderr
+        assert await b.names("-a") == []
+        asked = "--network", "name=yard,alias=www,ip=10.99.0.9", "--expose", "0", "-P"
+        await b.docker("create", "--name", "web", *asked, "busybox", "sleep", "999")
+        beside = "--name", "beside", "--network", "container:later"
+        await b.docker("create", *beside, "busybox", "ping", "-c1", "www")
+        assert "network yard not found" in await b.refused("start", "web")
+        assert "No such container: later" in await b.refused("start", "beside")
+        assert (await b.inspect("web"))["NetworkSettings"]["Networks"]["yard"]["NetworkID"] == ""
+        await b.docker("network", "create", "--subnet", "10.98.0.0/24", "yard")
+        assert "10.99.0.9' is not in the subnet" in await b.refused("start", "web")
+        await b.docker("network", "rm", "yard")
+        await b.docker("network", "create", "--subnet", "10.99.0.0/24", "yard")
+        assert (await b.host.api("GET", "/networks/yard?scope=swarm")).status == 404
+        await b.docker("start", "web")
+        await b.docker("rename", "web", "later")
+        assert "from 10.99.0.9" in await b.out("start", "-a", "beside")
+        await b.docker("rename", "later", "web")  # it has the id by now
+        await b.docker("start", "-a", "beside")
+
+        alone = "--name", "alone", "--network", "none", "--expose", "80"
+        await b.docker("run", "-d", *alone, "busybox", "sleep", "999")
+        assert (await b.inspect("alone"))["NetworkSettings"]["Ports"] == {}
+
+
 async def test_a_network_of_one_host_may_have_any_name_and_one_address() -> None:
     async with box() as b:
-        for number, name in enumerate(("branch_" + "x" * 80 + "_default", "_my net+1")):
+        for number, name in enumerate(("branch_" + "x" * 80 + "_default", "_my net+1/a")):
             id_ = await b.out("network", "create", name)
             web = f"web{number}"
             await b.docker("run", "-d", "--name", web, "--network", name, "busybox", "sleep", "999")
             ping = f"ping -c1 {web} && ping -c1 {web}.{id_[:12]}"
             await b.docker("run", "--rm", "--network", name, "busybox", "sh", "-c", ping)
+            await b.docker("network", "disconnect", name, web)
+            await b.swarmlet("network", "connect", name, web)
             await b.docker("rm", "-f", web)
             await b.docker("network", "rm", name)
-        refused = await b.docker("network", "create", "a/b", check=False)
-        assert "is not a valid name" in refused.stderr
+        for name in ("a/../b", "/a", "a/", "ns:/a", "container:a"):
+            assert "is not a valid name" in await b.refused("network", "create", name)
         await b.docker("network", "create", "--subnet", "192.168.77.0/31", "tiny")
         await b.docker("run", "-d", "--name", "one", "--network", "tiny", "busybox", "sleep", "999")
         assert "192.168.77.1/31 scope" in await b.out("exec", "one", "ip", "address")  # no `brd`

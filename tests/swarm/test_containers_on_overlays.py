@@ -85,6 +85,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         dual = ["--ipv6", "--attachable", *subnets, "--subnet", "fd00:20::/64"]
         dual += ["--opt", "multicast=true", "shop"]
         # By our own command: Docker's client sends several subnets in a random order.
+        early = "--name", "early", "--network", "shop", "busybox", "ping", "-c", "1", "early"
+        await h2.run("docker", "create", *early)
         await h1.run("swarmlet", "network", "create", "-d", "overlay", *dual)
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "closed")
         named = "--hostname", "{{.Service.Name}}-{{.Task.Slot}}"
@@ -145,6 +147,10 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         quiet = ["--mode", "global", "--network", "vault", "--update-monitor", "1s"]
         await s.create("private", *quiet)
         name = (await h1.run("docker", "ps", "-qf", "name=private")).stdout.strip()
+        task = json.loads((await h1.run("docker", "container", "inspect", name)).stdout)[0]
+        assert task["NetworkSettings"]["Networks"]["vault"]["DNSNames"] == [task["Name"][1:]]
+        await h2.run("docker", "start", "-a", "early")  # made before its network
+        await h2.run("docker", "rm", "early")
         # A new key of gossip brings each host a second device, and packets go on.
         for host in s.hosts:
             await eventually(partial(count_tunnels, host), until=lambda count: count == 1)

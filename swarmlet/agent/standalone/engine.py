@@ -34,7 +34,6 @@ from swarmlet.agent.standalone.mounting import mounted, remove_volume
 from swarmlet.agent.standalone.names import generate, new_id
 from swarmlet.agent.standalone.platforms import choose_image
 from swarmlet.agent.standalone.records import (
-    OF_CONTAINER,
     Attachment,
     ContainerConfig,
     ContainerRecord,
@@ -84,9 +83,17 @@ class Engine(Holdings):
     # Creating.
 
     async def create(
-        self, config: ContainerConfig, *, name: str = "", platform: Platform | None = None
+        self,
+        config: ContainerConfig,
+        *,
+        name: str = "",
+        platform: Platform | None = None,
+        awaits: bool = False,
     ) -> Container:
         """Make a container, which is not started.
+
+        If it *awaits* its networks, or the container whose network it shares, only its start needs
+        them.
 
         Raises:
             LocalError, UnusableTemplate: it cannot be as asked.
@@ -105,7 +112,7 @@ class Engine(Holdings):
             id=new_id(self.rng),
             name=name or generate(self.names_taken(), self.rng),
             created_at=time.time(),
-            config=self._resolve(merged, of_swarm),
+            config=self._resolve(merged, of_swarm, awaits),
             image=image.digest,
             image_id=image.id,
         )
@@ -140,27 +147,19 @@ class Engine(Holdings):
         asked = (config.network, *(a.network for a in config.attachments))
         return await self.overlays.find(self.networks.strangers(asked))
 
-    def _resolve(self, config: ContainerConfig, swarm: Mapping[str, Attachment]) -> ContainerConfig:
+    def _resolve(
+        self, config: ContainerConfig, swarm: Mapping[str, Attachment], awaits: bool
+    ) -> ContainerConfig:
         """Put ids in the place of names, and add what other containers lend."""
         config = replace(
             config,
             mounts=self.starter.all_mounts(config, lambda: new_id(self.rng)),
-            attachments=self.networks.resolve(config, swarm),
+            attachments=self.networks.resolve(config, swarm, awaits=awaits),
         )
-        return replace(
-            config,
-            network=self._resolve_mode(config.network),
-            ipc=self._resolve_mode(config.ipc),
-            pid=self._resolve_mode(config.pid),
-            time=self._resolve_mode(config.time),
-        )
-
-    def _resolve_mode(self, mode: str) -> str:
-        """`container:NAME` with the id, which stays when the name changes."""
-        other = mode.removeprefix(OF_CONTAINER)
-        if other == mode or self.find_task(other):
-            return mode
-        return f"{OF_CONTAINER}{self.find(other).id}"
+        with suppress(NoSuch) if awaits else nullcontext():
+            config = replace(config, network=self.by_id(config.network))
+        ipc, pid, clock = map(self.by_id, (config.ipc, config.pid, config.time))
+        return replace(config, ipc=ipc, pid=pid, time=clock)
 
     def _check(self, record: ContainerRecord) -> None:
         """Refuse at creation what every start would refuse. Raises LocalError."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -25,7 +26,12 @@ from swarmlet.agent.standalone.names import is_name
 from swarmlet.agent.standalone.nettable import NetworkTable, Publish
 from swarmlet.agent.standalone.networks import POOLS, SubnetPool
 from swarmlet.agent.standalone.overlays import Overlays, Swarm
-from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord, MountKind
+from swarmlet.agent.standalone.records import (
+    DEFAULT_NETWORK,
+    OF_CONTAINER,
+    ContainerRecord,
+    MountKind,
+)
 from swarmlet.agent.standalone.rootfs import has_runtimes_mtab
 from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
@@ -122,6 +128,23 @@ class Holdings:
     def images_in_use(self) -> set[str]:
         """Digests of the images that containers were made from, or have mounted."""
         return {image for record in self.table.records() for image in record.images}
+
+    def by_id(self, mode: str) -> str:
+        """`container:NAME` with the id, which stays when the name changes. Raises NoSuch."""
+        other = mode.removeprefix(OF_CONTAINER)
+        if other == mode or self.find_task(other):
+            return mode
+        return f"{OF_CONTAINER}{self.find(other).id}"
+
+    async def with_awaited(self, record: ContainerRecord) -> ContainerRecord:
+        """Return *record* with the ids of what was not there at its creation. Raises LocalError."""
+        if names := [a.name for a in record.config.attachments if a.is_awaited]:
+            swarm = await self.overlays.find(self.networks.strangers(names))
+            return self.networks.arrived(record, swarm)
+        if record.started_at or not record.config.network_of:
+            return record
+        mode = self.by_id(record.config.network)
+        return record.changed(config=replace(record.config, network=mode))
 
     def find_task(self, id_: str) -> ContainerState | None:
         """The container of a task that has this whole id."""

@@ -258,7 +258,7 @@ class Loops:
             await self._own.starter.follow_links(other.record, container)
 
     async def _make(self, container: Container, points: tuple[MountPoint, ...]) -> None:
-        record = container.record
+        record = container.record = await self._own.with_awaited(container.record)
         layers = await self._own.starter.layers(record.image)
         await self._own.starter.prepare(record, layers)
         await self._own.sandboxes.connect(container)

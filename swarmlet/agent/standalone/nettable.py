@@ -397,9 +397,11 @@ class NetworkTable:
         ]
 
     def resolve(
-        self, config: ContainerConfig, swarm: Mapping[str, Attachment]
+        self, config: ContainerConfig, swarm: Mapping[str, Attachment], *, awaits: bool = False
     ) -> tuple[Attachment, ...]:
         """The networks of a new container, with ids in the place of names; *swarm* has the swarm's.
+
+        If it *awaits* those that do not exist, they stay names: see arrived().
 
         Raises:
             LocalError: one does not exist, or cannot be joined with what was asked.
@@ -413,12 +415,25 @@ class NetworkTable:
         asked = {a.network: a for a in config.attachments} or {mode: Attachment(network=mode)}
         resolved: dict[str, Attachment] = {}
         for attachment in asked.values():
-            found = self._resolved(attachment, swarm)
+            try:
+                found = self._resolved(attachment, swarm)
+            except NoSuch:
+                if not (awaits and attachment.network):
+                    raise
+                found = replace(attachment, name=attachment.network)
             if found.network in resolved:
                 raise Invalid(f"network {attachment.network} is named twice")
             resolved[found.network] = found
         first = swarm[mode].network if mode in swarm else self.identify(mode)
         return tuple(sorted(resolved.values(), key=lambda a: a.network != first))
+
+    def arrived(self, record: ContainerRecord, swarm: Mapping[str, Attachment]) -> ContainerRecord:
+        """Return *record* on the networks that it has awaited. Raises LocalError."""
+        found: dict[str, Attachment] = {}
+        for asked in record.config.attachments:
+            one = self._resolved(asked, swarm) if asked.is_awaited else asked
+            found[one.network] = one  # it may have been connected to that one since
+        return record.changed(config=replace(record.config, attachments=tuple(found.values())))
 
     def _resolved(self, asked: Attachment, swarm: Mapping[str, Attachment]) -> Attachment:
         if asked.network == DEFAULT_NETWORK:

@@ -141,7 +141,7 @@ class SwarmNetwork:
 class Attachment:
     """A container on a network: what was asked, and in *address* and *mac* what it has."""
 
-    network: str  # id of a network, or one of BUILT_IN
+    network: str  # id of a network, one of BUILT_IN, or a name that is awaited
     aliases: tuple[str, ...] = ()
     asked_address: str = ""
     asked_mac: str = ""
@@ -156,6 +156,11 @@ class Attachment:
     link_local: tuple[str, ...] = ()  # asked for besides
     links: tuple[str, ...] = ()  # "container:alias": what it alone calls others on the network
     priority: int = 0  # Docker's GwPriority: the network with the highest is the way out
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the network was not there at the container's creation, and is only a name yet."""
+        return self.network == self.name and self.network not in BUILT_IN and not self.address
 
 
 @dataclass(frozen=True, slots=True)

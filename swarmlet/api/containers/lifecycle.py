@@ -66,8 +66,10 @@ async def create_container(call: Call) -> Answer:
     body = await call.request.body.json()
     config = with_tasks_found(call.node, await _read_config(call, body))
     platform, images = read_asked_platform(call), call.node.images
+    # Docker looks for networks at the start. Our own clients want no container of a typing error.
+    name, awaits = query.text("name"), not query.flag("strict")
     create = partial(
-        call.node.standalone.create, config, name=query.text("name"), platform=platform
+        call.node.standalone.create, config, name=name, platform=platform, awaits=awaits
     )
     try:
         try:
@@ -76,11 +78,11 @@ async def create_container(call: Call) -> Answer:
             # With a 404 the client would pull from a registry, which may be far away or lack the
             # image.
             needed = {p.source: None for p in config.mounts if p.kind is MountKind.IMAGE}
-            for name, wanted in {**needed, config.image: platform}.items():
+            for image, wanted in {**needed, config.image: platform}.items():
                 try:
-                    await choose_image(images, name, wanted)
+                    await choose_image(images, image, wanted)
                 except ImageNotFound:
-                    await call.node.sharing.bring(name, runs=True)
+                    await call.node.sharing.bring(image, runs=True)
             container = await create()
     except ImageNotFound as exc:
         raise ApiError(404, str(exc)) from exc

@@ -8,6 +8,8 @@ from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
+from swarmlet.agent.container import TASK_NAME
+from swarmlet.agent.entry import companion_of
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.health import Health
 from swarmlet.agent.standalone.container import Phase
@@ -448,7 +450,9 @@ def _write_endpoint(
         "MacAddress": mac,
         "DriverOpts": dict(attachment.options) or None,
         "GwPriority": attachment.priority,
-        "NetworkID": BUILT_IN_IDS.get(attachment.network, attachment.network),
+        "NetworkID": ""
+        if attachment.is_awaited
+        else BUILT_IN_IDS.get(attachment.network, attachment.network),
         "EndpointID": container.id if own or own_ipv6 else "",
         "Gateway": gateway,
         "IPAddress": own,
@@ -458,8 +462,17 @@ def _write_endpoint(
         "GlobalIPv6PrefixLen": int(length_ipv6 or 0) if own_ipv6 else 0,
         "DNSNames": list(names_of(container.record, attachment))
         if network or attachment.swarm
-        else None,
+        else _names_of_task(container, attachment),
     }
+
+
+def _names_of_task(container: Found, attachment: Attachment) -> list[str] | None:
+    """On a network of the swarm: the task's name, also after `rename`, and a given host name."""
+    state = container.state
+    if not (container.task and state and attachment.address) or companion_of(container.id):
+        return None
+    name, host = state.spec.annotations.get(TASK_NAME, container.name), container.config.hostname
+    return [name] if container.id.startswith(host) else [name, host]
 
 
 def _has_left_all_networks(container: Found) -> bool:
@@ -472,8 +485,8 @@ def _has_left_all_networks(container: Found) -> bool:
 def write_ports(container: Found, around: Around) -> dict[str, Any]:
     """NetworkSettings.Ports: what is exposed, and where it is published."""
     record = container.record
-    is_cut_off = record.config.network == HOST_NETWORK or _has_left_all_networks(container)
-    if not container.is_up or is_cut_off:
+    has_none = record.config.network in (HOST_NETWORK, NO_NETWORK)
+    if not container.is_up or has_none or _has_left_all_networks(container):
         return {}
     found: dict[str, Any] = dict.fromkeys(record.config.exposed)
     for port in shown_ports(record, around.networks):

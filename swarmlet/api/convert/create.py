@@ -126,7 +126,9 @@ def _stop_grace(fields: Fields) -> float | None:
 
 
 def read_exposed(fields: Fields) -> tuple[str, ...]:
-    ports = expand_exposed(*_object_keys(fields, "ExposedPorts"))
+    # Docker takes port 0, at which nothing can listen.
+    texts = [text for text in _object_keys(fields, "ExposedPorts") if text.split("/")[0] != "0"]
+    ports = expand_exposed(*texts)
     try:
         return tuple(f"{port}/{protocol}" for port, protocol in ports)
     except ValueError as exc:

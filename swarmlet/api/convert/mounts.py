@@ -291,7 +291,8 @@ def write_points(mounts: Iterable[MountPoint], volumes: str) -> list[dict[str, A
         elif point.kind is MountKind.IMAGE:
             entry |= {"Name": point.source, "Source": point.image, "Destination": point.target}
         else:
-            entry |= {"Source": point.source, "Destination": point.target}
+            source = point.source and plain_path(point.source)
+            entry |= {"Source": source, "Destination": point.target}
         private = "rprivate" if point.kind is MountKind.BIND else ""
         propagation = point.propagation_beside(volumes) or private
         writable = not point.read_only and point.kind is not MountKind.IMAGE

@@ -20,6 +20,8 @@ from swarmlet.agent.standalone.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
     HOST_NETWORK,
+    OF_CONTAINER,
+    OF_PATH,
     LocalNetwork,
     NetworkConfig,
     Pool,
@@ -117,9 +119,12 @@ def _check_name(name: str) -> None:
         raise SpecError("Name", "a network needs a name")
     if len(name) > NAME_CHARACTERS_MAX:
         raise SpecError("Name", f"{len(name)} characters; a name has at most {NAME_CHARACTERS_MAX}")
-    # Neither could be named again: in the path of a request, or after --network.
-    if "/" in name or name.startswith("container:") or not name.isprintable():
-        reason = "it has a '/' or a control character, or begins with 'container:'"
+    # None of these could be named again: after --network, or in a path, which clients tidy up.
+    if name.startswith((OF_CONTAINER, f"{OF_PATH}/")) or not name.isprintable():
+        reason = "it has a control character, or begins with 'container:' or 'ns:/'"
+        raise SpecError("Name", f"{name!r} is not a valid name: {reason}")
+    if "/" in name and not {"", ".", ".."}.isdisjoint(name.split("/")):
+        reason = "each '/' must stand between two words"
         raise SpecError("Name", f"{name!r} is not a valid name: {reason}")
 
 

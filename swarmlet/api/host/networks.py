@@ -154,8 +154,7 @@ async def inspect_network(call: Call) -> Answer:
         return json_response({**_built_in(call.node, name), "Scope": "swarm"})
     if call.request.peer is None:
         await _look_around(call.node)
-    if call.request.peer is None and scope != "swarm":
-        if (document := _inspect_local(call.node, name)) is not None:
+        if scope != "swarm" and (document := _inspect_local(call.node, name)) is not None:
             return json_response(document)
         if scope == "local" or call.node.status.state is LocalState.INACTIVE:
             raise NotFound("network", name)
@@ -379,8 +378,8 @@ ROUTES = (
     Route("GET", "/networks/", list_networks, Right.BOTH),
     Route("POST", "/networks/create", create_network, Right.BOTH),
     Route("POST", "/networks/prune", prune_networks, Right.BOTH),
-    Route("POST", "/networks/{id}/connect", connect_network, Right.NODE),
-    Route("POST", "/networks/{id}/disconnect", disconnect_network, Right.NODE),
+    Route("POST", "/networks/{id...}/connect", connect_network, Right.NODE),
+    Route("POST", "/networks/{id...}/disconnect", disconnect_network, Right.NODE),
     Route("GET", "/networks/{id...}", inspect_network, Right.BOTH),
-    Route("DELETE", "/networks/{id}", remove_network, Right.BOTH),
+    Route("DELETE", "/networks/{id...}", remove_network, Right.BOTH),
 )
