@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Literal
 
+from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import NANO, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles, own_lines, resolv_conf
@@ -50,7 +51,6 @@ CPU_PERIOD_US = 100_000
 DEFAULT_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TMPFS_MODE = 0o1777
 TERMINAL_KIND = "TERM=xterm"  # of a process with a terminal
-ID_CHARACTERS = 12
 #: With these /etc/hosts begins, as Docker writes it.
 LOOPBACK_HOSTS = (
     "127.0.0.1\tlocalhost",
@@ -255,7 +255,7 @@ def hostname_of(record: ContainerRecord, host_name: str) -> str:
     if config.hostname:
         return config.hostname
     shared = HOST_NETWORK in (config.network, config.uts)
-    return host_name if shared else record.id[:ID_CHARACTERS]
+    return host_name if shared else record.id[:SHORT_ID]
 
 
 def process_of(record: ContainerRecord, hostname: str) -> runtime.Process:

@@ -27,6 +27,8 @@ from swarmlet.session import EndpointView, NetworkView, ServiceNetwork, ServiceV
 
 #: Addresses that are parsed once: at each change that took half of the time, with 400 services.
 ADDRESSES_KEPT = 1 << 14
+#: Characters of an id that are a name of its container.
+SHORT_ID = 12
 
 Networks: TypeAlias = Mapping[Any, NetworkView]
 #: Addresses of the ready tasks by service and network, of IPv4 and IPv6.
@@ -185,6 +187,8 @@ def _names_of_endpoint(
     if service and not network.ingress:
         name = f"{service}.{endpoint.slot or endpoint.node}.{endpoint.task}"
         yield name_of(endpoint, name, network, canonical=True)
+        # Its host name unless it is given another, which members of a cluster tell each other.
+        yield name_of(endpoint, endpoint.task[:SHORT_ID], network)
 
 
 def name_of(

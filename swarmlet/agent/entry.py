@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from swarmlet.agent.building import ID_CHARACTERS
+from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.doors import Doors
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.imaging import UnpackedImage
@@ -118,7 +118,7 @@ def newer() -> Observation:
 def companion_id(container: str, name: str, life: int) -> str:
     """The id of a companion of *container*, which is started for the *life*-th time."""
     rest = f"{container}.{name}.{life}"
-    return f"{hashlib.sha256(rest.encode()).hexdigest()[:ID_CHARACTERS]}.{rest}"
+    return f"{hashlib.sha256(rest.encode()).hexdigest()[:SHORT_ID]}.{rest}"
 
 
 def task_of(container: str) -> TaskId:

@@ -188,7 +188,7 @@ def test_names_mean_the_virtual_address_the_tasks_and_the_task() -> None:
     names = {n.name: [str(a) for a in n.addresses] for n in built(usual()).names}
     assert names["web"] == names["www"] == ["10.128.0.2"]
     assert names["tasks.web"] == names["tasks.www"] == ["10.128.0.5", "10.128.0.6"]
-    assert names["web.7.t7"] == ["10.128.0.7"]
+    assert names["web.7.t7"] == names["t7"] == ["10.128.0.7"]
 
 
 def test_an_alias_may_be_that_of_one_task() -> None:

@@ -148,7 +148,13 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         await s.create("private", *quiet)
         name = (await h1.run("docker", "ps", "-qf", "name=private")).stdout.strip()
         task = json.loads((await h1.run("docker", "container", "inspect", name)).stdout)[0]
-        assert task["NetworkSettings"]["Networks"]["vault"]["DNSNames"] == [task["Name"][1:]]
+        names = task["NetworkSettings"]["Networks"]["vault"]["DNSNames"]
+        assert names == [
+            task["Name"][1:],
+            (await h1.run("docker", "exec", name, "hostname")).stdout.strip(),
+        ]
+        peer = (await h2.run("docker", "ps", "-qf", "name=private")).stdout.strip()
+        await eventually(partial(h2.run, "docker", "exec", peer, "ping", "-c1", names[1]))
         await h2.run("docker", "start", "-a", "early")  # made before its network
         await h2.run("docker", "rm", "early")
         # A new key of gossip brings each host a second device, and packets go on.

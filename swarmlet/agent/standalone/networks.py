@@ -29,6 +29,7 @@ from overlay.topology import (
     is_name,
 )
 from overlay.topology import Attachment as Interface
+from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.netadmin import manages_network
@@ -62,7 +63,6 @@ _POOLS = "172.18.0.0/15 172.20.0.0/14 172.24.0.0/13 172.16.0.0/15 192.168.0.0/16
 POOLS = tuple((ipaddress.ip_network(text), PREFIX_LENGTH) for text in _POOLS.split())
 #: The interface of the way out, beside those on networks.
 WAY_OUT = "gw0"
-SHORT_ID = 12
 FULL_ID = re.compile("[0-9a-f]{64}")
 #: Docker's options: of a network, whether its containers reach each other, and whether they have
 #: the host's address outside. PREFIX_OPTION is how the names of its interfaces begin.

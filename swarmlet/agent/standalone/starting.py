@@ -19,6 +19,7 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of, volume_path
+from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.hostfiles import (
     HostFiles,
@@ -52,7 +53,7 @@ from swarmlet.agent.standalone.mounting import (
     wait_for_servers,
 )
 from swarmlet.agent.standalone.netfiles import NET_FILES, network_beside, with_files_of
-from swarmlet.agent.standalone.networks import SHORT_ID, has_sandbox
+from swarmlet.agent.standalone.networks import has_sandbox
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.recordfiles import FLEETING, KEPT, forget, is_fleeting
 from swarmlet.agent.standalone.records import (

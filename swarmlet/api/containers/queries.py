@@ -11,9 +11,9 @@ from functools import cache, partial
 from typing import Any
 
 from swarmlet.agent.container import TASK_ID
+from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.entry import attempt_of, companion_of
 from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.networks import SHORT_ID
 from swarmlet.agent.standalone.ports import parse_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS
 from swarmlet.api.backend import LocalNode

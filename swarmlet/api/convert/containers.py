@@ -9,6 +9,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from swarmlet.agent.container import TASK_NAME
+from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.entry import companion_of
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.health import Health
@@ -467,12 +468,12 @@ def _write_endpoint(
 
 
 def _names_of_task(container: Found, attachment: Attachment) -> list[str] | None:
-    """On a network of the swarm: the task's name, also after `rename`, and a given host name."""
+    """On a network of the swarm: the task's name, also after `rename`, its id and its host name."""
     state = container.state
     if not (container.task and state and attachment.address) or companion_of(container.id):
         return None
     name, host = state.spec.annotations.get(TASK_NAME, container.name), container.config.hostname
-    return [name] if container.id.startswith(host) else [name, host]
+    return list(dict.fromkeys(filter(None, (name, container.id[:SHORT_ID], host))))
 
 
 def _has_left_all_networks(container: Found) -> bool:

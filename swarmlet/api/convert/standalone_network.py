@@ -9,10 +9,10 @@ from dataclasses import field
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
+from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.standalone.networks import (
     MASQUERADE_OPTION,
     PREFIX_OPTION,
-    SHORT_ID,
     TOGETHER_OPTION,
 )
 from swarmlet.agent.standalone.ports import ANY_IPV4, BINDING_OPTION
