@@ -182,10 +182,15 @@ class Lab:
         """The line to *host* loses all that is larger, whatever its interface says."""
         await self.network.narrow(host.number, mtu_bytes)
 
-    async def delay(self, host: Host, round_trip: float) -> None:
-        """From now on the line to *host* takes *round_trip* seconds there and back."""
+    async def delay(
+        self, host: Host, round_trip: float, *, bits: float = 0, loss: float = 0
+    ) -> None:
+        """From now on the line to *host* takes *round_trip* seconds there and back.
+
+        Each way it carries *bits* a second (0: any number), and loses *loss* per cent of frames.
+        """
         assert not self.kept, "a line ends with the process that made it"
-        await host.network.delay(host.number, round_trip / 2)
+        await host.network.delay(host.number, round_trip / 2, bits, loss)
 
     async def mend(self) -> None:
         """End partitions, one-way cuts and losses. Pulled cables stay pulled: `host.heal`."""

@@ -138,14 +138,15 @@ class Network:
         """Have a host's port drop larger packets in silence, but for the bytes of a VLAN's tag."""
         await self._ip(f"link set p{number} mtu {mtu_bytes}")
 
-    async def delay(self, number: int, seconds: float) -> None:
+    async def delay(self, number: int, seconds: float, bits: float, loss: float) -> None:
         """Put a line between a host's port and the bridge that takes *seconds* each way.
 
         The port moves to a bridge `line<n>` with the tap `t<n>`; the line ends at `q<n>` on `br0`.
         """
         assert number not in self._lines, "a line keeps its length"
         near, far, bridge = f"t{number}", f"q{number}", f"line{number}"
-        argv = *self.enter(), sys.executable, "-I", "-S", str(LINE), near, far, str(seconds)
+        quality = map(str, (seconds, bits, loss))
+        argv = *self.enter(), sys.executable, "-I", "-S", str(LINE), near, far, *quality
         line = self._lines[number] = self._hold(*argv, kept=False)
         await read_line(line, "ready")
         await self._ip(

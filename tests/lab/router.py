@@ -42,9 +42,9 @@ class Site(Network):
         await self._outer.plug(self._number, self.pid)
         await self.dial_in(address(self.lab, self._number))
 
-    async def delay(self, number: int, seconds: float) -> None:
+    async def delay(self, number: int, seconds: float, bits: float, loss: float) -> None:
         """It is the router's line that is long: a bridge in here would pass its rules twice."""
-        await self._outer.delay(self._number, seconds)
+        await self._outer.delay(self._number, seconds, bits, loss)
 
     async def dial_in(self, outside: str) -> None:
         """Have the address *outside* from the provider, in place of the one before."""
