@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import assert_never
 
 from swarmlet.swim.antientropy import size_of_frame
@@ -105,6 +105,7 @@ class Swim:
         boot: number of this start, higher than at any start before.
         sequence: first sequence of a ping; a random one makes recorded answers useless later.
         rng: source of every random choice, so that a seed replays a run.
+        round_trip: the seconds to a member and back, as far as they are known.
     """
 
     def __init__(
@@ -117,6 +118,7 @@ class Swim:
         config: Config,
         rng: random.Random,
         sequence: int = 0,
+        round_trip: Callable[[ShortId], float] = lambda member: 0.0,
     ) -> None:
         self._config = config
         self._rng = rng
@@ -141,6 +143,7 @@ class Swim:
             config=config,
             rng=rng,
             sequences=sequences,
+            round_trip=round_trip,
         )
         self._relays = Relays(table=self.table, config=config, sequences=sequences)
         self._contacts = Contacts(table=self.table, config=config, rng=rng, sequences=sequences)

@@ -139,6 +139,7 @@ class Gossip:
         self.member = member
         self._codec = codec
         self._streams = streams
+        self._round_trips = RoundTrips()
         self._core = Swim(
             member=member,
             address=address,
@@ -147,6 +148,7 @@ class Gossip:
             config=config,
             rng=rng,
             sequence=secrets.randbelow(SEQUENCE_SPACE),
+            round_trip=self._round_trips.expected,
         )
         self._sealer = Sealer(keyring, short_id(member), boot)
         self._opener = Opener(keyring, short_id(member))
@@ -158,7 +160,6 @@ class Gossip:
         self._reports = Reports(self._core.table)
         self._confirmations: dict[int, Confirmation] = {}
         self._confirm_sequence = secrets.randbelow(SEQUENCE_SPACE)
-        self._round_trips = RoundTrips()
         self._hinted_at = -HINT_EVERY
         self._left = trio.Event()
         self._faults = Faults()

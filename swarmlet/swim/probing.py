@@ -19,7 +19,7 @@ from typing import TypeAlias
 
 from swarmlet.quickclass import dataclass
 from swarmlet.swim.awareness import Awareness
-from swarmlet.swim.config import Config
+from swarmlet.swim.config import TICK, Config
 from swarmlet.swim.events import Action, Send, StreamPing
 from swarmlet.swim.members import LIVE, Member, Table
 from swarmlet.swim.messages import (
@@ -44,6 +44,9 @@ DOUBTS_PER_TICK = 4
 RELAYS_MAX = 64
 #: Pings in each wait for an answer, the first included, which in a quiet network is the only one.
 PINGS = 5
+#: Each of a probe's two waits is at least so many round trips: one member behind a satellite does
+#: not change the preset of all.
+WAIT_ROUND_TRIPS = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +135,9 @@ class Prober:
         config: Config,
         rng: random.Random,
         sequences: Iterator[int],
+        round_trip: Callable[[ShortId], float],
     ) -> None:
+        self._round_trip = round_trip
         self._table = table
         self._awareness = awareness
         self._config = config
@@ -256,8 +261,12 @@ class Prober:
             target=record.member, address=record.address, ping=ping, claimed=claimed
         )
         # A round trip is measured only if there was one ping (Karn): so slow links get more time.
-        wait = self._awareness.stretch(self._config.ack_timeout)
+        wait = self._wait_for(record.short, self._config.ack_timeout)
         return [probe.begin(wait, patience=2)]
+
+    def _wait_for(self, target: ShortId, ticks: int) -> int:
+        far = math.ceil(WAIT_ROUND_TRIPS * self._round_trip(target) / TICK)
+        return max(self._awareness.stretch(ticks), far)
 
     def _time_out(self, sequence: int, probe: Probe) -> list[Outcome]:
         if probe.indirect:
@@ -273,7 +282,7 @@ class Prober:
         probe.indirect = True
         probe.helpers = frozenset(helper.short for helper in helpers)
         ping = probe.ping
-        again = [probe.begin(self._awareness.stretch(wait))]
+        again = [probe.begin(self._wait_for(ping.target, wait))]
         if probe.refused:
             again, probe.again_at = [], 0
         request = PingReq(ping.sequence, ping.target, ping.incarnation, ping.state)

@@ -51,6 +51,15 @@ class RoundTrips:
         """Return the smoothed round trip in seconds; None before the first."""
         return self._smoothed.get(member)
 
+    def expected(self, member: ShortId) -> float:
+        """Return the seconds that an answer may be expected to take; 0 if none has come.
+
+        Of a member that has never been in time, one late answer is believed.
+        """
+        if member in self._smoothed:
+            return self._smoothed[member]
+        return min(self._late[member].samples) if member in self._late else 0.0
+
     def forget(self, member: ShortId) -> None:
         self._smoothed.pop(member, None)
         self._repeated.pop(member, None)

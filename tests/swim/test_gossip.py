@@ -62,6 +62,26 @@ async def test_a_slow_link_is_measured_all_the_same(
     assert rtt == pytest.approx(late, abs=0.05)
 
 
+async def test_a_member_that_is_farther_than_the_preset_allows_is_waited_for(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with group() as members, trio.open_nursery() as nursery:
+        a, b, c = await start_three(members)
+        send = c.gossip._send_packet
+
+        async def send_late(*packet: Any) -> None:
+            await trio.sleep(1.5)
+            send(*packet)
+
+        monkeypatch.setattr(c.gossip, "_send_packet", partial(nursery.start_soon, send_late))
+        members.no_answer_from.add(c.address)
+        await trio.sleep(120)
+        for _ in range(120):
+            assert a.state_of(c) is b.state_of(c) is State.ALIVE
+            await trio.sleep(0.5)
+        nursery.cancel_scope.cancel()
+
+
 async def test_who_was_stopped_is_not_far_away(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
