@@ -12,6 +12,9 @@ from raft.log import ENTRY_OVERHEAD_BYTES
 from raft.messages import Entry
 
 UNLIMITED = 1 << 62
+#: An election timeout is at least so many round trips: two for an election, or up to three for
+#: TCP to repeat a heartbeat that was lost.
+ELECTION_ROUND_TRIPS = 4
 
 
 def entry_bytes(entry: Entry) -> int:

@@ -168,7 +168,7 @@ class Raft(Elections):
         A message may change it, and so may a change of the configuration.
         """
         if self.role is Role.LEADER:
-            to_check = self.config.election_ticks - self._election_elapsed
+            to_check = max(1, self.election_ticks - self._election_elapsed)
             return min(to_check, self.config.heartbeat_ticks - self._heartbeat_elapsed)
         if not self._promotable:
             return self.config.election_ticks
@@ -177,7 +177,7 @@ class Raft(Elections):
     def _tick_leader(self) -> None:
         self._heartbeat_elapsed += 1
         self._election_elapsed += 1
-        if self._election_elapsed >= self.config.election_ticks:
+        if self._election_elapsed >= self.election_ticks:
             self._election_elapsed = 0
             if self.config.check_quorum:
                 self._check_quorum()

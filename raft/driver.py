@@ -27,6 +27,7 @@ from raft.asking import Asking
 from raft.config import LAN, Config
 from raft.core import ProposalDropped, Raft
 from raft.disk import Directory, DurableDir
+from raft.distances import Distances
 from raft.fetching import Fetcher
 from raft.incoming import Incoming
 from raft.kernelsync import KernelSync
@@ -145,6 +146,7 @@ class Driver:
         self._holds = trio.Event()
         self._orphaned = trio.Event()
         self._lost_leader = NOBODY
+        self._distances = Distances()
 
     # Life.
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -348,6 +350,7 @@ class Driver:
         if brief != self._told:
             self._told = brief
             self._transport.meet(self._other_voters())
+            self._distances.fit(core)
             self._changed.set()
             self._changed = trio.Event()
             self._is_alone = core.configuration.all_voters() == [self.server]
@@ -457,7 +460,7 @@ class Driver:
         if busy_since is not None and now - busy_since > DISK_STALL:
             self._hand_over_if_leading(now - busy_since)
         # A read whose question or answer was lost, or that no leader could take.
-        patience = self._config.tick * self._config.election_ticks / 2
+        patience = self._config.tick * self._core.election_ticks / 2
         self._asking.ask_again(asked_before=now - patience)
 
     def _hand_over_if_leading(self, seconds: float) -> None:
@@ -541,7 +544,7 @@ class Driver:
             self._orphaned = trio.Event()
             voters = [v for v in self._core.configuration.all_voters() if v != self._lost_leader]
             before = sum(voter < self.server for voter in voters)
-            turn = REFUSED_CAMPAIGN
+            turn = max(REFUSED_CAMPAIGN, 2 * self._distances.needed(self._core))
             await trio.sleep(REFUSED_NOTICE + before * turn)
             for _ in range(REFUSED_CAMPAIGNS_MAX):
                 if self._core.leader != NOBODY:

@@ -6,12 +6,13 @@ below it replication.py moves the log, above it core.py takes in messages and pr
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable
 
 from raft import quorum
 from raft.comparing import Comparison
-from raft.config import Config
+from raft.config import ELECTION_ROUND_TRIPS, Config
 from raft.heartbeats import Heartbeats
 from raft.log import Storage
 from raft.messages import (
@@ -83,6 +84,18 @@ class Elections(Heartbeats):
         self._votes: dict[ServerId, bool] = {}
         self._heartbeat_elapsed = 0
         self._election_timeout = 0
+        #: Those of the config, or more where the other servers are far.
+        self.election_ticks = config.election_ticks
+
+    def allow_for(self, round_trip: float) -> None:
+        """Let the election timeout fit a *round_trip* of so many ticks, from now on.
+
+        Only a lease needs all servers to have the same timeout, so with leases it stays.
+        """
+        ticks = max(self.config.election_ticks, math.ceil(ELECTION_ROUND_TRIPS * round_trip))
+        if not self.config.lease_reads:
+            self._election_timeout = round(self._election_timeout * ticks / self.election_ticks)
+            self.election_ticks = ticks
 
     # Roles.
     def _reset(self, term: int) -> None:
@@ -91,7 +104,7 @@ class Elections(Heartbeats):
             self.voted_for = NOBODY
         self.leader = NOBODY
         self._election_elapsed = self._heartbeat_elapsed = 0
-        ticks = self.config.election_ticks
+        ticks = self.election_ticks
         self._election_timeout = ticks + self._rng.randrange(ticks)
         self.transferee = NOBODY
         self._votes = {}
@@ -248,11 +261,11 @@ class Elections(Heartbeats):
             in_lease = (
                 self.config.check_quorum
                 and self.leader != NOBODY
-                and self._election_elapsed < self.config.election_ticks
+                and self._election_elapsed < self.election_ticks
             )
             if in_lease and not message.transfer:
                 log = self.log
-                left = self.config.election_ticks - self._election_elapsed
+                left = self.election_ticks - self._election_elapsed
                 self._trace(
                     VoteIgnored(
                         log.last_term,

@@ -18,7 +18,7 @@ import trio
 
 from raft import boot, quorum
 from raft.applying import SNAPSHOT_ENTRIES
-from raft.config import LAN, Config
+from raft.config import ELECTION_ROUND_TRIPS, LAN, Config
 from raft.disk import DurableDir
 from raft.driver import Driver, Setup
 from raft.machine import (
@@ -42,7 +42,7 @@ from raft.membership import (
     Transition,
     change_configuration,
 )
-from raft.messages import Configuration, Role, ServerId
+from raft.messages import NOBODY, Configuration, Role, ServerId
 from raft.proposals import COMMAND_BYTES_MAX, Waiter
 from raft.quorum import Vote
 from raft.resealing import change_key
@@ -196,6 +196,12 @@ class Replica(Driver):
         )
 
     # Leadership.
+    def report_round_trip(self, server: ServerId, seconds: float) -> None:
+        """Note how far *server* is: elections are given the time that they need on long lines."""
+        self._distances.note(server, seconds)
+        if self.server != NOBODY:  # else the first turn does it
+            self._distances.fit(self._core)
+
     async def transfer_leadership(self, to: ServerId | None = None) -> None:
         """Hand leadership to *to*, or to the voter whose log is the longest.
 
@@ -212,7 +218,7 @@ class Replica(Driver):
             raise TransferFailed("there is no other voter that was heard from lately")
         self._call(partial(core.transfer, successor))
         # The core gives up after an election timeout; look a little longer.
-        timeout = self._config.tick * (self._config.election_ticks + 2)
+        timeout = self._config.tick * (core.election_ticks + 2)
         with trio.move_on_after(timeout):
             while core.role is Role.LEADER:
                 await self._changed.wait()
@@ -259,7 +265,10 @@ class Replica(Driver):
 
     async def _wait_caught_up(self, server: ServerId) -> None:
         core = self._core
-        enough = self._config.tick * self._config.election_ticks
+        enough = max(
+            self._config.tick * core.election_ticks,
+            ELECTION_ROUND_TRIPS * self._distances.to(server),
+        )
         for _ in range(CATCH_UP_ROUNDS):
             started, target = trio.current_time(), core.log.last_index
             while True:

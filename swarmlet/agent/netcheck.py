@@ -324,7 +324,7 @@ class NetCheck:
                     yield partial(self._check_port, node, port)
 
     async def _check_port(self, node: NodeView, port: int) -> None:
-        if failure := await _connect(node.address, port):
+        if failure := await _connect(node.address, port, lines=2):  # the task may be on a third
             advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
             if failure != REFUSED:
                 advice = f"a firewall is between, or on {node.name}"
@@ -334,11 +334,12 @@ class NetCheck:
 REFUSED, SILENT = "refuses", "does not answer"
 
 
-async def _connect(address: str, port: int) -> str:
-    """Return how a connection fails, "" if it does not."""
+async def _connect(address: str, port: int, *, lines: int = 1) -> str:
+    """Return how a connection over so many *lines* fails, "" if it does not."""
     failure = SILENT
-    for _ in range(TRIES):
-        with trio.move_on_after(PATIENCE):
+    # The kernel asks again by itself, and takes a late answer: on a long line each is.
+    with trio.move_on_after(lines * TRIES * PATIENCE):
+        for _ in range(TRIES):
             try:
                 stream = await trio.open_tcp_stream(address, port)
             except OSError as exc:

@@ -421,7 +421,7 @@ class NodeGossip:
     async def _connect_to(self, node: NodeId, address: str, port: int, within: float) -> Reach:
         try:
             stream = await self._transport.connect(
-                (address, port), Protocol.SYNC, node=node, within=within
+                (address, port), Protocol.SYNC, node=node, within=within, strictly=True
             )
         except PeerRefused:
             return Reach.ALIVE

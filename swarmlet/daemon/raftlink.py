@@ -28,7 +28,10 @@ logger = logging.getLogger(__name__)
 
 #: Messages that wait for one peer; what comes beyond is dropped.
 QUEUE_MAX = 4096
+#: Seconds for a stream on a LAN; the transport adds the round trips of a long line.
 CONNECT_WITHIN = 2.0
+#: After so many messages to a peer Raft is told the round trip again: ten seconds of heartbeats.
+MEASURE_AFTER = 32
 #: Seconds between two tries to reach a peer that messages wait for.
 RETRY = 0.1
 #: A manager that takes no part ends each stream at once. When streams last less than so many
@@ -48,6 +51,7 @@ class _Peer:
         self.bell = Bell()
         self.stream: FrameStream | None = None  # while there is one
         self.scope = trio.CancelScope()  # of that stream
+        self.sent = 0  # messages on it
 
 
 class RaftLink:
@@ -121,6 +125,10 @@ class RaftLink:
         peer = self._peer(to)
         if peer is None or self._nursery is None:
             return
+        peer.sent += 1
+        if peer.stream is not None and not peer.sent % MEASURE_AFTER:
+            assert self._replica is not None
+            self._replica.report_round_trip(to, peer.stream.round_trip(lately=True))
         if not peer.queue and peer.stream is not None and peer.stream.send_now(message):
             if peer.stream.unsent:
                 peer.bell.ring()
@@ -197,7 +205,8 @@ class RaftLink:
                 await trio.sleep(RETRY)
                 await peer.bell.wait_beyond(rung)
                 continue
-            had_stream, began = True, trio.current_time()
+            had_stream, began, peer.sent = True, trio.current_time(), 0
+            self._replica.report_round_trip(to, stream.round_trip())
             try:
                 with trio.CancelScope() as peer.scope:
                     await self._speak(stream, peer)

@@ -287,7 +287,8 @@ def tls_error_of(error: BaseException) -> ssl.SSLError | None:
     """Return the ssl module's error behind a trio.BrokenResourceError, if there is one."""
     seen: BaseException | None = error
     while seen is not None:
-        if isinstance(seen, ssl.SSLError):
+        # That TLS wanted more is only why the socket was read.
+        if isinstance(seen, ssl.SSLError) and not isinstance(seen, ssl.SSLWantReadError):
             return seen
         seen = seen.__cause__ or seen.__context__
     return None

@@ -9,6 +9,7 @@ import trio
 
 from swarmlet.codec import BadMessage
 from swarmlet.identity import BadCertificate, NodeCertificate, Refused
+from swarmlet.streams import tcpinfo
 from swarmlet.streams.addresses import format_address
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream
@@ -22,7 +23,7 @@ from swarmlet.transport.errors import (
     explain_timeout,
     explain_tls,
 )
-from swarmlet.transport.protocols import Protocol
+from swarmlet.transport.protocols import HANDSHAKE_ROUND_TRIPS, TCP_ROUND_TRIPS, Protocol
 from swarmlet.transport.verdict import receive_verdict
 
 
@@ -33,23 +34,30 @@ async def dial(
     *,
     check: Callable[[NodeCertificate], None],
     within: float,
+    round_trip: float | None = 0.0,
 ) -> tuple[TlsStream, NodeCertificate]:
     """Connect to *address* and return the stream once its owner has admitted us.
 
     *check* looks at the certificate that answered, before anything is said to its owner, and
     raises Refused to hang up.
 
+    *within* is the time on a LAN; a long line has its round trips besides. *round_trip* is what
+    is known of those beforehand, or None if *within* is all that there is.
+
     Raises:
         ConnectFailed: or one of its kinds; nothing is left open.
     """
     tcp: trio.SocketStream | None = None
-    with trio.move_on_after(within):
+    began = trio.current_time()
+    with trio.move_on_after(within + TCP_ROUND_TRIPS * (round_trip or 0.0)) as scope:
         try:
             tcp = await trio.open_tcp_stream(*address)
         except (OSError, UnicodeError) as exc:  # the second for a name such as "a..b"
             raise explain_tcp(address, exc) from exc
+        if round_trip is not None:
+            scope.deadline += HANDSHAKE_ROUND_TRIPS * tcpinfo.round_trip(tcp)
         return await _enter(tcp, address, context, protocol, check)
-    raise explain_timeout(address, within, stalled=tcp is not None)
+    raise explain_timeout(address, round(scope.deadline - began, 1), stalled=tcp is not None)
 
 
 async def _enter(

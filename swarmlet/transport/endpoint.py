@@ -29,6 +29,7 @@ from swarmlet.identity import (
     not_caught_up,
 )
 from swarmlet.quickclass import dataclass
+from swarmlet.streams import tcpinfo
 from swarmlet.streams.accepting import accept_all
 from swarmlet.streams.addresses import format_address
 from swarmlet.streams.keepalive import keep_alive
@@ -39,6 +40,7 @@ from swarmlet.transport.framing import Codec, FrameStream, close
 from swarmlet.transport.limits import Census, Complaints, discharge, source_of
 from swarmlet.transport.protocols import (
     CONNECT_TIMEOUT,
+    CONNECTIONS_MAX,
     HANDSHAKE_TIMEOUT,
     NEWS_LOOK,
     NEWS_TIMEOUT,
@@ -138,6 +140,7 @@ class Transport:
         self._census = Census()
         self._complaints = Complaints()
         self._turns = Turns()
+        self._round_trips: dict[str, float] = {}  # by node; the latest is the last
         self._connections: dict[int, _Connection] = {}
         self._numbers = itertools.count()
         self._admitted = self._refused = self._failed_handshakes = self._overflows = 0
@@ -205,6 +208,7 @@ class Transport:
                         await self._handle(handlers[peer.protocol], peer, stream)
                     await close(stream)
                     return
+            self._measure(peer.node, stream)
             if peer.protocol is Protocol.API:  # it reads as fast as the client that it asks for
                 keep_alive(tcp, may_pause=True)
             with (
@@ -402,6 +406,16 @@ class Transport:
 
     # The calling side:
 
+    def round_trip(self, node: str) -> float:
+        """The seconds to *node* and back at the last connection with it; 0 if there was none."""
+        return self._round_trips.get(node, 0.0)
+
+    def _measure(self, node: str, stream: TlsStream) -> None:
+        self._round_trips.pop(node, None)
+        self._round_trips[node] = tcpinfo.round_trip(stream.transport_stream)
+        if len(self._round_trips) > CONNECTIONS_MAX:
+            del self._round_trips[next(iter(self._round_trips))]
+
     async def connect(
         self,
         address: tuple[str, int],
@@ -410,17 +424,19 @@ class Transport:
         node: str | None = None,
         within: float = CONNECT_TIMEOUT,
         credentials: Credentials | None = None,
+        strictly: bool = False,
     ) -> FrameStream:
         """Return a stream of messages to *node* (None: any node of the role that serves
         *protocol*) at *address*, once that node has admitted us.
 
-        *credentials* other than the present ones are for a renewal that tries new ones.
+        *credentials* other than the present ones are for a renewal that tries new ones. A long line
+        has its round trips on top of *within*, unless that is meant *strictly*.
 
         Raises:
             ConnectFailed: Unreachable, WrongPeer or PeerRefused; its text says what to do.
         """
         peer, stream = await self.connect_raw(
-            address, protocol, node=node, within=within, credentials=credentials
+            address, protocol, node=node, within=within, credentials=credentials, strictly=strictly
         )
         return FrameStream(stream, peer, self._codec)
 
@@ -432,6 +448,7 @@ class Transport:
         node: str | None = None,
         within: float = CONNECT_TIMEOUT,
         credentials: Credentials | None = None,
+        strictly: bool = False,
     ) -> tuple[Peer, TlsStream]:
         """Return a stream of bytes like connect() returns one of messages."""
         own = credentials or self._credentials()
@@ -450,12 +467,18 @@ class Transport:
         try:
             async with turn:
                 stream, certificate = await dial(
-                    address, own.client_context(protocol), protocol, check=check, within=within
+                    address,
+                    own.client_context(protocol),
+                    protocol,
+                    check=check,
+                    within=within,
+                    round_trip=None if strictly else self.round_trip(node or ""),
                 )
         except PeerRefused as exc:
             if exc.reason == Reason.ENDED:
                 self.on_ended()
             raise
+        self._measure(certificate.node, stream)
         peer = Peer(
             protocol=protocol,
             address=address,

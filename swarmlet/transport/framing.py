@@ -16,6 +16,7 @@ from typing import Any, Protocol
 import trio
 
 from swarmlet.codec import BadMessage
+from swarmlet.streams import tcpinfo
 from swarmlet.streams.tls import TlsStream, Wait
 from swarmlet.transport.errors import BROKEN, EndOfStream, StreamBroken
 from swarmlet.transport.protocols import (
@@ -109,6 +110,12 @@ class FrameStream:
     def unsent(self) -> bool:
         """Something waits for the kernel to have room."""
         return bool(self._queue) or (isinstance(self._stream, TlsStream) and self._stream.unsent)
+
+    def round_trip(self, *, lately: bool = False) -> float:
+        """As tcpinfo.round_trip()."""
+        if not isinstance(self._stream, TlsStream):
+            return 0.0
+        return tcpinfo.round_trip(self._stream.transport_stream, lately=lately)
 
     def _framed(self, bodies: Iterable[bytes]) -> list[bytes]:
         pieces: list[bytes] = []

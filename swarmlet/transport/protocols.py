@@ -68,6 +68,8 @@ NEWS_TIMEOUT, NEWS_LOOK = 2.0, 0.05
 HANDSHAKE_TIMEOUT = 10.0
 #: Seconds that connect() waits for TCP, TLS and the verdict together.
 CONNECT_TIMEOUT = 10.0
+#: And round trips besides: TCP takes one, TLS and the verdict two, and a packet may be lost.
+TCP_ROUND_TRIPS, HANDSHAKE_ROUND_TRIPS = 2, 6
 #: The next two times begin again after so many bytes: enough for a slow line, not for a trickle.
 #: No frame of a stranger is larger.
 PROGRESS_BYTES = 64 * 1024

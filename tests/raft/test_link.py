@@ -16,9 +16,11 @@ from raft.config import Config
 from raft.machine import Committed
 from raft.messages import ServerId
 from swarmlet import wire
+from swarmlet.daemon import raftlink
 from swarmlet.daemon.raftlink import SILENCE, RaftLink
 from swarmlet.model import NodeId
 from swarmlet.session import ManagerView, RaftHello
+from swarmlet.streams import tcpinfo
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.lab import eventually
 from tests.raft import kv, node, nodes
@@ -70,6 +72,29 @@ async def test_followers_are_ready_to_vote_without_a_handshake(tmp_path: Path) -
                 until=lambda streams: streams == [2, 2, 2],
             )
             nursery.cancel_scope.cancel()
+
+
+async def test_the_election_timeout_follows_the_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As it is when a stream is made, and as it becomes when queues fill."""
+    monkeypatch.setattr(tcpinfo, "round_trip", lambda stream, lately=False: 2.0 if lately else 1.0)
+    monkeypatch.setattr(raftlink, "MEASURE_AFTER", 1 << 30)
+    nodes.make(tmp_path, HOSTS)
+    servers = [node.Node(tmp_path / name) for name in ("n1", "n2")]
+
+    def timeouts() -> set[float]:
+        cores = [server.replica._core for server in servers]
+        return {round(core.election_ticks * core.config.tick) for core in cores}
+
+    async with trio.open_nursery() as nursery:
+        for server in servers:
+            nursery.start_soon(server.run)
+        await eventually(lambda: all(server.replica.server for server in servers))
+        await eventually(timeouts, until=lambda seconds: seconds == {4})
+        monkeypatch.setattr(raftlink, "MEASURE_AFTER", 1)
+        await eventually(timeouts, until=lambda seconds: seconds == {8})
+        nursery.cancel_scope.cancel()
 
 
 class BadLink:

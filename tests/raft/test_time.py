@@ -7,8 +7,9 @@ import trio
 from trio.testing import MockClock
 
 from raft.config import LAN, Config
+from raft.distances import Distances
 from raft.driver import ticks_of_pause
-from raft.messages import Configuration, Heartbeat, Role
+from raft.messages import Configuration, Heartbeat, Role, ServerId
 from tests.raft.cluster import cluster
 from tests.raft.test_core import A, B, core, drain
 
@@ -94,3 +95,51 @@ async def test_a_machine_that_was_asleep_keeps_its_leader(autojump_clock: MockCl
             await trio.sleep(2.5)
         assert leader.leads
         assert leader.replica.status.term == term
+
+
+# Long lines.
+@pytest.mark.parametrize("round_trip", [1.5, 2.5])
+async def test_far_servers_elect_a_leader_and_keep_it(
+    autojump_clock: MockClock, round_trip: float
+) -> None:
+    async with cluster(3) as c:
+        for member in c.members:
+            c.wires.farther[member.server] = round_trip / 2
+            for other in c.members:
+                member.replica.report_round_trip(other.server, round_trip)
+        await (await c.leader()).stop()
+        with trio.fail_after(120):
+            leader = await c.leader()
+        term = leader.replica.status.term
+        await trio.sleep(60)
+        assert leader.leads
+        assert leader.replica.status.term == term
+
+
+@pytest.mark.parametrize(
+    ("round_trips", "ticks"),
+    [
+        ((0.001, 0.2), 10),
+        ((0.001, 1.0), 40),  # it is needed when the near one is lost
+        ((0.001, 0.001, 0.001, 1.0), 10),
+        ((0.001, 0.001, 1.0, 1.0), 40),
+    ],
+)
+def test_the_timeout_follows_the_voters_that_an_election_needs(
+    round_trips: tuple[float, ...], ticks: int
+) -> None:
+    others = {ServerId(100 + n): seconds for n, seconds in enumerate(round_trips)}
+    raft, _ = core(Configuration(voters=(A, *others)), config=CONFIG)
+    distances = Distances()
+    for server, seconds in others.items():
+        distances.note(server, seconds)
+    distances.fit(raft)
+    assert raft.election_ticks == ticks <= raft.ticks_to_act < 2 * ticks
+    Distances().fit(raft)
+    assert raft.election_ticks == 10 <= raft.ticks_to_act <= 20
+
+
+def test_with_leases_all_keep_the_same_timeout() -> None:
+    raft, _ = core(config=Config(lease_reads=True))
+    raft.allow_for(100)
+    assert raft.election_ticks == 10
