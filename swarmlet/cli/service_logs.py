@@ -105,7 +105,7 @@ def show_logs(
         "container": part,
     }
     terminal = bool(template.get("ContainerSpec", {}).get("TTY"))
-    names = _Names(app, options)
+    names = _Names(app, options, of_service=path.startswith("/services/"))
 
     @cache
     def head_of(said: bytes) -> tuple[str, str]:
@@ -136,8 +136,10 @@ def show_logs(
 class _Names:
     """`web.1.0jmk2z4ne5rd@h2` for the ids in the details of a line."""
 
-    def __init__(self, app: App, options: Mapping[str, bool]) -> None:
-        self._get = cache(app.client.get)  # many tasks have one node, and all one service
+    def __init__(self, app: App, options: Mapping[str, bool], *, of_service: bool) -> None:
+        self._client = app.client
+        self._known: dict[str, Any] = {}  # by path: many tasks have one node, and all one service
+        self._to_list = {"nodes", "tasks"} if of_service else set()
         self._options = options
         self.width = 0
 
@@ -147,6 +149,17 @@ class _Names:
         self.width = max(self.width, len(name))
         return name
 
+    def _get(self, kind: str, id_: str, **filters: list[str]) -> Any:
+        """For a service's log all of a *kind* are asked for at once: the leader may be far."""
+        path = f"/{kind}/{id_}"
+        if kind in self._to_list:
+            self._to_list.remove(kind)
+            for row in self._client.get(f"/{kind}", filters=filters or None):
+                self._known[f"/{kind}/{row['ID']}"] = row
+        if path not in self._known:
+            self._known[path] = self._client.get(path)
+        return self._known[path]
+
     def _resolve(self, task: str, part: str, details: dict[str, str]) -> str:
         node = details.get(f"{PREFIX}node.id", "")
         service = details.get(f"{PREFIX}service.id", "")
@@ -154,11 +167,11 @@ class _Names:
         slot = ""
         if not self._options.get("no_resolve"):
             try:
-                node_document = self._get(f"/nodes/{node}")
+                node_document = self._get("nodes", node)
                 node = node_document["Description"]["Hostname"]
-                task_document = self._get(f"/tasks/{task}")
+                task_document = self._get("tasks", task, service=[service])
                 slot = place_of(task_document)
-                service = self._get(f"/services/{service}")["Spec"]["Name"]
+                service = self._get("services", service)["Spec"]["Name"]
             except Refused:
                 pass  # it is gone by now: its id is what is left
         parts = [word for word in (service, slot, part) if word]

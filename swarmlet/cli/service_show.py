@@ -133,13 +133,13 @@ def show_tasks(
     no_resolve: bool,
 ) -> None:
     """Show the tasks of *names*, which are a service or a node each; also if some are not there."""
-    ids: list[str] = []
+    found: list[Any] = []
     try:
-        for_each(names, lambda name: ids.append(app.client.get(path_of(name))["ID"]))
+        for_each(names, lambda name: found.append(app.client.get(path_of(name))))
     finally:
-        if ids:
-            tasks = tasks_of(app, kind, ids, filters)
-            rows = task_rows(app, tasks, no_trunc=no_trunc, no_resolve=no_resolve)
+        if found:
+            tasks = tasks_of(app, kind, [one["ID"] for one in found], filters)
+            rows = task_rows(app, tasks, {kind: found}, no_trunc=no_trunc, no_resolve=no_resolve)
             show(rows, PS_COLUMNS, format_, quiet=quiet)
 
 
@@ -156,16 +156,28 @@ def tasks_of(app: App, kind: str, ids: list[str], filters: Any) -> list[Any]:
 
 
 def task_rows(
-    app: App, tasks: Sequence[Mapping[str, Any]], *, no_trunc: bool, no_resolve: bool
+    app: App,
+    tasks: Sequence[Mapping[str, Any]],
+    known: Mapping[str, list[Any]],
+    *,
+    no_trunc: bool,
+    no_resolve: bool,
 ) -> list[dict[str, str]]:
-    """Rows of tasks, by service and slot; the past of a slot hangs below its present."""
+    """Rows of tasks, by service and slot; the past of a slot hangs below its present.
+
+    *known*: under "service" or "node", those of the tasks if the caller has them already.
+    """
     names: dict[str, str] = {}
     nodes: dict[str, str] = {}
     if tasks and not no_resolve:
         ids = sorted({task["ServiceID"] for task in tasks})
         filters = {"id": ids} if len(ids) <= FILTER_IDS_MAX else None
-        names = {s["ID"]: s["Spec"]["Name"] for s in app.client.get("/services", filters=filters)}
-        nodes = {n["ID"]: n["Description"]["Hostname"] for n in app.client.get("/nodes")}
+        services = known.get("service") or app.client.get("/services", filters=filters)
+        names = {s["ID"]: s["Spec"]["Name"] for s in services}
+        nodes = {
+            n["ID"]: n["Description"]["Hostname"]
+            for n in known.get("node") or app.client.get("/nodes")
+        }
     # The younger of two tasks in a slot comes first.
     ordered = sorted(tasks, key=lambda task: str(task["CreatedAt"]), reverse=True)
 

@@ -90,9 +90,9 @@ def ps(
 
     swarmlet stack ps shop
     """
-    ids = [service["ID"] for service in _services(app, stack)]
-    tasks = tasks_of(app, "service", ids, filters)
-    rows = task_rows(app, tasks, no_trunc=no_trunc, no_resolve=no_resolve)
+    services = _services(app, stack)
+    tasks = tasks_of(app, "service", [service["ID"] for service in services], filters)
+    rows = task_rows(app, tasks, {"service": services}, no_trunc=no_trunc, no_resolve=no_resolve)
     show(rows, PS_COLUMNS, format_, quiet=quiet)
 
 

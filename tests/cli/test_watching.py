@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from swarmlet.api.client import Client
-from swarmlet.cli import watching
+from swarmlet.cli import service_logs, watching
 from swarmlet.cli.app import Failure
+from swarmlet.docker.loglines import PREFIX
 from swarmlet.model import TaskState
 from swarmlet.state import Draft
 from tests.api.fake import H2
@@ -96,6 +97,32 @@ def test_the_services_of_a_stack_are_verified_together(
         for name in NAMES
         for line in (f"Service k_{name}:", f"verify: Service k_{name} converged")
     ]
+
+
+def test_names_cost_no_question_for_each_task(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each takes two round trips where the leader is far."""
+    shell.type("swarmlet service create -d --no-resolve-image --name web --replicas 6 a")
+    asked, get = list[str](), Client.get
+
+    def note(client: Client, path: str, **query: Any) -> Any:
+        asked.append(path.split("/")[1])
+        return get(client, path, **query)
+
+    def print_log(client: Client, path: str, query: Any, show: Any, **_: Any) -> None:
+        for task in shell.fake.cluster.state.tasks.values():
+            ids = {"node": task.node, "service": task.service, "task": task.id}
+            details = ",".join(f"{PREFIX}{kind}.id={id_}" for kind, id_ in ids.items())
+            print(show([f"{details} hello".encode()])[0].decode())
+
+    monkeypatch.setattr(Client, "get", note)
+    monkeypatch.setattr(service_logs, "print_log", print_log)
+    assert shell.type("swarmlet service ps web")[1].count("web.") == 6
+    assert asked == ["services", "tasks", "nodes"]
+    asked.clear()
+    assert shell.type("swarmlet service logs web")[1].count("web.") == 6
+    assert asked == ["services", "nodes", "tasks", "services"]
 
 
 def test_more_services_than_one_question_takes_are_verified_in_turns(
