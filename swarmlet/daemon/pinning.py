@@ -12,6 +12,8 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from typing import TYPE_CHECKING
 
+import trio
+
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import (
@@ -24,7 +26,7 @@ from swarmlet.images.reference import NO_REGISTRY, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.control import Pinned
 from swarmlet.manager.errors import ControlError
-from swarmlet.model import Role, Table
+from swarmlet.model import NodeState, Role, Table
 
 if TYPE_CHECKING:
     from swarmlet.manager.leadership import Leadership
@@ -36,6 +38,8 @@ IMAGE_PATH = "task_template.container_spec.image"
 NO_IMAGE = "scratch:latest"
 #: Characters of a digest that are shown: `sha256:` and twelve digits.
 SHORT_DIGEST = 19
+#: Seconds for the only node with an image to open its next session, on a long line, too.
+RETURN_PATIENCE = 15.0
 
 
 class NoSuchImage(ControlError):
@@ -105,6 +109,9 @@ class ImagePinner:
         """What the swarm has of *name*. A new leader has yet to hear from the nodes."""
         if (leadership := self._leadership()) is not None:
             await leadership.hear_nodes(until=lambda: self._pushed(name))
+            with trio.move_on_after(RETURN_PATIENCE):
+                while not self._newest_here(self._own(image), name) and _returns(leadership, name):
+                    await leadership.observations.wait_beyond(leadership.observations.changes)
         return self._newest_here(self._own(image), name)
 
     def known(self, name: str) -> set[str]:
@@ -166,6 +173,13 @@ class ImagePinner:
             if digest in holders and parse(tagged).familiar == name:
                 at = service.image_at or service.spec_version_at or service.created_at
                 yield at, digest
+
+
+def _returns(leadership: Leadership, name: str) -> bool:
+    """Whether a node with an image *name* is between two sessions, as when it gets another role."""
+    nodes = leadership.store.state.nodes
+    away = leadership.observations.away_with(name)
+    return any(node in nodes and nodes[node].state is NodeState.READY for node in away)
 
 
 def _only(digests: set[str], name: str) -> str:

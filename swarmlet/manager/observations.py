@@ -27,6 +27,7 @@ class Observations:
         self._reported: set[NodeId] = set()
         self._acknowledged: dict[NodeId, int] = {}
         self._images: dict[NodeId, tuple[HeldImage, ...]] = {}
+        self._images_away: dict[NodeId, tuple[HeldImage, ...]] = {}  # of nodes without a session
         self._holders: Mapping[str, frozenset[NodeId]] | None = None  # None: to be worked out
         self._hosts: dict[NodeId, HostView] = {}
         self._connections: Mapping[NodeId, Connection] = {}
@@ -82,6 +83,7 @@ class Observations:
 
     def hold_images(self, node: NodeId, images: Iterable[HeldImage]) -> None:
         self._images[node] = tuple(images)
+        self._images_away.pop(node, None)
         self._holders = None
         self._change()
 
@@ -93,7 +95,7 @@ class Observations:
     def leave(self, node: NodeId) -> None:
         """The node's session ended; what it said last stays, for it is the last that is known."""
         self._acknowledged.pop(node, None)
-        self._images.pop(node, None)
+        self._images_away[node] = self._images.pop(node, ())
         self._holders = None
         self._change()
 
@@ -123,6 +125,7 @@ class Observations:
             self._copies = None
             self._acknowledged.pop(node, None)
             self._images.pop(node, None)
+            self._images_away.pop(node, None)
             self._holders = None
         for node in self._hosts.keys() - state.nodes.keys():
             del self._hosts[node]
@@ -138,6 +141,14 @@ class Observations:
                     holders.setdefault(image.digest, set()).add(node)
             self._holders = {digest: frozenset(nodes) for digest, nodes in holders.items()}
         return self._holders
+
+    def away_with(self, reference: str) -> list[NodeId]:
+        """The nodes that had an image of this name when their sessions ended."""
+        return [
+            node
+            for node, images in self._images_away.items()
+            if any(reference in image.references for image in images)
+        ]
 
     def images_named(self, reference: str) -> list[tuple[NodeId, HeldImage]]:
         """The nodes that have an image of this name, each with what it means there."""

@@ -200,6 +200,20 @@ async def test_a_new_leader_hears_the_nodes_before_it_tells_run_that_none_has_th
     assert [node.id for node in found.nodes] == ["n1"]
 
 
+async def test_the_only_node_with_an_image_is_waited_for_between_two_sessions(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    pinner, leadership = pinner_of(tmp_path, RegistryUnavailable("offline"))
+    hold(leadership, "n1", NEW, 6.0)
+    leadership.observations.leave(NodeId("n1"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(report_late, leadership)
+        assert (await pinner.pin(NAME, "")).image == f"{NAME}@{NEW}"
+    leadership.observations.leave(NodeId("n1"))
+    with pytest.raises(NoSuchImage):
+        await pinner.pin(NAME, "")
+
+
 async def test_a_node_that_never_reports_is_waited_for_once(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
