@@ -53,6 +53,8 @@ def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeI
     there, state = alive(), manager.store.state
     nodes = {row.facts.raft_server: row for row in state.nodes.values()}
     voters = status.configuration.all_voters()
+    if not voters:
+        return ""  # it has joined, and nothing of the log has come yet
     away, idle = [], []
     for server in voters:
         if server == status.server or (node := nodes.get(server)) is None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from swarmlet.daemon.quorum import lack_of_votes
+from unittest.mock import Mock
+
+from raft.messages import Configuration
+from swarmlet.daemon.quorum import lack_of_votes, missing_quorum
 
 
 def test_a_majority_lacks_nothing() -> None:
@@ -19,3 +22,10 @@ def test_managers_that_run_without_voting_count_with_those_that_are_away() -> No
 def test_the_key_is_named_only_if_it_can_help() -> None:
     assert "`swarmlet unlock`" in lack_of_votes(3, ["h2"], ["h3"], may_be_locked=True)
     assert "unlock" not in lack_of_votes(3, ["h2", "h3"], [], may_be_locked=True)
+
+
+def test_a_manager_that_has_no_log_yet_counts_no_votes() -> None:
+    manager = Mock()
+    manager.status.leader, manager.status.configuration = None, Configuration()
+    manager.store.state.nodes = {}
+    assert missing_quorum(manager, set) == ""

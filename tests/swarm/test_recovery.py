@@ -119,10 +119,23 @@ async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
         await voters(h1, 3)
         await s.create("web", "--constraint", "node.hostname==h3")
         (pid,) = h3.main_pids()
+        # With a damaged log it counts as missing, though gossip hears it.
+        await h2.stop_daemon()
         await h3.stop_daemon()
-        shutil.rmtree(h3.state_dir / "raft")
+        for segment in (h3.state_dir / "raft").glob("wal-*"):
+            segment.write_bytes(b"rot " * 1024)
         await h3.start_daemon()
         await h3.wait_ready()
+        await eventually(lambda: raft(h3), until=lambda state: "is damaged" in state["Fault"])
+        lacks = "h2 cannot be reached, and h3 takes no part"
+        await eventually(lambda: info(h1), until=lambda state: lacks in state["Error"])
+
+        await h3.stop_daemon()
+        shutil.rmtree(h3.state_dir / "raft")
+        for host in (h2, h3):
+            await host.start_daemon()
+        for host in (h2, h3):
+            await host.wait_ready()
         said = await eventually(lambda: info(h3), until=lambda state: state["Error"])
         assert "is gone" in said["Error"]
         assert "swarmlet node promote" in said["Error"]
