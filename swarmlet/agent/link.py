@@ -69,6 +69,8 @@ REDIRECTS_MAX = 3
 #: another role: without a farewell its tasks would be missed for half a minute. As long again
 #: for the leader to read the farewell.
 PARTING_PATIENCE = 2.0
+#: And on a long line: four for a manager that redirects, four for the leader, and its majority.
+PARTING_ROUND_TRIPS = 10
 #: Probes for the leader under way at once.
 PROBES_MAX = 16
 
@@ -157,10 +159,10 @@ class Link:
         self._moved.ring()
         self._dial_now.ring()
 
-    async def farewell(self, seconds: float) -> None:
+    async def farewell(self, seconds: float, round_trip: float = 0.0) -> None:
         """Close the session on purpose: back in *seconds*, or 0 for good, and none follows."""
         if not seconds:
-            with trio.move_on_after(PARTING_PATIENCE):
+            with trio.move_on_after(PARTING_PATIENCE + PARTING_ROUND_TRIPS * round_trip):
                 await self.wait_connected()
         self._has_parted = not seconds
         if self._stream is not None:
@@ -172,7 +174,7 @@ class Link:
         if not seconds:
             # The leader closes the session when it has read this. If we did so first, its next
             # write could fail and end the session with the farewell unread.
-            with trio.move_on_after(PARTING_PATIENCE):
+            with trio.move_on_after(PARTING_PATIENCE + 2 * round_trip):
                 while self.connected:
                     await self._changed.wait()
 

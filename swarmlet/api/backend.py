@@ -346,8 +346,15 @@ class LocalNode(Protocol):
         """Let this manager, which was restarted, take part again."""
         ...
 
-    async def dial_api(self, node: NodeId | None) -> trio.abc.Stream:
-        """Open an sl-api/1 stream to *node*, or to the leader. Raises Unavailable."""
+    async def dial_api(self, node: NodeId | None, *, looks: bool = False) -> trio.abc.Stream:
+        """Return an sl-api/1 stream for one call to *node*, or to the leader. Raises Unavailable.
+
+        *looks*: the call has no body and changes nothing, so it may be sent twice.
+        """
+        ...
+
+    def round_trip(self, node: NodeId | None) -> float:
+        """The seconds to *node*, or to the farthest manager, and back; 0 if that is not known."""
         ...
 
     @property

@@ -67,9 +67,10 @@ class Meter:
 
     async def _rows_of(self, node: NodeId) -> list[dict[str, Any]]:
         reason: object = "no answer"
-        with trio.move_on_after(NODE_SECONDS):
+        with trio.CancelScope() as patience:
             try:
-                stream = await self._dial(node)
+                stream = await self._dial(node)  # which has its own, by the length of the line
+                patience.deadline = trio.current_time() + NODE_SECONDS
                 status, said = await fetch(stream, "/swarmlet/stats", bytes_max=ANSWER_BYTES_MAX)
                 if status == 200:
                     return list(said)

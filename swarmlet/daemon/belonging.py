@@ -77,6 +77,8 @@ VOTE_PATIENCE = 15.0
 ROLE_PATIENCE = 15.0
 #: Seconds of these that a manager without a leader waits to hear that it was demoted.
 DEMOTION_PATIENCE = 5.0
+#: What long lines add to a change of role. A leader hands over first, and all find the next one.
+ROLE_ROUND_TRIPS = 24
 #: Writes to the disk what a node begins with.
 Preparation = Callable[[], Awaitable[tuple[Membership, Credentials, "Founding | None"]]]
 #: Seconds in which a starting node hears of the others: until then it reports none as away.
@@ -123,6 +125,7 @@ class Belonging:
         self._node_since = 0.0
         self._node_scope = trio.CancelScope()
         self._node_gone = trio.Event()
+        self._round_trip_before = 0.0
         self._changing = trio.Lock()  # one init, join or leave at a time
         self._pending = False
         self._excused_until = 0.0  # it changes its role, and is active though it has no session
@@ -413,7 +416,7 @@ class Belonging:
             logger.info("cluster joined cluster=%s node=%s", node.cluster_id, node.id)
         if node.manager is not None:
             # Whoever has joined a third manager may stop another one next.
-            with trio.move_on_after(VOTE_PATIENCE):
+            with trio.move_on_after(VOTE_PATIENCE + ROLE_ROUND_TRIPS * self._round_trip()):
                 await node.manager.wait_for_voters()
         return node.id
 
@@ -439,7 +442,7 @@ class Belonging:
                     "leave with --force; if it is the last manager, the cluster ends with it"
                 )
             if node is not None:
-                await node.leave()
+                await node.leave(self._round_trip())
                 await self._end()
             await end_tasks(self._supervisor)
             await self._network.leave()
@@ -486,14 +489,20 @@ class Belonging:
             finally:
                 await self._begin(membership, credentials, must_listen=False)
 
+    def _round_trip(self) -> float:
+        """To the managers. A life in another role has measured none at first."""
+        measured = self.node.calls.round_trip(None) if self.node is not None else 0.0
+        return max(measured, self._round_trip_before)
+
     # Another role.
 
     async def _wait_for_role(self) -> None:
         """A manager that was demoted a moment ago is a worker soon."""
-        with trio.move_on_after(ROLE_PATIENCE):
+        longer = ROLE_ROUND_TRIPS * self._round_trip()
+        with trio.move_on_after(ROLE_PATIENCE + longer):
             while (node := self.node) is not None and node.manager is not None:
                 gone = self._node_gone
-                with trio.move_on_after(DEMOTION_PATIENCE):
+                with trio.move_on_after(DEMOTION_PATIENCE + longer / 2):
                     await wait_any([partial(_hear_of_role, node), gone.wait])
                 if not gone.is_set() and not _is_changing_role(node):
                     return
@@ -513,6 +522,7 @@ class Belonging:
             membership, credentials = node.membership, node.credentials
             # The session ends on purpose: the node is not looking for its managers.
             until = self._excused_until = trio.current_time() + SESSION_PATIENCE
+            self._round_trip_before = node.calls.round_trip(None)
             await node.stop(back_in=BACK_IN)
             await self._end()
             logger.info("role changed role=%s", credentials.role)

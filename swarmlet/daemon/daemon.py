@@ -236,10 +236,13 @@ class Daemon:
         task = self.task_container(container)
         return {"name": task.name, "image": task.image} if task is not None else {}
 
-    async def dial_api(self, node: NodeId | None) -> trio.abc.Stream:
+    async def dial_api(self, node: NodeId | None, *, looks: bool = False) -> trio.abc.Stream:
         if self.node is None:
             raise Unavailable(NOT_IN_SWARM)
-        return await self.node.dial_api(node)
+        return await self.node.calls.dial(node, looks=looks)
+
+    def round_trip(self, node: NodeId | None) -> float:
+        return self.node.calls.round_trip(node) if self.node is not None else 0.0
 
     def _images_to_keep(self) -> set[Digest] | None:
         """None without a connection to a manager: only managers know what is needed."""

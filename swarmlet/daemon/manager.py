@@ -257,10 +257,11 @@ class Manager:
 
     async def has_leader(self) -> bool:
         """Whether one leads; in doubt, yes. The status misses a majority that was lost just now."""
+        patience = CONFIRM_SECONDS + 2 * max(self._round_trips(), default=0.0)
         with trio.move_on_after(CATCH_UP_PATIENCE):
             while (status := self.status) is not None and status.leader is not None:
                 with suppress(ReadTimedOut):
-                    await self.replica.read_index(timeout=CONFIRM_SECONDS)
+                    await self.replica.read_index(timeout=patience)
                     return True
             return False
         return True

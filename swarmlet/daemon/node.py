@@ -11,6 +11,7 @@ import logging
 import random
 import time
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -28,6 +29,7 @@ from swarmlet.api.calls.http import Respond, serve_stream
 from swarmlet.boundary import Boundary
 from swarmlet.codec import BadMessage
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
+from swarmlet.daemon.calling import Calls
 from swarmlet.daemon.config import (
     Membership,
     Settings,
@@ -38,14 +40,12 @@ from swarmlet.daemon.doors import Doors, open_doors
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.joining import open_journal
 from swarmlet.daemon.machine import machine_facts
-from swarmlet.daemon.quorum import why_no_leader
 from swarmlet.daemon.raftlog import see_to_log
 from swarmlet.daemon.removal import give_up_if_removed
 from swarmlet.daemon.roots import RootFollower
 from swarmlet.identity import ClusterClock, Credentials, Reason, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
-from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeFacts, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import BlobRequest, ManagerView, NodeView, Welcome
@@ -75,8 +75,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: Seconds to tell the others that this node leaves for good.
-FAREWELL_WITHIN = 10.0
+#: Seconds to tell the others that this node leaves for good, and round trips besides.
+FAREWELL_WITHIN, FAREWELL_ROUND_TRIPS = 10.0, 12
 #: Seconds for a stream to another node that a caller waits for.
 DIAL_WITHIN = 5.0
 #: How often the floor of time is written, at most: an idle disk stays idle.
@@ -134,6 +134,7 @@ class Node:
                 told=lambda: ToldNodes(self.agent.assignment.index, self.agent.find_node),
             ),
         )
+        self.calls = Calls(self, DIAL_WITHIN)
         self._may: Mapping[NodeId, Role] = {}  # who belongs to the cluster, as this node was told
         self.on_role: Callable[[], None] | None = None  # the certificate is for another role now
         self.gossip = NodeGossip(
@@ -266,6 +267,7 @@ class Node:
         """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            nursery.start_soon(self.calls.run)
             if must_listen:
                 doors = await open_doors(*self._listen, ipv6=":" in self.address)
                 await nursery.start(self._serve, doors)
@@ -357,14 +359,14 @@ class Node:
         await self.agent.link.farewell(back_in)
         self._write_floor()
 
-    async def leave(self) -> None:
+    async def leave(self, round_trip: float = 0.0) -> None:
         """Leave the cluster for good: the others are told, then containers and network go.
 
         The tasks have others in their places elsewhere, however long they take to end here.
         """
-        with trio.move_on_after(FAREWELL_WITHIN):
+        with trio.move_on_after(FAREWELL_WITHIN + FAREWELL_ROUND_TRIPS * round_trip):
             await self.gossip.leave()
-            await self.agent.link.farewell(0.0)
+            await self.agent.link.farewell(0.0, round_trip)
         await self.agent.worker.stop_all()
 
     def close(self) -> None:
@@ -410,7 +412,7 @@ class Node:
             round_trips=self.gossip.round_trips,
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.pin,
-            dial_api=self.dial_api,
+            dial_api=partial(self.calls.dial, looks=True),
             boundary=self._boundary,
             rng=self._rng,
         )
@@ -555,29 +557,6 @@ class Node:
         leader = self.leader
         known = sorted(self.managers(), key=lambda m: m.node != leader)
         return [ManagerAddress((m.address, m.port), m.node) for m in known]
-
-    async def dial_api(self, node: NodeId | None) -> TlsStream:
-        """Open an sl-api/1 stream to *node*, or to the leader (None). Raises Unavailable."""
-        target = node or self.leader
-        if target is None:
-            why = why_no_leader(self.manager, self.gossip.alive)
-            raise Unavailable(f"The swarm does not have a leader; {why}")
-        view = self.agent.find_node(target)
-        state = self._state()
-        if state is not None and target in state.nodes:
-            facts = state.nodes[target].facts
-            where = (facts.address, facts.port)
-        elif view is not None:
-            where = (view.address, view.port)
-        else:
-            raise Unavailable(f"the address of node {target} is not known here yet; try again")
-        try:
-            _, stream = await self.transport.connect_raw(
-                where, Protocol.API, node=target, within=DIAL_WITHIN
-            )
-        except OSError as exc:
-            raise Unavailable(f"node {target} cannot be reached: {exc}") from exc
-        return stream
 
     async def _serve_api(self, peer: Peer, stream: TlsStream) -> None:
         assert peer.node is not None

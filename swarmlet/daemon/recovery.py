@@ -16,7 +16,7 @@ from raft import boot, repair
 from raft.scan import LogMissing
 from raft.walframes import Keys
 from swarmlet.api.backend import ELECTION_SECONDS
-from swarmlet.api.calls.upstream import Broken, fetch
+from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.cluster.recovery import read_state
 from swarmlet.api.raftstate import OtherManager, RaftPeer, RaftState, Survey
 from swarmlet.codec import pack
@@ -152,8 +152,8 @@ class NodeRecovery:
             into.append(OtherManager(name=name, address=address, state=state))
 
     async def _fetch(self, node: Node, id_: NodeId) -> RaftState:
-        with trio.move_on_after(ASK_SECONDS):
-            stream = await node.dial_api(id_)
+        with trio.move_on_after(ASK_SECONDS + CALL_ROUND_TRIPS * node.calls.round_trip(id_)):
+            stream = await node.calls.dial(id_, looks=True)
             status, document = await fetch(stream, "/swarmlet/raft", bytes_max=ANSWER_BYTES_MAX)
             if status != 200:
                 raise ValueError(str(document.get("message", status)))

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import trio
 
-from swarmlet.api.calls.upstream import Broken, fetch
+from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.sharing import Shared, read_shared_untrusted
 from swarmlet.images.errors import BadReference
 from swarmlet.images.reference import parse_reference
@@ -95,9 +95,9 @@ class NodeSharing:
 
     async def _ask_leader(self, node: Node, name: str) -> Shared | None:
         target = f"/swarmlet/images/{quote(name)}"
-        with trio.move_on_after(LOOKUP_SECONDS):
+        with trio.move_on_after(LOOKUP_SECONDS + CALL_ROUND_TRIPS * node.calls.round_trip(None)):
             try:
-                leader = await node.dial_api(None)
+                leader = await node.calls.dial(None, looks=True)
                 status, document = await fetch(leader, target, bytes_max=LOOKUP_BYTES_MAX)
             except (ControlError, OSError, Broken):
                 return None

@@ -154,8 +154,9 @@ async def test_a_few_reports_go_at_once_and_many_together(autojump_clock: MockCl
     assert sum(count for _, count in heard) == 500
 
 
+@pytest.mark.parametrize("round_trip", [0.0, 1.5])
 async def test_who_leaves_before_its_session_is_open_says_farewell(
-    autojump_clock: MockClock,
+    autojump_clock: MockClock, round_trip: float
 ) -> None:
     managers = Managers()
     link = make_link(managers, dict, [LEADER])
@@ -163,8 +164,8 @@ async def test_who_leaves_before_its_session_is_open_says_farewell(
         nursery.start_soon(link.run)
         _, stream = await managers.next()
         assert isinstance(await stream.receive(), Hello)
-        nursery.start_soon(link.farewell, 0.0)
-        await trio.sleep(1)
+        nursery.start_soon(link.farewell, 0.0, round_trip)
+        await trio.sleep(1 + 8 * round_trip)
         await stream.send(WELCOME)
         message: Any = None
         while not isinstance(message, Farewell):

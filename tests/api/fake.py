@@ -274,7 +274,12 @@ class FakeNode:
             raise BadRequest("this is not the unlock key of this manager")
         self.status = status_of(self.status.node_id)
 
-    async def dial_api(self, node: NodeId | None) -> trio.abc.HalfCloseableStream:
+    def round_trip(self, node: NodeId | None) -> float:
+        return 0.0
+
+    async def dial_api(
+        self, node: NodeId | None, *, looks: bool = False
+    ) -> trio.abc.HalfCloseableStream:
         await trio.lowlevel.checkpoint()
         target = H1 if node is None else node
         if target in self._fake.unreachable:

@@ -91,7 +91,7 @@ async def test_leader_that_loses_its_power_while_it_is_dialled(
     follower = api.fake.nodes[H2]
     dial, patience = follower.dial_api, [0.0, 5.0]
 
-    async def dial_api(node: NodeId | None) -> trio.abc.HalfCloseableStream:
+    async def dial_api(node: NodeId | None, looks: bool) -> trio.abc.HalfCloseableStream:
         if patience:
             await trio.sleep(patience.pop(0))
             raise Unavailable("the leader cannot be reached")

@@ -6,6 +6,9 @@ cannot be reached the client sees why, and whether the change that it asked for 
 
 from __future__ import annotations
 
+from contextlib import suppress
+from typing import Any
+
 import trio
 
 from swarmlet.api.backend import ELECTION_SECONDS, LocalNode
@@ -22,8 +25,16 @@ from swarmlet.api.calls.exchange import (
     values_of,
 )
 from swarmlet.api.calls.once import Tries
-from swarmlet.api.calls.upstream import FORWARDED, Broken, Head, Upstream, end_to_end
-from swarmlet.manager.errors import Unavailable, Unclear
+from swarmlet.api.calls.upstream import (
+    CALL_ROUND_TRIPS,
+    FORWARDED,
+    Broken,
+    Head,
+    Upstream,
+    end_to_end,
+    fetch,
+)
+from swarmlet.manager.errors import ControlError, Unavailable, Unclear
 from swarmlet.model import NodeId
 from swarmlet.numerals import is_number
 from swarmlet.streams.splicing import splice
@@ -31,6 +42,8 @@ from swarmlet.streams.splicing import splice
 #: How long a leader is waited for where no majority is known to elect one, and
 #: the pause between two tries.
 RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.25
+#: What long lines add to an election: its timeout, its two rounds, and the first entry.
+ELECTION_ROUND_TRIPS = 12
 #: Leaders that may be lost while one request waits.
 BREAKS_MAX = 3
 #: The leader's time to answer: it waits for the managers to agree.
@@ -64,14 +77,19 @@ async def forward(
     whom = "the leader" if to is None else f"node {to}"
     patience = ANSWER_SECONDS if to is None else NODE_ANSWER_SECONDS
     deadline = trio.current_time() + (RETRY_SECONDS if to is None else 0.0)
-    elected_by = trio.current_time() + ELECTION_SECONDS
+    elected_by = (
+        trio.current_time() + ELECTION_SECONDS + ELECTION_ROUND_TRIPS * node.round_trip(None)
+    )
     repeatable, breaks, unreached = tries is not None or _only_looks(request), 0, False
+    looks = _only_looks(request) and not {"content-length", "transfer-encoding"} & {
+        *request.headers
+    }
     while True:
         if tries is not None:
             request = await tries.next()
         began = trio.current_time()
         try:
-            upstream = Upstream(await node.dial_api(to))
+            upstream = Upstream(await node.dial_api(to, looks=looks))
         except Unavailable as exc:
             if to is None and not unreached and trio.current_time() - began > RETRY_SECONDS / 2:
                 # A leader that lost its power costs the whole patience of one try. Not always of
@@ -111,6 +129,21 @@ async def forward(
             raise
         await upstream.aclose()
         await trio.sleep(RETRY_PAUSE)
+
+
+async def look_at_leader(
+    node: LocalNode, target: str, *, seconds: float, bytes_max: int
+) -> tuple[int, Any]:
+    """Return the leader's status and document for *target*, or 0 and None if it gives none in time.
+
+    *seconds* is the time that it has on a LAN.
+    """
+    with (
+        suppress(ControlError, OSError, Broken),
+        trio.move_on_after(seconds + CALL_ROUND_TRIPS * node.round_trip(None)),
+    ):
+        return await fetch(await node.dial_api(None, looks=True), target, bytes_max=bytes_max)
+    return 0, None
 
 
 class _AnswerLost(Exception):

@@ -1,10 +1,11 @@
-"""HTTP/1.1 to another node's API over an sl-api/1 stream: one request a stream.
+"""HTTP/1.1 to another node's API over an sl-api/1 stream: one request at a time.
 
 What comes back is data from a peer: any way of breaking HTTP ends in Broken.
 """
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -19,6 +20,10 @@ from swarmlet.quickclass import dataclass
 
 #: The header of a forwarded request: the id of the node that forwarded it.
 FORWARDED = "swarmlet-forwarded"
+
+#: What a call may take: three for a connection, one itself, one for the leader to ask a majority,
+#: and some for a packet that is lost.
+CALL_ROUND_TRIPS = 8
 
 #: Headers of one hop only (RFC 9110, 7.6.1); the next hop makes its own.
 HOP_HEADERS = {
@@ -51,12 +56,21 @@ class Head:
     is_upgraded: bool = False
 
 
+class Reusable(trio.abc.HalfCloseableStream):
+    """A stream whose owner has a use for it after the call (kept.py)."""
+
+    @abstractmethod
+    def give_back(self) -> None:
+        """The call is over and nothing of it is left to read. aclose() does nothing from now on."""
+
+
 class Upstream:
     """One request to another node. Used by one task at a time; close it with aclose()."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._wire = ClientStream(stream)
         self._is_sent = False  # all of the request
+        self._status = 0
 
     async def request(
         self,
@@ -120,6 +134,7 @@ class Upstream:
         """Raises Unanswered."""
         with _breaking(Unanswered):
             answer = await self._wire.receive_head()
+        self._status = answer.status_code
         is_upgraded = isinstance(answer, h11.InformationalResponse)
         return Head(answer.status_code, read_headers(answer), is_upgraded=is_upgraded)
 
@@ -148,7 +163,12 @@ class Upstream:
         return RawStream(self._wire.stream, leftover)
 
     async def aclose(self) -> None:
-        await trio.aclose_forcefully(self._wire.stream)
+        stream, (leftover, _) = self._wire.stream, self._wire.protocol.trailing_data
+        # A connection keeps the role with which it was admitted: a new one may not be refused.
+        is_good = not leftover and self._status != 403
+        if isinstance(stream, Reusable) and is_good and self.begin_again():
+            stream.give_back()
+        await trio.aclose_forcefully(stream)
 
 
 @contextmanager

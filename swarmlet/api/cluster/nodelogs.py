@@ -177,7 +177,7 @@ class NodeLogs:
     async def _connect(self, node: NodeId, link: _Link) -> None:
         patience = self._patience(node)
         try:
-            async with aclosing(Upstream(await self._own.dial_api(node))) as upstream:
+            async with aclosing(Upstream(await self._own.dial_api(node, looks=True))) as upstream:
                 with trio.fail_after(patience):
                     target = f"/swarmlet/logs?beats={int(not self._follow)}"
                     head = await upstream.request("GET", target, upgrade=True)
@@ -196,7 +196,7 @@ class NodeLogs:
     ) -> AsyncGenerator[bytes, None]:
         patience = self._patience(node)
         try:
-            async with aclosing(Upstream(await self._own.dial_api(node))) as upstream:
+            async with aclosing(Upstream(await self._own.dial_api(node, looks=True))) as upstream:
                 with trio.fail_after(patience):
                     target = f"/swarmlet/tasks/{id_}/logs?{write_query(options)}"
                     head = await upstream.request("GET", target)

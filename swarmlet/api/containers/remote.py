@@ -12,16 +12,13 @@ import re
 from dataclasses import replace
 from urllib.parse import quote
 
-import trio
-
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.backend import LocalState
 from swarmlet.api.calls.call import Call, Handler
 from swarmlet.api.calls.exchange import Answer, ApiError, Response
-from swarmlet.api.calls.proxy import forward
-from swarmlet.api.calls.upstream import FORWARDED, Broken, fetch
+from swarmlet.api.calls.proxy import forward, look_at_leader
+from swarmlet.api.calls.upstream import FORWARDED
 from swarmlet.api.containers.found import find_container
-from swarmlet.manager.errors import ControlError
 from swarmlet.model import NodeId, Role
 
 #: The leader's time to say where a container is.
@@ -82,14 +79,11 @@ async def _ask_where(call: Call, reference: str) -> tuple[NodeId, str] | None:
 
 async def _ask_leader(call: Call, reference: str) -> dict[str, str] | None:
     target = f"/swarmlet/containers/{quote(reference, safe='')}"
-    with trio.move_on_after(LOOKUP_SECONDS):
-        try:
-            leader = await call.node.dial_api(None)
-            status, document = await fetch(leader, target, bytes_max=LOOKUP_BYTES_MAX)
-        except (ControlError, OSError, Broken):
-            return None
-        if status == 400:
-            raise ApiError(400, str(document.get("message", "")))
-        if status == 200 and isinstance(document, dict):
-            return {name: str(document.get(name, "")) for name in ("Node", "Container")}
+    status, document = await look_at_leader(
+        call.node, target, seconds=LOOKUP_SECONDS, bytes_max=LOOKUP_BYTES_MAX
+    )
+    if status == 400:
+        raise ApiError(400, str(document.get("message", "")))
+    if status == 200 and isinstance(document, dict):
+        return {name: str(document.get(name, "")) for name in ("Node", "Container")}
     return None

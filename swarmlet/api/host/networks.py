@@ -13,8 +13,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-import trio
-
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.errors import NoSuch
@@ -39,9 +37,9 @@ from swarmlet.api.calls.filters import (
     wants_true,
     with_pattern,
 )
+from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
-from swarmlet.api.calls.upstream import Broken, fetch
 from swarmlet.api.containers.found import Found, all_containers, find_container
 from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint
@@ -62,7 +60,7 @@ from swarmlet.api.convert.standalone_network import (
 )
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.errors import Conflicting, ControlError, NotFound
+from swarmlet.manager.errors import Conflicting, NotFound
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
 
@@ -109,15 +107,10 @@ async def _rows_of_cluster(call: Call) -> list[dict[str, Any]]:
         found: list[dict[str, Any]] = json.loads(answer.body)
         return found
     _, _, query = call.request.target.partition("?")
-    with trio.move_on_after(LEADER_SECONDS):
-        try:
-            leader = await node.dial_api(None)
-            status, document = await fetch(leader, f"/networks?{query}", bytes_max=LEADER_BYTES_MAX)
-        except (ControlError, OSError, Broken):
-            return []
-        if status == 200 and isinstance(document, list):
-            return document
-    return []
+    status, document = await look_at_leader(
+        node, f"/networks?{query}", seconds=LEADER_SECONDS, bytes_max=LEADER_BYTES_MAX
+    )
+    return document if status == 200 and isinstance(document, list) else []
 
 
 def _built_in(node: LocalNode, name: str) -> dict[str, Any]:

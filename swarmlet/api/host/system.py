@@ -35,9 +35,9 @@ from swarmlet.api.calls.filters import (
     matches_prefix,
     parse_filters,
 )
+from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import API_VERSION, API_VERSION_MIN
-from swarmlet.api.calls.upstream import Broken, fetch
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.docker.times import timestamp
@@ -311,14 +311,11 @@ async def _summary(node: LocalNode, here: LocalStatus) -> dict[str, Any]:
 
 
 async def _ask_leader(node: LocalNode) -> dict[str, Any] | None:
-    with trio.move_on_after(SUMMARY_SECONDS):
-        try:
-            leader = await node.dial_api(None)
-            status, document = await fetch(leader, "/swarmlet/cluster", bytes_max=SUMMARY_BYTES_MAX)
-        except (ControlError, OSError, Broken):
-            return None
-        if status == 200 and isinstance(document, dict) and "Cluster" in document:
-            return document
+    status, document = await look_at_leader(
+        node, "/swarmlet/cluster", seconds=SUMMARY_SECONDS, bytes_max=SUMMARY_BYTES_MAX
+    )
+    if status == 200 and isinstance(document, dict) and "Cluster" in document:
+        return document
     return None
 
 

@@ -1,0 +1,55 @@
+"""How this node calls the API of others: where they are, and how far."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarmlet.api.calls.kept import Kept, Way
+from swarmlet.daemon.quorum import why_no_leader
+from swarmlet.manager.errors import Unavailable
+from swarmlet.model import NodeId
+from swarmlet.streams.tls import TlsStream
+from swarmlet.transport import Protocol
+
+if TYPE_CHECKING:
+    from swarmlet.daemon.node import Node
+
+
+class Calls(Kept):
+    """Those of *node*; a connection may take *within* seconds on a LAN."""
+
+    def __init__(self, node: Node, within: float) -> None:
+        super().__init__(self._way_to, self._open)
+        self._node = node
+        self._within = within
+
+    def round_trip(self, to: NodeId | None) -> float:
+        """The seconds to a node and back; 0 if that is not known.
+
+        For the leader (None), those to the farthest manager: it may ask that one, or be it next.
+        """
+        node = self._node
+        nodes = [to] if to else [node.leader, *(manager.node for manager in node.managers())]
+        return max((node.transport.round_trip(one) for one in nodes if one), default=0.0)
+
+    def _way_to(self, to: NodeId | None) -> Way:
+        node = self._node
+        target = to or node.leader
+        if target is None:
+            why = why_no_leader(node.manager, node.gossip.alive)
+            raise Unavailable(f"The swarm does not have a leader; {why}")
+        row = node.manager.store.state.nodes.get(target) if node.manager is not None else None
+        place = row.facts if row is not None else node.agent.find_node(target)
+        if place is None:
+            raise Unavailable(f"the address of node {target} is not known here yet; try again")
+        own = node.credentials
+        return Way(target, (place.address, place.port), (own.certificate, own.trust, node.address))
+
+    async def _open(self, way: Way) -> TlsStream:
+        try:
+            _, stream = await self._node.transport.connect_raw(
+                way.address, Protocol.API, node=way.node, within=self._within
+            )
+        except OSError as exc:
+            raise Unavailable(f"node {way.node} cannot be reached: {exc}") from exc
+        return stream
