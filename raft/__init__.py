@@ -30,6 +30,7 @@ The files, from the inside out
     values                                                       ... and how its values are made
     outline log                                                  the log, as far as it is in memory
     comparing replication heartbeats elections core              the core: pure, no clock, no I/O
+    distances                                                    ... and its timeout on long lines
     frames records places                                        what the disk holds, and where
     disk wal scan snapshots boot repair                          the disk, for one worker thread
     kernelsync                                                   ... or, to sync a file, for none

@@ -149,6 +149,7 @@ PURE = {
     "raft/outline.py",
     "raft/places.py",
     "raft/quorum.py",
+    "raft/distances.py",
     "raft/membership.py",
     "raft/config.py",
     "raft/progress.py",

@@ -158,7 +158,7 @@ def tasks_of(app: App, kind: str, ids: list[str], filters: Any) -> list[Any]:
 def task_rows(
     app: App,
     tasks: Sequence[Mapping[str, Any]],
-    known: Mapping[str, list[Any]],
+    known: Mapping[str, list[Any]] | None = None,
     *,
     no_trunc: bool,
     no_resolve: bool,
@@ -167,6 +167,7 @@ def task_rows(
 
     *known*: under "service" or "node", those of the tasks if the caller has them already.
     """
+    known = known or {}
     names: dict[str, str] = {}
     nodes: dict[str, str] = {}
     if tasks and not no_resolve:

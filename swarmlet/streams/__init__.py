@@ -10,6 +10,7 @@ The life of a connection
     splicing.py   carries bytes between it and another one until both have ended
     outlet.py     writes to it for several tasks, any of which may be cancelled
     hangups.py    notices that the other end has closed it, while all is quiet
+    tcpinfo.py    asks the kernel how far the other end is
     addresses.py  writes where it goes as text
 
 What always holds

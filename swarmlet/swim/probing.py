@@ -135,7 +135,7 @@ class Prober:
         config: Config,
         rng: random.Random,
         sequences: Iterator[int],
-        round_trip: Callable[[ShortId], float],
+        round_trip: Callable[[ShortId], float] = lambda member: 0.0,
     ) -> None:
         self._round_trip = round_trip
         self._table = table

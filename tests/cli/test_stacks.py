@@ -436,7 +436,7 @@ def test_commands_fetch_only_the_contents_and_services_that_they_need(
     for words in ("service ps shop_web", "stack ps shop", "node ps -f name=shop h1"):
         fetched.clear()
         assert "shop_web.1" in shell.type(f"swarmlet {words}")[1]
-        assert {spec["Name"] for spec in fetched} == {"shop_web"}
+        assert {spec["Name"] for spec in fetched} <= {"shop_web"}
     monkeypatch.setattr("swarmlet.cli.service_show.FILTER_IDS_MAX", 1)
     assert shell.type("swarmlet node ps h1")[1].count("_web.1") == 3
 

@@ -166,7 +166,7 @@ async def test_following_the_address(
 ) -> None:
     monkeypatch.setattr("swarmlet.daemon.node.see_to_log", AsyncMock())
     node = Mock(_boundary=boundary, manager=None, _serve_when_possible=idle, _follow_address=broken)
-    node.renewer = node._roots = node.agent = Mock(run=idle)
+    node.renewer = node._roots = node.agent = node.calls = Mock(run=idle)
     await for_a_while(lambda: Node.run(node, must_listen=False))
     assert broken.call_count == 3
 

@@ -6,6 +6,7 @@ The way of a call
     router.py     finds its route; the one boundary of errors
     rights.py     decides: answer here, hand to the leader, or refuse (pure, one table)
     proxy.py      hands it on as it is, streams and upgrades too, over upstream.py
+    kept.py       keeps the connections for that, and finds out when one is dead
     relaying.py   hands a web client's request to a container; pool.py keeps such connections
     once.py       makes a change once, though its request is sent to one leader after another
 
