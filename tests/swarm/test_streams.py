@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from swarmlet.api.calls.kept import KEPT_PER_NODE_MAX
 from tests.lab import Host, eventually
 from tests.swarm.cluster import swarm
 
@@ -62,11 +63,15 @@ async def test_input_ends_and_clients_may_go(place: int) -> None:
         for child in ("sleep 1000", "while echo; do sleep 0.01; done", "yes"):
             await shell(h1, f"docker exec db.1 sh -c '{child} &' > /dev/null")
 
-        await shell(h1, "timeout -s KILL 1 docker attach --no-stdin db.1; true")
+        # Of each kind more than the connections that are kept for the next call.
+        leaving = ["attach --no-stdin db.1", "exec db.1 sleep 1000"] * (KEPT_PER_NODE_MAX + 1)
+        await shell(h1, "".join(f"timeout -s KILL 2 docker {one} & " for one in leaving) + "wait")
         begun = "docker exec db.1 test -e /tmp/begun"
         await kill_client(h1, f"docker exec db.1 sh -c '{MIGRATE}'", once=begun)
         for host, count in zip(s.hosts, at_rest, strict=True):
-            await eventually(partial(connections_of, host), until=count.__ge__)
+            await eventually(
+                partial(connections_of, host), until=(count + place * KEPT_PER_NODE_MAX).__ge__
+            )
 
         # The command goes on, and its end is told.
         await h1.run("docker", "exec", "db.1", "touch", "/tmp/go")
