@@ -12,7 +12,6 @@ from overlay.publishing import onward_rules
 from overlay.retirement import survivors
 from overlay.sockets import Socket
 from overlay.topology import Listener, Protocol, Redirect
-from swarmlet.agent import sixservers
 from swarmlet.agent.sixservers import PAUSE_MAX, Place, SixServers, served
 from tests.agent.test_sixports import GATEWAY, PORT, topology
 
@@ -46,13 +45,15 @@ def test_the_sockets_at_a_port_decide(sockets, before, after) -> None:
 
 
 async def test_servers_are_found_soon_and_looked_at_seldom(monkeypatch, autojump_clock) -> None:
-    sockets, looks, changes = [], [], []
+    sockets: list[Socket] = []
+    looks: list[float] = []
+    changes: list[float] = []
 
     async def look(*_):
         looks.append(trio.current_time())
         return sockets
 
-    monkeypatch.setattr(sixservers.trio.to_thread, "run_sync", look)
+    monkeypatch.setattr(trio.to_thread, "run_sync", look)
     plain = topology(PORT)
     sandbox = replace(plain.sandboxes[0], gateway=replace(GATEWAY, address_ipv6=OWN))
     dual = replace(plain, sandboxes=(sandbox,), gateway_ipv6=IPv6Network("fd00:30::/64"))
