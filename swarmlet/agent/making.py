@@ -30,6 +30,7 @@ from swarmlet.model import HOST_NETWORK, Desired, PortConfig
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
+from swarmlet.waiting import FairTurns
 
 logger = logging.getLogger(__name__)
 
@@ -53,13 +54,16 @@ class Making:
         self._network = network
         self._assignment = assignment
         self._choosing = trio.Lock()
+        # One thread: with many, the loop would wait for Python's lock behind each of them.
+        self._templating = FairTurns(1)
         self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
 
     async def fill_in(self, task: TaskAssignment) -> TaskAssignment:
         """With the task's words in its templates. Raises UnusableTemplate."""
         if not templates.has_templates(task.template):
             return task
-        return await trio.to_thread.run_sync(self._filling(task))
+        async with self._templating.take(task.service):
+            return await trio.to_thread.run_sync(self._filling(task))
 
     def _filling(self, task: TaskAssignment) -> Callable[[], TaskAssignment]:
         on_host = task.template.network_mode == HOST_NETWORK
@@ -181,9 +185,11 @@ class Making:
         wanted += [(Kind.CONFIG, reference.id) for reference in container.configs]
         found = [assignment.find(kind, id_, PayloadView) for kind, id_ in wanted]
         payloads = {payload.id: payload for payload in found if payload is not None}
-        if any(payload.is_template for payload in payloads.values()):
-            return await trio.to_thread.run_sync(templates.contents, task, self._place, payloads)
-        return templates.contents(task, self._place, payloads)
+        fill = partial(templates.contents, task, self._place, payloads)
+        if not any(payload.is_template for payload in payloads.values()):
+            return fill()
+        async with self._templating.take(task.service):
+            return await trio.to_thread.run_sync(fill)
 
     def _address_of(self, task: TaskAssignment) -> str:
         """The address of the task's own name: on the first network that is not the ingress."""
