@@ -7,6 +7,7 @@ its loopback: the kernel's own for NFS, and Samba.
 from __future__ import annotations
 
 import os
+from functools import partial
 
 import pytest
 
@@ -47,6 +48,11 @@ printf 'plain\nplain\n' | smbpasswd -s -a host
 mkdir /mnt/nfs /mnt/cifs
 mount -t nfs -o vers=4 nas.lan:/ /mnt/nfs
 mount -t cifs -o username=host,password=plain //127.0.0.1/data /mnt/cifs
+"""
+MOUNT_SQUASHED = r"""
+install -d -o 1234 -g 1234 -m 700 /var/tmp/served/own
+exportfs -i -o rw,root_squash,insecure,fsid=0 127.0.0.1:/var/tmp/served
+mount -t nfs -o vers=4 nas.lan:/ /mnt/nfs
 """
 CREATE = ("volume", "create", "--driver", "local")
 NFS = ("--opt", "type=nfs", "--opt", "device=:/", "--opt")
@@ -94,6 +100,18 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
             said = await run("docker", "run", "--rm", *binds, "busybox", "sh", "-ec", script)
             assert said.splitlines() == ["kept", "bound", "touch: /ro/no: Read-only file system"]
             await run("umount", folder)
+
+        # A task writes there, too. As most servers are set up, root is nobody on them.
+        await run("sh", "-ec", MOUNT_SQUASHED)
+        for name, user, source in (("root", "0", ""), ("own", "1234", "/own")):
+            options = f"--name={name}", f"--user={user}", "--detach", "--stop-signal=KILL"
+            bind = "--mount", f"type=bind,source=/mnt/nfs{source},target=/d", "--workdir=/d"
+            script = f"touch {name}; stat -c %u {name}; sleep 1000"
+            await run("docker", "service", "create", *options, *bind, "busybox", "sh", "-c", script)
+            said = await eventually(partial(run, *logs[:-1], name), within=PATIENCE, until=bool)
+            assert said.split() == ["65534" if name == "root" else user]
+            await run("docker", "service", "rm", name)
+        await run("umount", "--lazy", "/mnt/nfs")
 
         # A server that says nothing holds up who needs it, and nobody else.
         await run("docker", *CREATE, *NFS, "o=addr=127.0.0.9,nfsvers=4", "silent")
