@@ -105,7 +105,7 @@ async def test_a_broken_hop_is_waited_for_once_for_all_networks_and_ports(
         await trio.sleep(3)
         return False
 
-    async def connect(_, port):
+    async def connect(_, port, **__):
         if port == 7947:
             return ""
         await trio.sleep(3)

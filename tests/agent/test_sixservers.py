@@ -14,6 +14,7 @@ from overlay.sockets import Socket
 from overlay.topology import Listener, Protocol, Redirect
 from swarmlet.agent.sixservers import PAUSE_MAX, Place, SixServers, served
 from tests.agent.test_sixports import GATEWAY, PORT, topology
+from tests.doubles import do_without_threads
 
 OWN = IPv6Address("fd00:30::2")
 WEB = Protocol.TCP, PORT.target_port
@@ -49,11 +50,12 @@ async def test_servers_are_found_soon_and_looked_at_seldom(monkeypatch, autojump
     looks: list[float] = []
     changes: list[float] = []
 
-    async def look(*_):
+    def look(*_):
         looks.append(trio.current_time())
         return sockets
 
-    monkeypatch.setattr(trio.to_thread, "run_sync", look)
+    do_without_threads(monkeypatch)
+    monkeypatch.setattr("swarmlet.agent.sixservers.run_in_netns", look)
     plain = topology(PORT)
     sandbox = replace(plain.sandboxes[0], gateway=replace(GATEWAY, address_ipv6=OWN))
     dual = replace(plain, sandboxes=(sandbox,), gateway_ipv6=IPv6Network("fd00:30::/64"))

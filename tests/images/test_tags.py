@@ -11,12 +11,14 @@ from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import MIRROR_PATIENCE
 from swarmlet.images.tags import REGISTRY_PATIENCE, REMEMBERED, Tags
+from tests.doubles import do_without_threads
 
 
 @pytest.mark.parametrize("mirrors", [0, 1])
 async def test_a_registry_that_hangs_is_waited_for_once(
-    autojump_clock: MockClock, mirrors: int
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, mirrors: int
 ) -> None:
+    do_without_threads(monkeypatch)
     asked = 0
 
     async def hang(stream: trio.SocketStream) -> None:
