@@ -336,6 +336,11 @@ async def test_uninstall_keeps_the_state_and_what_is_not_ours(host: Host) -> Non
 async def test_uninstall_leaves_what_others_have_in_its_folders_and_its_cgroup(host: Host) -> None:
     state, shared = host.state_dir, f"{host.cgroup_parent}/system.slice"
     script = f"""set -e
+    mkdir /run/netns
+    mount -t tmpfs tmpfs /run/netns
+    mkdir /run/netns/below
+    mount -t tmpfs tmpfs /run/netns/below
+    mount -t tmpfs tmpfs /run
     mkdir -p {state}/photos {state}/volumes/shop {state}/containers/one /run/user /run/leeway
     mount -t tmpfs tmpfs /run/user
     touch {state}/photos/cat {state}/.node.json.new /run/user/bus /run/zygote.log

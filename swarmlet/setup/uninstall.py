@@ -408,10 +408,19 @@ def remove_cgroups(places: Places, report: Report) -> list[str]:
 def mounts_below(places: Places) -> list[str]:
     """Mount points within our entries, the newest first.
 
-    Not the two folders themselves: a disk that the user mounted there is the user's.
+    Not the two folders themselves: a disk that the user mounted there is the user's. Nor what lies
+    covered under such a disk, where no path leads.
     """
-    ours, mounts = all_entries(places), reversed(mounts_in(read_mountinfo()))
-    return [one.target for one in mounts if is_within(one.target, ours)]
+    ours, mounts = all_entries(places), mounts_in(read_mountinfo())
+    covers = {(one.parent, one.target) for one in mounts if not is_within(one.target, ours)}
+    covered: set[str] = set()
+    for one in mounts:
+        # A mount on the root covers nothing for a process that is in the old one.
+        above = ((one.parent, str(folder)) for folder in Path(one.target).parents[:-1])
+        if one.parent in covered or not covers.isdisjoint(above):
+            covered.add(one.number)
+    reached = (one.target for one in reversed(mounts) if one.number not in covered)
+    return [target for target in reached if is_within(target, ours)]
 
 
 def remove_mounts(places: Places, report: Report) -> list[str]:
