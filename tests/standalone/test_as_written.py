@@ -188,6 +188,13 @@ async def test_networks_may_be_made_after_their_containers() -> None:
         await b.docker("rename", "later", "web")  # it has the id by now
         await b.docker("start", "-a", "beside")
 
+        for name, other in (("hen", "egg"), ("egg", "hen"), ("self", "self")):
+            await b.docker(
+                "create", "--name", name, f"--network=container:{other}", "busybox", "top"
+            )
+        for name in ("hen", "self"):
+            assert "cannot join own network" in await b.refused("start", name)
+
         alone = "--name", "alone", "--network", "none", "--expose", "80"
         await b.docker("run", "-d", *alone, "busybox", "sleep", "999")
         assert (await b.inspect("alone"))["NetworkSettings"]["Ports"] == {}

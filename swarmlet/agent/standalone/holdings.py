@@ -144,6 +144,12 @@ class Holdings:
         if record.started_at or not record.config.network_of:
             return record
         mode = self.by_id(record.config.network)
+        # Only a name that was awaited can lead in a circle: all else names older containers.
+        if self.table.leads_to(mode.removeprefix(OF_CONTAINER), record.id):
+            raise Invalid(
+                f"cannot join own network: {record.config.network} is container {record.name} "
+                "itself, or shares a namespace of it"
+            )
         return record.changed(config=replace(record.config, network=mode))
 
     def find_task(self, id_: str) -> ContainerState | None:

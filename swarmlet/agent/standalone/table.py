@@ -39,6 +39,15 @@ class Table(dict[str, Container]):
             raise NoSuch("container", reference)
         return found[0]
 
+    def leads_to(self, first: str, last: str) -> bool:
+        """Whether the container *first* is *last*, or shares a namespace of it, also indirectly."""
+        seen, further = set(), [first]
+        while further:
+            if (id_ := further.pop()) not in seen and id_ in self:
+                seen.add(id_)
+                further += self[id_].record.config.partners.values()
+        return last in seen
+
     def owner_of(self, container: Container) -> Container | None:
         """The container whose network it shares, also indirectly; None if it has its own."""
         owner = None
