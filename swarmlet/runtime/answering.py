@@ -139,7 +139,8 @@ class Clients:
             try:
                 operation(request, descriptors, reply)
             except Exception as failure:
-                self._refuse(reply, failure)
+                if not self._poller.contain(self._refuse, reply, failure):
+                    self._hang_up(connection)  # or its client would wait for ever
         finally:
             for fd in descriptors:
                 os.close(fd)

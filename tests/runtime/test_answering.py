@@ -78,3 +78,20 @@ def test_a_late_answer_does_not_reach_the_next_daemon() -> None:
         assert json.loads(new.recv(100)) == {"seq": 1, "for": "new"}
         new.close()
         poller.turn(0)
+
+
+def test_a_client_that_cannot_be_told_of_a_failure_is_hung_up_on(monkeypatch) -> None:
+    def fail(*_: object) -> None:
+        raise MemoryError
+
+    kind = socket.AF_UNIX, socket.SOCK_SEQPACKET
+    with socket.socket(*kind) as listener, socket.socket(*kind) as client:
+        listener.bind("")
+        listener.listen()
+        poller = Poller()
+        monkeypatch.setattr(Clients(listener, poller, lambda _: fail), "_send", fail)
+        client.connect(listener.getsockname())
+        client.send(b'{"op": "create", "seq": 1}')
+        poller.turn(0)
+        poller.turn(0)
+        assert client.recv(100, socket.MSG_DONTWAIT) == b""
