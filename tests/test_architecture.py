@@ -409,7 +409,9 @@ PLACES = [str(place) for place in (ROOT, Path(*ROOT.parts[:2])) if str(place) no
 
 def test_no_file_names_a_machine() -> None:
     """Nothing committed knows the machine it was written on."""
-    found = [name for name, text in TEXTS.items() if any(f"{place}/" in text for place in PLACES)]
+    # Only where a path begins: further down, a folder may have the same name by chance.
+    paths = [re.compile(rf"(?<!\w){re.escape(place)}/") for place in PLACES]
+    found = [name for name, text in TEXTS.items() if any(path.search(text) for path in paths)]
     assert found == []
 
 
