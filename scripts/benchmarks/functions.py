@@ -62,7 +62,7 @@ class Bench:
                 "ContainerSpec": {"Image": IMAGE, "Args": COMMAND, "StopSignal": "SIGKILL"}
             },
         }
-        await self._cluster.call(self._host, "POST", "/services/create", service)
+        await self._cluster.create_service(service)
 
         async def call() -> str:
             return await self._ask("GET", "/function/page")

@@ -94,7 +94,11 @@ class Side:
         }
         mode = {"Replicated": {"Replicas": replicas}}
         request = {"Name": name, "TaskTemplate": template, "Mode": mode}
-        await self.call(self.first, "POST", "/services/create", request)
+        await self.create_service(request)
+
+    async def create_service(self, request: Any) -> None:
+        """Docker's daemon leaves the registry to its client, so ours is told not to ask either."""
+        await self.call(self.first, "POST", "/services/create?queryRegistry=0", request)
 
     async def wait_running(self, name: str, replicas: int, *, without: Host | None = None) -> None:
         nodes = await self.nodes()

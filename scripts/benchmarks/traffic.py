@@ -255,7 +255,7 @@ async def _create(
             "Mode": "dnsrr" if is_server else "vip",
         },
     }
-    await cluster.call(cluster.first, "POST", "/services/create", request)
+    await cluster.create_service(request)
     await cluster.wait_running(name, 1)
 
 
