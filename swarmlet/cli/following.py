@@ -10,6 +10,7 @@ from operator import itemgetter
 from swarmlet.api.client import Client, ClientError, Refused, Unreachable
 from swarmlet.docker.loglines import (
     CONTAINER,
+    LEFT_OUT,
     NOT_WHOLE,
     PREFIX,
     ROUNDING_SECONDS,
@@ -37,7 +38,7 @@ LOOK_EVERY = 0.25
 
 
 _STREAM, _TEXT = itemgetter(0), itemgetter(1)
-_WARNINGS = tuple(text.partition("{}")[0].encode() for text in (WAITING, NOT_WHOLE))
+_WARNINGS = tuple(text.partition("{}")[0].encode() for text in (WAITING, NOT_WHOLE, LEFT_OUT))
 
 
 def print_log(

@@ -14,6 +14,8 @@ PREFIX = "com.docker.swarm."
 CONTAINER = "swarmlet.container"
 #: The leader's warnings among the lines of a task, each with a place for its node.
 WAITING, NOT_WHOLE = "warning: waiting for the log on {}", "warning: the log on {} is not whole"
+#: And its warning about a service with more tasks than it reads at once.
+LEFT_OUT = "warning: only the newest {} of {} tasks are shown"
 #: More than a time of the log changes as a float.
 ROUNDING_SECONDS = 1e-5
 #: Tells tasks apart.

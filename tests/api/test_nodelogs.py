@@ -392,3 +392,14 @@ async def test_nothing_piles_up_for_an_older_node_that_is_asked_again_and_again(
         await trio.sleep(0.01)
     assert opened.count(Kind.OPEN) <= 6
     await upstream.aclose()
+
+
+@pytest.mark.parametrize("following", [0, 1])
+async def test_tasks_that_are_left_out_are_warned_of(web: Api, monkeypatch, following) -> None:
+    monkeypatch.setattr(logs, "SOURCES_MAX", 2)
+    warning = b"only the newest 2 of %d tasks" % len(web.fake.cluster.state.tasks)
+    upstream = Upstream(web.connect())
+    await upstream.request("GET", f"{TARGET}&tail=0&follow={following}")
+    with trio.fail_after(60):
+        assert warning in await upstream.receive()
+    await upstream.aclose()

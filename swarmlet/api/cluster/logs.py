@@ -39,6 +39,7 @@ from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
 from swarmlet.docker.loglines import (
     CONTAINER,
+    LEFT_OUT,
     NOT_WHOLE,
     PREFIX,
     ROUNDING_SECONDS,
@@ -184,7 +185,9 @@ class ServiceLogs:
                 self._start(nursery, task, self._options, "" if of == task.id else of)
                 shown += 1
                 await trio.lowlevel.checkpoint()  # each begins with a thread
-            if self._options.follow and self._service is not None:
+            if follow:  # there is no end to say it at
+                await self._warn_of_the_rest(send, tasks, shown)
+            if follow and self._service is not None:
                 nursery.start_soon(self._watch_for_tasks, nursery)
             else:
                 self._merge.close()
@@ -194,8 +197,12 @@ class ServiceLogs:
                 elif not await self._merge.wait():
                     break
             nursery.cancel_scope.cancel()
+        if not follow:
+            await self._warn_of_the_rest(send, tasks, shown)
+
+    async def _warn_of_the_rest(self, send: Send, tasks: list[Task], shown: int) -> None:
         if shown < len(tasks):
-            text = f"warning: only the newest {shown} of {len(tasks)} tasks are shown"
+            text = LEFT_OUT.format(shown, len(tasks))
             await send(self._writer(Source(tasks[0], ""), {})(_note(text)))
 
     def _start(self, nursery: trio.Nursery, task: Task, options: LogOptions, of: str = "") -> None:
