@@ -195,6 +195,7 @@ def logs(
         "since": moment(since),
         "until": moment(until),
         "details": details or None,
+        "joined": not follow or None,  # a follower counts lines, to find its place again
     }
     path = f"/containers/{container}/logs"
     if config["Tty"]:

@@ -24,6 +24,7 @@ from typing import BinaryIO, ClassVar, TypedDict, cast
 
 import trio
 
+from swarmlet.files.heap import moving_files
 from swarmlet.runtime.birth import EXIT_FILE
 from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
 from swarmlet.runtime.logentries import Entries, parse_entries, parse_entry
@@ -40,6 +41,8 @@ READS_AT_ONCE = 8
 AHEAD_BYTES, AHEAD_BYTES_MIN = 6 << 20, 16 * 1024
 #: Less than this, as followers get it, does not queue behind those who read much.
 TURN_BYTES_MIN = 4096
+#: After so much without a wait, a reader's freed pieces are used again and not given back.
+BULK_BYTES = 1 << 20
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
 ENTRY_BYTES_MAX = 128 * 1024
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
@@ -90,7 +93,8 @@ async def read_logs(
     reader = _Reader(path, follow=follow, piece_bytes=piece_bytes)
     # Before the first read: what is written after it wakes us.
     changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
-    with contextlib.closing(reader), changes as watch, _naming_damage():
+    bulk, in_a_row = contextlib.ExitStack(), 0
+    with contextlib.closing(reader), changes as watch, _naming_damage(), bulk:
         await run_stoppable(partial(reader.start, tail, first_moment))
         # That time may be still to come. From its first entry on all count: clocks are set back.
         is_early = follow and since is not None
@@ -100,7 +104,10 @@ async def read_logs(
             texts = [reader.read_cached()]
             if not texts[0]:
                 texts = [] if reader.has_all() else await trio.to_thread.run_sync(reader.read_some)
-            has_read = bool(texts)
+            size = sum(map(len, texts))
+            if in_a_row < BULK_BYTES <= in_a_row + size:
+                bulk.enter_context(moving_files())
+            in_a_row += size
             while texts:
                 await wait_for_turn(len(texts[0]))
                 # Here, not in the thread: that would hold Python's lock each time others need it.
@@ -118,10 +125,12 @@ async def read_logs(
                         return
                 if piece:
                     yield piece
-            if has_read:
+            if size:
                 continue
             if over or watch is None:
                 return
+            bulk.close()
+            in_a_row = 0
             await watch.wait()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+from contextlib import aclosing
 from itertools import pairwise, product
 from pathlib import Path
 
@@ -12,10 +13,12 @@ import trio
 
 from swarmlet.api.containers.logoptions import LogOptions, read_runs, write_entries, write_runs
 from swarmlet.docker.multiplexing import STREAMS, FrameReader, encode_frame
+from swarmlet.files import heap
 from swarmlet.runtime import logentries
 from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
-from swarmlet.runtime.logs import READ_BYTES, wait_for_turn
+from swarmlet.runtime.logs import BULK_BYTES, READ_BYTES, read_logs, wait_for_turn
+from tests.lab import eventually
 from tests.runtime.lab import lines_in
 
 PLAIN = [b"word ", b"17", b"stderr", b"{", b"n", b"%s", "ü€😀".encode(), b"\xff", b"\xed\xb3\xbf"]
@@ -150,3 +153,19 @@ async def test_small_pieces_share_a_round() -> None:
             seen.append(len(done))
     assert len(seen) < 20
     assert max(after - before for before, after in pairwise(seen)) <= 20
+
+
+async def test_a_follower_keeps_freed_memory_only_until_it_has_caught_up(tmp_path, nursery) -> None:
+    log = JsonFileLog(str(tmp_path / "log"), 1 << 30, 1)
+    log.append("stdout", [b"x" * 1023 + b"\n"] * (2 * BULK_BYTES // 1024), 0)
+    log.close()
+    before, seen = heap._moving, []
+
+    async def follow() -> None:
+        async with aclosing(read_logs(log.path, follow=True, ended=lambda: False)) as pieces:
+            async for _ in pieces:
+                seen.append(heap._moving - before)  # noqa: PERF401 (it never ends)
+
+    nursery.start_soon(follow)
+    await eventually(lambda: 1 in seen and heap._moving == before, until=bool)
+    assert seen[0] == 0

@@ -9,7 +9,7 @@ from io import BytesIO
 from urllib.parse import urlencode
 
 from swarmlet.api.calls.exchange import ApiError, Query
-from swarmlet.docker.multiplexing import STDERR, STDOUT, STREAMS, encode_frames
+from swarmlet.docker.multiplexing import STDERR, STDOUT, STREAMS, encode_frame, encode_frames
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logs import READ_BYTES
@@ -30,6 +30,7 @@ class LogOptions:
     tail: int | None = None  # None: all
     timestamps: bool = False
     details: bool = False
+    joined: bool = False  # lines may share a frame; Docker's libraries take a frame for a line
     container: str | None = None  # of a task's, by name; "" all, None: the client knows of one
     piece_bytes: int = READ_BYTES  # of the file at once: the leader holds a piece of each task
 
@@ -58,6 +59,8 @@ def parse_log_options(query: Query) -> LogOptions:
         tail=_parse_count(tail),
         timestamps=query.flag("timestamps"),
         details=query.flag("details"),
+        # Details make lines longer than they are in the file, and a frame could be too large.
+        joined=query.flag("joined") and not query.flag("details"),
         container=query.text("container") if query.has("container") else None,
         piece_bytes=max(_parse_count(query.text("piece")) or READ_BYTES, PIECE_BYTES_MIN),
     )
@@ -115,6 +118,8 @@ def make_writer(
         before = time_text.encode() + after_time if is_timed else said
         if terminal:
             return before + before.join(lines)
+        if options.joined:
+            return encode_frame(STREAMS.get(stream, STDOUT), before + before.join(lines))
         return encode_frames(STREAMS.get(stream, STDOUT), lines, before)
 
     return write
