@@ -14,7 +14,7 @@ On one host, with one network 'shop' and one task on it:
 and, for published ports, `swl-ingress` in the host's namespace, on the bridge of the ingress
 network. The bridges have namespaces of their own, so that in the host's there are two interfaces
 of ours, however many tasks, and no bridge-nf-call-iptables, firewall or udev rule of the host
-applies to our frames.
+applies to our frames. Only an internal network of this host adds one (internal.py).
 
 Nothing learns and nothing floods. A frame for a local MAC leaves through the port that the
 bridge's static table names. Any other unicast frame goes to vx0 only (no other port floods),
@@ -29,7 +29,7 @@ from functools import partial
 from ipaddress import IPv4Address, ip_network
 from typing import TypeAlias
 
-from overlay import naming, shutin, wiring
+from overlay import internal, naming, shutin, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.naming import Naming
@@ -268,7 +268,8 @@ class _Builder:
         gateway_ipv6 = topology.gateway_ipv6
         if gateway_ipv6:
             yield Sysctl(HOST, FORWARDING_6, "1")
-        if topology.redirects or gateway_ipv6 or topology.underlay.address.version == 6:
+        has_ipv6 = gateway_ipv6 or internal.has_ipv6(topology)
+        if topology.redirects or has_ipv6 or topology.underlay.address.version == 6:
             yield Ruleset(HOST, names.table_6, host_ruleset_6(topology, names, tracks_vxlan=tracks))
         yield from wiring.bridge_in(naming.GATEWAY_NAMESPACE, self._underlay_mtu_bytes)
         mac = naming.derived_mac(HOST, names.gateway_link)
@@ -347,6 +348,7 @@ class _Builder:
         mtu_bytes = overlay_mtu_bytes(self._underlay_mtu_bytes, network)
         underlay = self._topology.underlay
         yield from wiring.bridge_in(namespace, mtu_bytes)
+        yield from internal.host_link(self._topology, network, self._names, MAIN_TABLE, mtu_bytes)
         if not network.vni:
             return  # a network of this host alone: a bridge, and nothing that leaves it
         device, local = naming.VXLAN, underlay.card or underlay.address

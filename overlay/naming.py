@@ -71,6 +71,18 @@ class Naming:
         """Both of those, as a set of nft."""
         return f'{{ "{self.gateway_link}", "{self.ingress_link}" }}'
 
+    def internal_link(self, network: NetworkId) -> str:
+        """The host's own interface on an internal network."""
+        return f"{self.prefix}-n{short_digest(network)[1:]}"
+
+    @property
+    def internal_links(self) -> str:
+        """All of those, as nft matches them."""
+        return f"{self.prefix}-n*"
+
+    def is_internal_link(self, name: str) -> bool:
+        return name.startswith(self.internal_links.removesuffix("*"))
+
     @property
     def tunnel_link(self) -> str:
         """The WireGuard device, which is in the host's own namespace for a moment only."""

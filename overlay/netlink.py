@@ -144,6 +144,9 @@ def read(sock: NetlinkSocket, namespace: str, naming: Naming) -> Table:
         return Table(links, frozenset(found))
     if namespace != HOST and "lo" in links:
         found.add(links["lo"].settings)
+    internal = {i: link for i, link in ours.items() if naming.is_internal_link(link.name)}
+    if namespace == HOST and internal:
+        found |= _read_neighbours(sock, namespace, internal)
     found |= _read_addresses(sock, namespace, ours)
     found |= _read_routes(sock, namespace, {link.index: link.name for link in links.values()})
     found |= _read_rules(sock, namespace)

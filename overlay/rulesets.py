@@ -36,7 +36,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import product
 
-from overlay import clashes, senders
+from overlay import clashes, internal, senders
 from overlay.clashes import Care
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
@@ -147,6 +147,7 @@ def host_ruleset(
             "type filter hook input priority filter",
         ),
         *_bridge_chains(topology),
+        *internal.chains(topology, naming, 4),
         *senders.chains(topology, 4, _inside(topology, 4)),
         Chain(
             # Containers on the default bridge reach each other through the host only: the kernel
@@ -225,6 +226,7 @@ def host_ruleset_6(
             if vxlan[name]
         ),
         *(_way_out_6(topology, naming, vxlan["forward"]) if topology.gateway_ipv6 else ()),
+        *internal.chains(topology, naming, 6),
     )
 
 

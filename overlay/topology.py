@@ -85,7 +85,7 @@ class Network:
     one of *more_subnets* instead; all of them are on one link. By *host_address* they reach the
     host, as the host reaches them: for networks of this host alone; so they do by
     *host_address_ipv6*. Where it keeps them *apart*, its members do not reach each other. An
-    *internal* one gives them no way out.
+    *internal* one gives them no way out; the host may be on it at *internal_addresses*.
 
     What an *encrypted* one sends to other hosts goes through the tunnel (tunnel.py), or nowhere.
     Multicast and broadcast stay on each host unless it is for *multicast*. To the outside its
@@ -122,6 +122,7 @@ class Network:
     more_subnets: tuple[IPNetwork, ...] = ()
     more_routers: tuple[IPAddress, ...] = ()
     internal: bool = False
+    internal_addresses: tuple[IPAddress, ...] = ()
     sources: tuple[IPAddress, ...] = ()
 
     def __post_init__(self) -> None:

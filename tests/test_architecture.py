@@ -169,6 +169,7 @@ PURE = {
     "overlay/names.py",
     "overlay/publishing.py",
     "overlay/shutin.py",
+    "overlay/internal.py",
     "overlay/clashes.py",
     "overlay/senders.py",
     "overlay/dns.py",

@@ -113,9 +113,46 @@ async def test_internal_networks_have_no_way_in_or_out_until_another_one_is_join
         assert "Network is unreachable" in await b.refused(*ping)
         await b.docker("network", "disconnect", "cell", "web")
         assert await b.out("port", "web") == await b.out("ps", "--format", "{{.Ports}}") == ""
-        await b.docker("network", "create", "--internal", "plain")
-        await b.docker("network", "connect", "plain", "web")
+        subnets = "--ipv6", "--subnet", SUBNET, "--subnet", SUBNET_6
+        await b.docker("network", "create", "--internal", *subnets, "plain")
+        await b.docker("network", "connect", "--ip", OWN, "--ip6", OWN_6, "plain", "web")
         assert "Network is unreachable" in await b.refused(*ping)
+        await _see_the_host_alone_reach(b)
+        await b.docker("rm", "-f", "web")
+        await eventually(
+            partial(b.host.run, "ip", "link"), until=lambda done: "swl-n" not in done.stdout
+        )
+        assert "not converged" not in b.host.log.read_text()
+
+
+async def _see_the_host_alone_reach(b: Box) -> None:
+    """`web` is on the internal network `plain`. Routes by the host help nobody in or out."""
+    gateway, gateway_6 = "192.0.2.1", "fd00:20::1"
+    for own, host in ((OWN, gateway), (f"[{OWN_6}]", gateway_6)):
+        await b.host.run("curl", "-gsf", "-m", "30", f"http://{own}/hostname")
+        await b.docker("exec", "web", "ping", "-c", "1", "-W", "30", host)
+    assert "default" not in await b.out("exec", "web", "sh", "-c", "ip route; ip -6 route")
+
+    await on_a_lan_with_ipv6(b)
+    await b.lab.client("ip", "route", "add", SUBNET, "via", b.host.address)
+    await b.lab.client("ip", "route", "add", SUBNET_6, "via", HOST_6)
+    await b.docker("network", "create", "--ipv6", "open")  # now the host forwards IPv6, too
+    await b.docker(
+        "run", "-d", "--name", "other", "--network", "open", "-p", "81:80", "busybox", *SERVE
+    )
+    for host in (gateway, f"[{gateway_6}]"):
+        await eventually(partial(b.host.run, "curl", "-gsf", f"http://{host}:81/hostname"))
+    script = f"""
+        ip route add default via {gateway} && ip -6 route add default via {gateway_6} || exit
+        for to in {b.lab.client_address} {CLIENT_6} {b.host.address} {HOST_6}; do
+            ping -c 1 -W 2 $to > /dev/null && echo $to &
+        done
+        for to in {gateway} [{gateway_6}]; do timeout 2 wget -qO- http://$to:81/hostname & done
+        wait
+    """
+    within = "--network", "container:web", "--cap-add", "NET_ADMIN"
+    assert await b.out("run", "--rm", *within, "busybox", "sh", "-c", script) == ""
+    assert await _answers(b, OWN, f"[{OWN_6}]") == []
 
 
 async def test_a_container_may_route_by_either_gateway() -> None:

@@ -43,6 +43,8 @@ NETWORKS = (
     replace(network("cell", 4), internal=True),
     replace(network("lan", 5), driver="macvlan", options={"parent": "eth9"}),
     replace(network("far", 6), driver="macvlan", options={"parent": "eth9"}),
+    replace(network("vault", 7), internal=True, options={routing.MODE_OPTIONS[4]: "isolated"}),
+    replace(network("unwired", 8), internal=True, driver="macvlan"),
 )
 
 
@@ -126,7 +128,7 @@ async def test_ports_are_as_the_first_network_has_them(
     assert held(container) == [moved]
 
 
-@pytest.mark.parametrize("address", ["172.20.0.1", "192.0.2.1"])
+@pytest.mark.parametrize("address", ["172.20.0.1", "192.0.2.1", "192.0.4.1"])
 async def test_a_port_may_be_at_the_gateway_of_a_network_that_is_not_made_yet(
     engine: Engine, address: str
 ) -> None:
@@ -134,9 +136,12 @@ async def test_a_port_may_be_at_the_gateway_of_a_network_that_is_not_made_yet(
     assert held(container) == [f"{address}:9000"]
 
 
-async def test_the_gateway_of_an_internal_network_is_no_address_of_the_host(engine: Engine) -> None:
+@pytest.mark.parametrize("address", ["192.0.7.1", "192.0.8.1"])
+async def test_the_gateway_of_an_isolated_network_is_no_address_of_the_host(
+    engine: Engine, address: str
+) -> None:
     with pytest.raises(Taken, match="this host has no address"):
-        await run(engine, Attachment(network="yard"), address="192.0.4.1")
+        await run(engine, Attachment(network="yard"), address=address)
 
 
 def routes(engine: Engine, container: Container) -> dict[str, str]:

@@ -50,7 +50,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.docker.switches import NO
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, takes_ipv6
-from swarmlet.model.lans import flag_of
+from swarmlet.model.lans import LAN_MODES, flag_of
 from swarmlet.model.subnets import ends_of, free_subnet
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
@@ -138,6 +138,7 @@ def _topology_of(
                 multicast=not network.parent,
                 open=tuple(version for version in (4, 6) if _is_open(network, version)),
                 internal=network.internal,
+                internal_addresses=tuple(_internal_addresses(network)),
                 sources=()
                 if network.parent
                 else tuple(routing.sources_of(network.options).values()),
@@ -188,11 +189,21 @@ def gateway_of(network: LocalNetwork) -> IPAddress | None:
     return None if network.internal else ipaddress.ip_address(network.gateway)
 
 
+def _internal_addresses(network: LocalNetwork) -> Iterator[IPAddress]:
+    """Those of the host on *network*, if that is an internal bridge."""
+    if network.internal and network.driver not in LAN_MODES:
+        for pool in filter(None, (network.pool, network.ipv6)):
+            address = ipaddress.ip_address(pool.gateway)
+            if network.options.get(routing.MODE_OPTIONS[address.version]) != routing.ISOLATED:
+                yield address
+
+
 def host_addresses(networks: Mapping[str, LocalNetwork]) -> Iterator[str]:
     """Those that the host has on *networks* while containers are there."""
     for network in networks.values():
         if not (network.internal or network.parent):
             yield from (pool.gateway for pool in (network.pool, network.ipv6) if pool)
+        yield from map(str, _internal_addresses(network))
 
 
 def _sandbox(

@@ -3,7 +3,7 @@
     nat              they have the host's address outside; its ports lead to theirs
     nat-unprotected  so too, and a client with a route to them reaches all of their ports
     routed           they have their own address outside, and their published ports are open there
-    isolated         of an internal network: the host has no address there, which it never has here
+    isolated         of an internal network: the host has no address there
 
 Ports that are routed take none of the host, so a container's record does not have them.
 """
