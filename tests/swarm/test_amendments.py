@@ -167,6 +167,14 @@ async def test_one_task_joins_a_network_of_the_swarm() -> None:
 
         await worker.run("docker", "network", "disconnect", "shop", name)
         assert "eth2" not in (await worker.run("docker", "exec", name, "ip", "link")).stdout
+        await worker.run("docker", "network", "create", "--config-only", "settings")
+        for network, why in {
+            **dict.fromkeys(("shop", "closed", "settings"), f"container {name} is not connected"),
+            own: "--network-rm",
+            "nosuch": "not found",
+        }.items():
+            again = await worker.run("docker", "network", "disconnect", network, name, check=False)
+            assert why in again.stderr
         assert (await connect("shop", name)).code == 0
         await manager.run("docker", "service", "rm", "db")
         remove = partial(manager.run, "docker", "network", "rm", "shop", check=False)

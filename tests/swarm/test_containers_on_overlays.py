@@ -212,6 +212,8 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         await s.wait_nodes_ready()  # the containers of a node that is down hold no network
         # What ends gives its name and address back, and lets the network go.
         await h1.run("docker", "network", "disconnect", "shop", "one")
+        again = await h1.run("docker", "network", "disconnect", "shop", "one", check=False)
+        assert "container one is not connected to network shop" in again.stderr
         await h1.run("docker", "service", "rm", "web")
         active = await h1.run("docker", "network", "rm", "shop", check=False)
         assert "active endpoints (db on h2)" in active.stderr

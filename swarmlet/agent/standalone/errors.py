@@ -116,3 +116,8 @@ def name_in_use(name: str, container: str) -> Conflict:
         f'Conflict. The container name "/{name}" is already in use by container "{container}". '
         "You have to remove (or rename) that container to be able to reuse that name."
     )
+
+
+def not_connected(container: str, reference: str, *, is_up: bool) -> Forbidden:
+    network = "network" if is_up else "the network"  # Docker's words: Terraform reads them
+    return Forbidden(f"container {container} is not connected to {network} {reference}")

@@ -24,7 +24,14 @@ from overlay.sublinks import VLAN, knows
 from overlay.topology import IPNetwork
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
-from swarmlet.agent.standalone.errors import Conflict, Forbidden, Invalid, NoSuch, Taken
+from swarmlet.agent.standalone.errors import (
+    Conflict,
+    Forbidden,
+    Invalid,
+    NoSuch,
+    Taken,
+    not_connected,
+)
 from swarmlet.agent.standalone.names import new_id, new_network_id
 from swarmlet.agent.standalone.pools import address_in_one, pool_in
 from swarmlet.agent.standalone.records import (
@@ -520,8 +527,7 @@ class NetworkTable:
         id_ = self._id_of(reference, record)
         left = tuple(a for a in record.config.attachments if a.network != id_)
         if len(left) == len(record.config.attachments):
-            network = "network" if is_up else "the network"  # Docker's words: Terraform reads them
-            raise Forbidden(f"container {record.name} is not connected to {network} {reference}")
+            raise not_connected(record.name, reference, is_up=is_up)
         if id_ == HOST_NETWORK:
             raise Forbidden(f"container cannot be disconnected from {reference} network")
         return record.changed(config=replace(record.config, attachments=left))
@@ -534,7 +540,7 @@ class NetworkTable:
         if named := [a.network for a in others if reference in (a.name, a.network)]:
             return named[0]
         try:
-            return self.find(reference).id
+            return (self.find_config(reference) or self.find(reference)).id
         except NoSuch:
             begun = [a.network for a in others if reference and a.network.startswith(reference)]
             if len(begun) != 1 or begun[0] in BUILT_IN:

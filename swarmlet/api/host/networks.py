@@ -15,7 +15,7 @@ from typing import Any
 
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.entry import task_of
-from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.errors import NoSuch, not_connected
 from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, Pool
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
@@ -314,15 +314,40 @@ async def disconnect_network(call: Call) -> Answer:
     fields.ignore("Force")  # nothing of a container stays connected when it is gone
     found = find_container(call.node, reference)
     network = name_of_built_in(call.params["id"])
-    amendments = call.node.standalone.amendments
+    try:
+        await _disconnect(call.node, found, network)
+    except NoSuch as exc:
+        # Of the swarm's networks the host knows only those that the container is on.
+        if exc.kind == "network" and _is_among(network, await _rows_of_cluster(call)):
+            raise not_connected(found.name, network, is_up=found.is_up) from None
+        raise
+    return Response(200)
+
+
+def _is_among(reference: str, rows: Iterable[Mapping[str, Any]]) -> bool:
+    return any(row["Name"] == reference or row["Id"].startswith(reference) for row in rows)
+
+
+async def _disconnect(node: LocalNode, found: Found, network: str) -> None:
+    amendments = node.standalone.amendments
     if found.standalone is not None:
-        await call.node.standalone.disconnect(found.standalone, network)
-    elif _is_of_service(call.node, found, network) and amendments.is_ending(task_of(found.id)):
+        await node.standalone.disconnect(found.standalone, network)
+        return
+    network = _in_full(node, found, network)
+    if _is_of_service(node, found, network) and amendments.is_ending(task_of(found.id)):
         pass  # it is leaving anyway; Ansible disconnects all before it removes a network
     else:
-        _check_own(call.node, found, network, "--network-rm` disconnects")
+        _check_own(node, found, network, "--network-rm` disconnects")
         await amendments.disconnect(task_of(found.id), found.record, network)
-    return Response(200)
+
+
+def _in_full(node: LocalNode, task: Found, reference: str) -> str:
+    """Return the id of the one network of *task* that begins so, unless *reference* is a name."""
+    on = task.config.attachments
+    if any(a.name == reference for a in on) or not node.standalone.networks.strangers([reference]):
+        return reference
+    begun = [a.network for a in on if a.network.startswith(reference) and a.network not in BUILT_IN]
+    return begun[0] if len(begun) == 1 else reference
 
 
 def _is_of_service(node: LocalNode, task: Found, network: str) -> bool:
