@@ -19,7 +19,7 @@ if TYPE_CHECKING:  # typing takes 3 ms to load
 DEFAULT_HOST = "unix:///run/swarmlet/swarmlet.sock"
 #: Not the newest: the daemon that runs may be older than this command, until it is restarted.
 API_PREFIX = "/v1.50"
-#: By which the daemon tells us from Docker's clients.
+#: Some older daemons show a task's container by the task's id only to a client of this name.
 USER_AGENT = "swarmlet"
 CONNECT_SECONDS = 5.0
 #: The longest wait for an answer: a change needs the managers to agree, a join its certificate.

@@ -412,9 +412,13 @@ async def test_containers_carry_dockers_names_and_labels(running: Api) -> None:
     assert shown["State"]["Running"] is True
     assert shown["Config"]["Tty"] is False
     # Docker's client asks for a container first, and shall find the task.
-    assert (await running.call("GET", f"/v1.44/containers/{task.id}/json")).status == 404
+    whole, docker = f"/v1.44/containers/{task.id}/json", (("User-Agent", "Docker-Client/26.1.5"),)
+    assert (await running.call("GET", whole, headers=docker)).status == 404
+    assert (await running.call("GET", whole)).status == 200, "our first client has no User-Agent"
     assert (await running.call("GET", f"/v1.44/tasks/{task.id}")).json["ID"] == task.id
-    assert (await running.call("GET", f"/v1.44/containers/{task.id[:12]}/json")).status == 200
+    assert (
+        await running.call("GET", f"/v1.44/containers/{task.id[:12]}/json", headers=docker)
+    ).status == 200
     assert (await running.call("GET", f"/containers/{task.id}/json")).status == 200
     await running.call("POST", "/images/create?fromSrc=-&repo=busybox", body=rootfs())
     for filters, count in (

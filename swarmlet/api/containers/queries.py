@@ -150,18 +150,18 @@ async def inspect_container(call: Call) -> Answer:
 
 
 async def inspect_as_docker(call: Call) -> Answer:
-    """*inspect_container*, but a task's whole id is the task's alone for Docker's clients.
+    """*inspect_container*, but a task's whole id is the task's alone for Docker's command line.
 
-    For `docker inspect ID` they look for a container first, and for a task after that. Our own
-    client, and a call without a version, may mean the task's container.
+    For `docker inspect ID` it looks for a container first, and for a task after that. Whoever else
+    asks for a container means one.
     """
     reference = call.params["id"]
     if "/" in (name := reference.removeprefix("/")):  # web/db, as `ps` shows a link
         for target, names in _link_names(call.node).items():
             if f"/{name}" in names:
                 return await inspect_container(replace(call, params={"id": target}))
-    is_ours = call.request.headers.get("user-agent") == "swarmlet"
-    if call.request.version != (0, 0) and not is_ours and TASK.fullmatch(reference):
+    tries_each_kind = call.request.headers.get("user-agent", "").startswith("Docker-Client/")
+    if tries_each_kind and TASK.fullmatch(reference):
         with suppress(NoSuch):
             if find_container(call.node, reference).standalone is not None:
                 return await INSPECT(call)
