@@ -46,6 +46,7 @@ from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.readiness import await_readiness, count_ports, follow_readiness, wait_unused
 from swarmlet.agent.remains import Remains, by_task, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
+from swarmlet.agent.standalone.errors import command_failure
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.boundary import Boundary
@@ -527,6 +528,8 @@ class Worker:
         entry.interrupt = None
         if isinstance(failure, RuntimeFailure) and entry.progress.phase is Phase.CREATED:
             entry.log_tail = await self._remains.tail(entry.container)
+            if failure.step == "execute":
+                _, entry.exit_code = command_failure(failure)
         entry.error = reason
         logger.warning("task failed id=%s reason=%s", entry.id, reason)
         stopped = entry.task is None or entry.task.desired > Desired.RUNNING

@@ -67,13 +67,11 @@ async def rows(api: Api, filters: str = "{}") -> list[dict[str, Any]]:
     return sorted(found, key=lambda row: str(row["CreatedAt"]), reverse=True)
 
 
-@pytest.mark.parametrize(
-    ("error", "code"), [('command "httpd" not found in the image', 127), ("no such user", 128)]
-)
+@pytest.mark.parametrize(("told", "code"), [(127, 127), (None, 128)])
 async def test_a_task_that_never_began_has_no_code_of_success(
-    api: Api, error: str, code: int
+    api: Api, told: int | None, code: int
 ) -> None:
-    id_ = await task_of(api, state=TaskState.FAILED, error=error, container="c", pid=0)
+    id_ = await task_of(api, state=TaskState.FAILED, exit_code=told, container="c", pid=0)
     shown = (await api.call("GET", f"/tasks/{id_}")).json
     assert shown["Status"]["ContainerStatus"]["ExitCode"] == code
 

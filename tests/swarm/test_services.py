@@ -199,12 +199,22 @@ async def test_that_a_task_failed_is_seen_from_every_node_and_what_it_said_by_ma
 
 async def test_a_command_that_the_image_lacks_is_named() -> None:
     async with swarm(1, 0) as s:
-        words = ["swarmlet", "service", "create", "-d", "--name", "bad", "busybox", "/bin/nothere"]
-        await s.first.run(*words)
+        words = ["swarmlet", "service", "create", "-d", "--no-resolve-image", "--name", "bad"]
+        await s.first.run(*words, "busybox", "/bin/nothere")
         await eventually(
             lambda: s.first.run("swarmlet", "service", "ps", "--no-trunc", "bad"),
             until=lambda done: 'command "/bin/nothere" not found in the image' in done.stdout,
         )
+        await s.create("shut", "-d", "--no-resolve-image", command=["/etc/passwd"])
+
+        async def codes(service: str) -> set[int]:
+            failed = (
+                t["Status"] for t in await s.tasks(service) if t["Status"]["State"] == "failed"
+            )
+            return {status["ContainerStatus"]["ExitCode"] for status in failed}
+
+        assert await eventually(lambda: codes("bad")) == {127}
+        assert await eventually(lambda: codes("shut")) == {126}
 
 
 async def test_a_task_over_its_memory_limit_is_named_as_such() -> None:

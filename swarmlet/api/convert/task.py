@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from swarmlet.agent.standalone.errors import FAILED, NOT_FOUND
+from swarmlet.agent.standalone.errors import FAILED
 from swarmlet.api.convert.network import addresses_on, write_network_brief
 from swarmlet.api.convert.service import write_port
 from swarmlet.docker.times import timestamp
@@ -162,10 +162,10 @@ def _write_status(task: Task, seen: Observation, fault: str) -> dict[str, Any]:
 
 
 def _exit_code(seen: Observation) -> int:
-    """A task whose command never began has none, and scripts would take 0 for its success."""
+    """A task may fail without one, and scripts would take 0 for its success."""
     if seen.exit_code is not None or seen.state is not TaskState.FAILED:
         return seen.exit_code or 0
-    return NOT_FOUND if "not found in the image" in seen.error else FAILED
+    return FAILED
 
 
 def _write_attachment(address: str, network: Network) -> dict[str, Any]:
