@@ -295,6 +295,7 @@ class SnapshotReceipt:
 
 
 # Blobs of images, from node to node (sl-sync/1): the answer, then the bytes in frames.
+# After a whole blob the next one may be asked for.
 
 
 @dataclass(frozen=True, slots=True)

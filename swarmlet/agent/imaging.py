@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -56,6 +56,9 @@ REGISTRY_PATIENCE = 600.0
 #: Seconds without progress until a node that reads an image is given up, and between two questions.
 READER_PATIENCE, READER_PAUSE = 30.0, 1.0
 
+#: Seconds for an answer on a kept connection, which may be dead; then a new one is made.
+KEPT_PATIENCE = 10.0
+
 #: Seconds between two reports of an image's progress.
 TOLD_EVERY = 2.0
 
@@ -76,6 +79,7 @@ class PeerSource:
     def __init__(self, node: NodeView, dial: Dial) -> None:
         self._node = node
         self._dial = dial
+        self._idle: list[FrameStream] | None = None  # no more than were in use at once
 
     def __str__(self) -> str:
         return f"node {self._node.name}"
@@ -89,24 +93,82 @@ class PeerSource:
         media_type: str | None = None,
         urls: Sequence[str] = (),
     ) -> AsyncIterator[BlobStream]:
-        stream = await self._dial(self._node)
-        async with stream:
-            await stream.send(BlobRequest(digest, offset))
-            try:
-                answer = await stream.receive()
-            except BadMessage as exc:
-                raise BlobNotFound(f"node {self._node.name}: {exc}") from exc
+        stream, answer = await self._ask(BlobRequest(digest, offset))
+        rest = None
+        try:
             if not isinstance(answer, BlobAnswer) or answer.size < 0:
                 error = answer.error if isinstance(answer, BlobAnswer) else "it answered nonsense"
                 arrived = answer.arrived if isinstance(answer, BlobAnswer) else 0
                 raise BlobComing(f"node {self._node.name}: {error}", arrived)
-            left = answer.size - offset
-            pour = partial(_pour, stream, left) if stream.is_for_threads else None
-            yield BlobStream(answer.size, offset, _chunks(stream, left), pour)
+            rest = _Rest(stream, answer.size - offset)
+            pour = rest.pour if stream.is_for_threads else None
+            yield BlobStream(answer.size, offset, rest.chunks(), pour)
+        finally:
+            if self._idle is not None and rest is not None and rest.size == 0:
+                self._idle.append(stream)
+            else:
+                await stream.aclose()
+
+    @asynccontextmanager
+    async def keeping(self) -> AsyncIterator[None]:
+        """Meanwhile a connection that has brought a blob is kept for the next one.
+
+        A new one costs three round trips, and TCP begins slowly on it.
+        """
+        idle = self._idle = []
+        try:
+            yield
+        finally:
+            self._idle = None
+            for stream in idle:
+                await stream.aclose()
+
+    async def _ask(self, request: BlobRequest) -> tuple[FrameStream, object]:
+        if self._idle:
+            # An older node hangs up after each blob.
+            with suppress(OSError, EOFError), trio.move_on_after(KEPT_PATIENCE):
+                return await self._ask_on(self._idle.pop(), request)
+        return await self._ask_on(await self._dial(self._node), request)
+
+    async def _ask_on(
+        self, stream: FrameStream, request: BlobRequest
+    ) -> tuple[FrameStream, object]:
+        """Return *stream* and its answer; without an answer it is closed."""
+        try:
+            await stream.send(request)
+            return stream, await stream.receive()
+        except BaseException as exc:
+            await stream.aclose()
+            if isinstance(exc, BadMessage):
+                raise BlobNotFound(f"node {self._node.name}: {exc}") from exc
+            raise
 
 
-def _pour(stream: FrameStream, size: int, take: Take) -> None:
-    stream.take_bodies(size, take, wait_for_file)
+@dataclass(slots=True)
+class _Rest:
+    """The *size* bytes of a blob that have yet to come by *stream*."""
+
+    stream: FrameStream
+    size: int
+
+    def pour(self, take: Take) -> None:
+        self.stream.take_bodies(self.size, take, wait_for_file)
+        self.size = 0
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        while self.size > 0:
+            chunk = await self.stream.receive_body()
+            self.size -= len(chunk)
+            yield chunk
+
+
+@asynccontextmanager
+async def _keeping(sources: Sequence[BlobSource]) -> AsyncIterator[None]:
+    async with AsyncExitStack() as stack:
+        for source in sources:
+            if isinstance(source, PeerSource):
+                await stack.enter_async_context(source.keeping())
+        yield
 
 
 def _give(stream: FrameStream, piece: memoryview) -> None:
@@ -114,27 +176,37 @@ def _give(stream: FrameStream, piece: memoryview) -> None:
     stream.give_body(piece, wait_for_file)
 
 
-async def _chunks(stream: FrameStream, left: int) -> AsyncIterator[bytes]:
-    while left > 0:
-        chunk = await stream.receive_body()
-        left -= len(chunk)
-        yield chunk
+async def serve_blobs(store: ImageStore, stream: FrameStream, request: BlobRequest) -> None:
+    """Answer *request* and those that follow, until the peer hangs up or a blob fails."""
+    while await serve_blob(store, stream, request):
+        try:
+            following = await stream.receive()
+        except (OSError, EOFError):
+            return
+        if not isinstance(following, BlobRequest):
+            raise BadMessage(f"{type(following).__name__} does not follow a blob")
+        request = following
 
 
-async def serve_blob(store: ImageStore, stream: FrameStream, request: BlobRequest) -> None:
-    """Send the blob that a peer asked for. The transport decides which peers may ask."""
+async def serve_blob(store: ImageStore, stream: FrameStream, request: BlobRequest) -> bool:
+    """Send the blob that a peer asked for, and return whether all of it went.
+
+    The transport decides which peers may ask.
+    """
     try:
         async with store.open_blob(Digest(request.digest), offset=request.offset) as blob:
             assert blob.size is not None, "our own store knows the size of what it has"
             await stream.send(BlobAnswer(blob.size))
             if blob.pour is not None and stream.is_for_threads and store.workers.can_pour:
                 await store.workers.pour(partial(blob.pour, partial(_give, stream)))
-                return
+                return True
             async for chunk in blob.chunks:
                 for start in range(0, len(chunk), CHUNK_BYTES):
                     await stream.send_bodies([chunk[start : start + CHUNK_BYTES]])
     except ImageError as exc:
         await stream.send(BlobAnswer(-1, str(exc), store.arrived(Digest(request.digest))))
+        return False
+    return True
 
 
 @contextmanager
@@ -237,7 +309,7 @@ class Images:
         """Have an image here that no task here needs. Raises ImageError, OSError."""
         nodes = (self._assignment.find(Kind.NODE, node, NodeView) for node in view.nodes)
         sources = self.sources_of([node for node in nodes if node is not None])
-        async with self._fetching.take(view.digest):
+        async with self._fetching.take(view.digest), _keeping(sources):
             await self.store.fetch(Digest(view.digest), *sources, reference=view.name)
 
     def has(self, digest: str) -> bool:
@@ -258,9 +330,15 @@ class Images:
     ) -> None:
         """Fetch an image from nodes that have it whole: so this one need not, if it is to run."""
         is_kept = not (runs and self.store.is_lean)
-        await self.store.fetch(
-            Digest(digest), *sources, reference=name, unpacks=runs, is_kept=is_kept, by_hand=by_hand
-        )
+        async with _keeping(sources):
+            await self.store.fetch(
+                Digest(digest),
+                *sources,
+                reference=name,
+                unpacks=runs,
+                is_kept=is_kept,
+                by_hand=by_hand,
+            )
 
     async def _fetch(self, name: str, digest: str, registry_auth: str | None) -> None:
         """Bring the image from another node, or else from its registry, unless *registry_auth* is

@@ -20,7 +20,7 @@ from swarmlet.agent.agent import Agent
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import way_to
 from swarmlet.agent.detours import elsewhere
-from swarmlet.agent.imaging import serve_blob
+from swarmlet.agent.imaging import serve_blobs
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
@@ -572,7 +572,7 @@ class Node:
             return
         match first:
             case BlobRequest():
-                await serve_blob(self.agent.images.store, stream, first)
+                await serve_blobs(self.agent.images.store, stream, first)
             case Ping() | SyncDigest():
                 await self.gossip.serve_sync(stream, first)
             case _:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.agent.imaging import PeerSource, serve_blob
+from swarmlet.agent.imaging import Images, PeerSource, serve_blob, serve_blobs
 from swarmlet.images.errors import BlobNotFound
 from swarmlet.images.manifest import OCI_LAYER, Descriptor
 from swarmlet.images.reference import digest_of
@@ -18,6 +18,7 @@ from swarmlet.model import NodeId
 from swarmlet.session import BlobAnswer, BlobRequest, NodeView
 from swarmlet.transport import Framed, FrameStream, Protocol
 from tests.identity.makers import Cluster
+from tests.images.making import tar_of
 from tests.transport.makers import manager_of, serving, worker_of
 
 DATA = os.urandom(3_000_001)
@@ -66,6 +67,38 @@ async def test_blob_goes_on_where_it_broke_off(
         with pytest.raises(BlobNotFound):
             await new.fetch_blob(BLOB, [source])
         assert not new.has(BLOB.digest)
+
+
+@pytest.mark.parametrize("with_threads", [True, False])
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_an_image_comes_by_one_connection_unless_the_node_hangs_up(
+    tmp_path: Path, with_threads: bool, is_older: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = Cluster()
+    server, client = manager_of(cluster), worker_of(cluster)
+    there, here = ImageStore(tmp_path / "there"), ImageStore(tmp_path / "here")
+    for store in (there, here):
+        await store.open()
+    image = await there.import_rootfs(pieces(tar_of(("data", DATA))), reference="shop")
+    monkeypatch.setattr("swarmlet.images.transfer.Workers.can_pour", with_threads)
+    made: list[FrameStream] = []
+
+    async def serve(stream: FrameStream) -> None:
+        await (serve_blob if is_older else serve_blobs)(there, stream, await stream.receive())
+
+    async with serving(server, {Protocol.SYNC: Framed(serve)}) as address:
+
+        async def dial(node: NodeView) -> FrameStream:
+            made.append(await client.transport.connect(address, Protocol.SYNC))
+            return made[-1]
+
+        node = NodeView(id=NodeId(server.id), name="there", address=address[0], port=address[1])
+        images = Images(here, NodeId(client.id), dial, lambda _: 0.0)
+        assert await images.bring("shop", image.digest, [node])
+        assert len(made) == (3 if is_older else 1)
+        for stream in made:
+            with pytest.raises(OSError, match="closed on this side"):
+                await stream.receive()
 
 
 async def test_transfer_in_a_thread_ends_when_it_is_given_up(tmp_path: Path) -> None:
