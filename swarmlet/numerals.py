@@ -1,7 +1,9 @@
-"""Whole numbers and durations in text that people and programs send."""
+"""Whole numbers, durations and ids in text that people and programs send."""
 
 #: As many as the largest number of 64 bits has.
 DIGITS_MAX = 20
+#: The digits of an id that stand for it, as with Docker: in lists, and as a container's name.
+SHORT_ID = 12
 #: Go's units of durations, in nanoseconds.
 DURATION_UNITS = {
     "ns": 1,

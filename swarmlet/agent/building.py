@@ -12,7 +12,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Literal
 
-from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import NANO, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles, own_lines, resolv_conf
@@ -32,6 +31,7 @@ from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
 from swarmlet.model.attachments import takes_ipv6
 from swarmlet.model.specs import IMAGE_USER
+from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (

@@ -23,12 +23,11 @@ from overlay.topology import (
 )
 from swarmlet.model import ORDINAL, OUTSIDE, NodeId, ServiceId
 from swarmlet.model.subnets import ipv6_beside
+from swarmlet.numerals import SHORT_ID as SHORT_ID
 from swarmlet.session import EndpointView, NetworkView, ServiceNetwork, ServiceView
 
 #: Addresses that are parsed once: at each change that took half of the time, with 400 services.
 ADDRESSES_KEPT = 1 << 14
-#: Characters of an id that are a name of its container.
-SHORT_ID = 12
 
 Networks: TypeAlias = Mapping[Any, NetworkView]
 #: Addresses of the ready tasks by service and network, of IPv4 and IPv6.

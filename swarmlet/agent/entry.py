@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 
 import trio
 
-from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.doors import Doors
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.imaging import UnpackedImage
@@ -16,7 +15,7 @@ from swarmlet.agent.lifecycle import Exit, Phase, Progress
 from swarmlet.agent.probes import Gate
 from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.model import End, Observation, TaskId, TaskState
-from swarmlet.numerals import is_number
+from swarmlet.numerals import SHORT_ID, is_number
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
 from swarmlet.session import TaskAssignment

@@ -1,17 +1,29 @@
-"""Connections to what a container listens on, from within its own network."""
+"""What a container listens on, and connections to that, from within its own network."""
 
 from __future__ import annotations
 
 import ipaddress
 import socket
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import trio
 
 from overlay.netns import run_in_netns
 from overlay.sockets import read_listeners
 from overlay.topology import Protocol
+
+T = TypeVar("T")
+
+
+async def look_inside(namespace: Path, look: Callable[[], T], absent: T) -> T:
+    """Return what *look* finds in a network; *absent* if that is not there yet or any more."""
+    try:
+        return await trio.to_thread.run_sync(run_in_netns, namespace, look)
+    except OSError:
+        return absent
 
 
 async def connect_inside(pid: int, host: str, port: int) -> trio.SocketStream:

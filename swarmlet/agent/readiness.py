@@ -9,19 +9,18 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 import trio
 
-from overlay.netns import run_in_netns
 from overlay.sockets import read_connected, read_listeners
 from overlay.topology import Protocol
 from swarmlet.agent.doors import PATIENCE, Doors
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.probes import Probes, gate_of
+from swarmlet.agent.reaching import look_inside
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
 from swarmlet.numerals import is_number
 from swarmlet.runtime.state import ContainerState
@@ -170,11 +169,7 @@ async def wait_unused(container: ContainerState) -> None:
 
 async def _look(container: ContainerState, look: Callable[[], T], ended: T) -> T:
     """Return what *look* finds from within the container's network; *ended* if that is gone."""
-    network = Path(f"/proc/{container.pid}/ns/net")
-    try:
-        return await trio.to_thread.run_sync(partial(run_in_netns, network, look))
-    except OSError:
-        return ended
+    return await look_inside(Path(f"/proc/{container.pid}/ns/net"), look, ended)
 
 
 def _ports() -> tuple[frozenset[int], frozenset[int]]:

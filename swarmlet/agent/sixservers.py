@@ -17,9 +17,9 @@ from typing import TypeAlias
 
 import trio
 
-from overlay.netns import run_in_netns
 from overlay.sockets import Socket, read_listeners
 from overlay.topology import Protocol, SandboxId, Topology
+from swarmlet.agent.reaching import look_inside
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import Bell
 
@@ -125,9 +125,8 @@ class SixServers:
 
     async def _look(self, sandbox: SandboxId, one: _Watched) -> None:
         read = partial(read_listeners, ipv6=True)
-        # The namespace may not be there yet or any more; RuntimeError: no thread is to be had.
-        with suppress(OSError, RuntimeError):
-            found = await trio.to_thread.run_sync(run_in_netns, Path(self._path_of(sandbox)), read)
+        with suppress(RuntimeError):  # no thread is to be had
+            found: Iterable[Socket] = await look_inside(Path(self._path_of(sandbox)), read, ())
             one.served = served(one.place, found, one.served)
         now = trio.current_time()
         pause = PAUSE_MAX if one.served == one.place.ports else (now - one.since) * PAUSE_SHARE

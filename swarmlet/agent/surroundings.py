@@ -24,6 +24,7 @@ from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.listeners import Memory
 from swarmlet.agent.protocols import missing_protocols
 from swarmlet.agent.vendordevices import read_registry
+from swarmlet.numerals import SHORT_ID
 from swarmlet.session import HeldPort, HostView
 from swarmlet.session import Surrounding as SurroundingView
 from swarmlet.waiting import Bell
@@ -36,7 +37,6 @@ PROC = Path("/proc")
 NAMING = Naming()
 #: What is told to the leader, at most.
 PORTS_MAX, SURROUNDINGS_MAX = 500, 200
-ID_CHARACTERS = 12
 #: The first port that the kernel gives to clients: most UDP sockets from there on are no servers.
 EPHEMERAL = 32_768
 ALL_OF_IPV6 = IPv6Address("::")
@@ -173,7 +173,7 @@ class Surroundings:
                 address=str(port.within.network_address)
                 if port.within and port.within.prefixlen
                 else "",
-                program=f"container {port.sandbox[:ID_CHARACTERS]}",
+                program=f"container {port.sandbox[:SHORT_ID]}",
             )
             for port in self.containers[:PORTS_MAX]
         ]

@@ -38,6 +38,7 @@ from swarmlet.cli.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.cli.terminal import can_redraw
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO
+from swarmlet.numerals import SHORT_ID
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -544,4 +545,4 @@ def write_results(
         emit(built["id"])
     else:
         names = " ".join(built["names"])
-        progress(f"Built {built['id'].removeprefix('sha256:')[:12]} {names}".strip())
+        progress(f"Built {built['id'].removeprefix('sha256:')[:SHORT_ID]} {names}".strip())

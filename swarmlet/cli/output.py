@@ -11,6 +11,7 @@ import time
 from swarmlet.cli.app import Failure, Misuse, emit
 from swarmlet.cli.base import for_each
 from swarmlet.docker.ages import human_age
+from swarmlet.numerals import SHORT_ID
 from swarmlet.plainjson import dumps
 
 TYPE_CHECKING = False
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 GAP = 3
 #: Where a word begins inside the name of a placeholder: CreatedAt.
 WORD_START = r"(?<=[a-z])(?=[A-Z])"
-ID_CHARACTERS = 12
 #: Where the values of facts begin, unless a name is longer.
 FACT_CHARACTERS = 16
 #: Docker cuts after 30: "no suitable node (insufficie…". Here the reason is what one looks for.
@@ -220,7 +220,7 @@ def render(template: Template, value: Any) -> str:
 
 def short_id(text: str, no_trunc: bool = False) -> str:
     bare = text.removeprefix("sha256:")
-    return text if no_trunc else bare[:ID_CHARACTERS]
+    return text if no_trunc else bare[:SHORT_ID]
 
 
 def shortened(text: str, most: int, no_trunc: bool = False) -> str:

@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from swarmlet.cli.tasks import how_far, place_of
+from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 
 Document: TypeAlias = Mapping[str, Any]
@@ -150,9 +151,9 @@ class Convergence:
             if ORDER.get(task["Status"]["State"], 0) > RUNNING and not _is_finished(task, service):
                 why = _one_line(_why(task) or "its new task did not stay up")
                 return (
-                    f"{self._name}.{place_of(task)[:12]} was not updated: {why}. See `swarmlet "
-                    f"service ps --no-trunc {self._name}`, then correct it with `swarmlet service "
-                    "update`"
+                    f"{self._name}.{place_of(task)[:SHORT_ID]} was not updated: {why}. See "
+                    f"`swarmlet service ps --no-trunc {self._name}`, then correct it with "
+                    "`swarmlet service update`"
                 )
         return ""
 
@@ -244,7 +245,7 @@ class Convergence:
 
     def _explain(self, failed: Sequence[Document], count: int, for_good: bool) -> str:
         last = max(failed, key=lambda task: str(task["CreatedAt"]))
-        slot = place_of(last)[:12]
+        slot = place_of(last)[:SHORT_ID]
         times = "failed" if count == 1 else f"failed {count} times"
         why = _one_line(_why(last) or last["Status"].get("Message", ""))
         after = (

@@ -25,6 +25,7 @@ from swarmlet.cli.duplex import (
     told_size,
 )
 from swarmlet.docker.detachkeys import parse_keys
+from swarmlet.numerals import SHORT_ID
 from swarmlet.plainjson import loads
 
 TYPE_CHECKING = False
@@ -185,7 +186,7 @@ class Follower:
         duplex = Duplex(
             connection, leftover, framed=not self._terminal, stdin=stdin, keys=self._keys
         )
-        signals = proxied_signals(self._kill, self._id[:12]) if sig_proxy else nullcontext()
+        signals = proxied_signals(self._kill, self._id[:SHORT_ID]) if sig_proxy else nullcontext()
         try:
             with signals, _terminal(self._terminal, stdin, self._resize):
                 duplex.run()

@@ -24,6 +24,7 @@ from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.backend import (
     InitRequest,
     JoinRequest,
+    LocalNode,
     LocalState,
     LocalStatus,
     ManagerAddress,
@@ -292,10 +293,9 @@ class Belonging:
             restart=self._restart_node,
         )
 
-    @property
-    def sharing(self) -> NodeSharing:
+    def sharing(self, local: LocalNode) -> NodeSharing:
         pinner = self.node.pinner if self.node is not None else None
-        return NodeSharing(self.node, pinner, self.leadership)
+        return NodeSharing(self.node, pinner, self.leadership, local)
 
     # The containers of tasks.
 

@@ -286,7 +286,7 @@ class Daemon:
 
     @property
     def sharing(self) -> NodeSharing:
-        return self._belonging.sharing if self._belonging is not None else NodeSharing()
+        return self._belonging.sharing(self) if self._belonging is not None else NodeSharing()
 
     @property
     def recovery(self) -> Recovery:

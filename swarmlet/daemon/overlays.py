@@ -11,6 +11,7 @@ from swarmlet.agent.standalone.records import Attachment, SwarmNetwork
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.calls.http import Respond
 from swarmlet.daemon.asking import ask
+from swarmlet.numerals import SHORT_ID
 
 
 class SwarmNetworks:
@@ -54,7 +55,7 @@ class SwarmNetworks:
         if not self._is_in_swarm():
             raise Refused(
                 f"network {asked.name} is of a swarm that this host has left: `network disconnect "
-                f"{asked.name} {container[:12]}` takes the container off it",
+                f"{asked.name} {container[:SHORT_ID]}` takes the container off it",
                 409,
             )
         body = {

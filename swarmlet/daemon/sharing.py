@@ -7,17 +7,15 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-import trio
-
-from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
+from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.sharing import Shared, read_shared_untrusted
 from swarmlet.images.errors import BadReference
 from swarmlet.images.reference import parse_reference
-from swarmlet.manager.errors import ControlError
 from swarmlet.model import Table
 from swarmlet.session import NodeView
 
 if TYPE_CHECKING:
+    from swarmlet.api.backend import LocalNode
     from swarmlet.daemon.node import Node
     from swarmlet.daemon.pinning import ImagePinner
     from swarmlet.manager.leadership import Leadership
@@ -35,6 +33,7 @@ class NodeSharing:
     Args:
         node: None while this host belongs to no cluster.
         leadership: None while another one leads; *pinner* knows its images.
+        local: By which that other one is asked.
     """
 
     def __init__(
@@ -42,7 +41,9 @@ class NodeSharing:
         node: Node | None = None,
         pinner: ImagePinner | None = None,
         leadership: Leadership | None = None,
+        local: LocalNode | None = None,
     ) -> None:
+        self._local = local
         self._node = node
         self._pinner = pinner
         self._leadership = leadership
@@ -85,7 +86,7 @@ class NodeSharing:
         if node is None:
             return False
         name = (reference if reference.digest else reference.tagged).familiar
-        found = await (self.find(name) if self._leadership else self._ask_leader(node, name))
+        found = await (self.find(name) if self._leadership else self._ask_leader(name))
         if found is None:
             return False
         if not await node.agent.images.bring(name, found.digest, found.nodes, runs=runs):
@@ -93,13 +94,11 @@ class NodeSharing:
         logger.info("image taken from another node name=%s digest=%s", name, found.digest)
         return True
 
-    async def _ask_leader(self, node: Node, name: str) -> Shared | None:
+    async def _ask_leader(self, name: str) -> Shared | None:
+        if self._local is None:
+            return None
         target = f"/swarmlet/images/{quote(name)}"
-        with trio.move_on_after(LOOKUP_SECONDS + CALL_ROUND_TRIPS * node.calls.round_trip(None)):
-            try:
-                leader = await node.calls.dial(None, looks=True)
-                status, document = await fetch(leader, target, bytes_max=LOOKUP_BYTES_MAX)
-            except (ControlError, OSError, Broken):
-                return None
-            return read_shared_untrusted(document) if status == 200 else None
-        return None
+        status, document = await look_at_leader(
+            self._local, target, seconds=LOOKUP_SECONDS, bytes_max=LOOKUP_BYTES_MAX
+        )
+        return read_shared_untrusted(document) if status == 200 else None

@@ -23,10 +23,9 @@ from swarmlet.images.errors import (
 from swarmlet.images.manifest import Descriptor, Manifest, Platform, chain_ids, rank
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.table import Row, encode_entries
+from swarmlet.numerals import SHORT_ID as SHORT_ID
 from swarmlet.quickclass import dataclass
 
-#: Hex digits of an id that are shown, as Docker does, and the shortest that is taken for one.
-SHORT_ID = 12
 PREFIX_MIN = 4
 #: The words by which Docker's clients know that they may pull.
 NO_SUCH = "No such image"

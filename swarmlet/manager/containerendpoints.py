@@ -16,6 +16,7 @@ from swarmlet.manager.errors import Denied
 from swarmlet.manager.levels import CHOSEN_IPV6, asked_by_network, require_of_nodes, unknown_of
 from swarmlet.manager.rows import find_row, is_away
 from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
+from swarmlet.numerals import SHORT_ID
 from swarmlet.state import ClusterState, Draft
 
 
@@ -41,7 +42,7 @@ def put(
         raise Denied(f"network {network.spec.name}: this node has an {unknown}; upgrade it first")
     known: ContainerEndpoint | None = state.find(Table.CONTAINER_ENDPOINT, asked.id)
     if known is not None and known.node != asked.node and not is_away(state, known.node):
-        raise Denied(f"container {asked.container[:12]} is one of another node")
+        raise Denied(f"container {asked.container[:SHORT_ID]} is one of another node")
     if known is not None and asked.endpoint.address in ("", known.endpoint.address):
         given = dataclasses.replace(
             known, node=asked.node, names=asked.names, updated_at=asked.updated_at

@@ -55,7 +55,7 @@ async def test_servers_are_found_soon_and_looked_at_seldom(monkeypatch, autojump
         return sockets
 
     do_without_threads(monkeypatch)
-    monkeypatch.setattr("swarmlet.agent.sixservers.run_in_netns", look)
+    monkeypatch.setattr("swarmlet.agent.reaching.run_in_netns", look)
     plain = topology(PORT)
     sandbox = replace(plain.sandboxes[0], gateway=replace(GATEWAY, address_ipv6=OWN))
     dual = replace(plain, sandboxes=(sandbox,), gateway_ipv6=IPv6Network("fd00:30::/64"))

@@ -9,6 +9,7 @@ from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.agent.standalone.table import Table
+from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 
 #: Variables of the other container that say nothing about it.
@@ -76,7 +77,7 @@ def find_linked(
         raise Conflict(f"Cannot link to a {kind}: /{other.name} AS /{record.name}/{alias}")
     address = on.address or bridge_address_of(other.id)
     config = other.record.config
-    hostname = config.hostname or other.id[:12]
+    hostname = config.hostname or other.id[:SHORT_ID]
     return Linked(alias, other.name, address, on.network, config.exposed, config.env, hostname)
 
 

@@ -45,6 +45,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.standalone.startfailures import start_failure
 from swarmlet.agent.standalone.store import DamagedRecord
+from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.validation import is_container_id
@@ -169,7 +170,7 @@ class Loops:
                 await self._own.supervisor.kill(id_, "SIGKILL")
         name = state.spec.annotations.get(MARK, "") if state is not None else ""
         if not name or name in self._own.names_taken():
-            name = f"damaged-{id_[:12]}"
+            name = f"damaged-{id_[:SHORT_ID]}"
         now = time.time()
         record = ContainerRecord(
             id=id_,

@@ -9,6 +9,8 @@ import random
 import re
 from collections.abc import Collection
 
+from swarmlet.numerals import SHORT_ID
+
 #: Docker's rule (daemon/names/names.go); volumes have the same.
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")
 NAME_CHARACTERS_MAX = 255
@@ -55,7 +57,7 @@ def new_id(rng: random.Random) -> str:
     """Return 64 hexadecimal digits. Never all decimal in front: that would read as a number."""
     while True:
         text = f"{rng.getrandbits(256):064x}"
-        if not text[:12].isdecimal():
+        if not text[:SHORT_ID].isdecimal():
             return text
 
 

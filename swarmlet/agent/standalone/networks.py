@@ -29,7 +29,6 @@ from overlay.topology import (
     is_name,
 )
 from overlay.topology import Attachment as Interface
-from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.netadmin import manages_network
@@ -52,6 +51,7 @@ from swarmlet.docker.switches import NO
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, takes_ipv6
 from swarmlet.model.lans import LAN_MODES, flag_of
 from swarmlet.model.subnets import ends_of, free_subnet
+from swarmlet.numerals import SHORT_ID
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
 SubnetPool: TypeAlias = tuple[IPNetwork, int]

@@ -19,7 +19,6 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of, volume_path
-from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.hostfiles import (
     HostFiles,
@@ -83,6 +82,7 @@ from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.whole import complete_image
+from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime import quota
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import MACHINE_IMAGE
