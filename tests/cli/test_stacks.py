@@ -433,10 +433,14 @@ def test_commands_fetch_only_the_contents_and_services_that_they_need(
     deploy(shell, "services: {web: {image: a}}")
     apply(shell, DEPLOYMENT, PAGE)
     assert not any("Data" in spec for spec in fetched)
-    for words in ("service ps shop_web", "stack ps shop", "node ps -f name=shop h1"):
+    for words, names in (
+        ("service ps shop_web", set()),
+        ("stack ps shop", {"shop_web"}),
+        ("node ps -f name=shop h1", {"shop_web"}),
+    ):
         fetched.clear()
         assert "shop_web.1" in shell.type(f"swarmlet {words}")[1]
-        assert {spec["Name"] for spec in fetched} <= {"shop_web"}
+        assert {spec["Name"] for spec in fetched} == names, words
     monkeypatch.setattr("swarmlet.cli.service_show.FILTER_IDS_MAX", 1)
     assert shell.type("swarmlet node ps h1")[1].count("_web.1") == 3
 

@@ -35,6 +35,15 @@ async def connections_of(host: Host) -> int:
     return len((await shell(host, f"{clients}; {nodes}")).splitlines())
 
 
+async def keep_one_connection(host: Host) -> None:
+    """Leave *host* with just one that is kept for calls to the task's node, if that is another.
+
+    The stream of each exec uses one up, and the question for its exit code leaves one.
+    """
+    for _ in range(KEPT_PER_NODE_MAX):
+        await host.run("docker", "exec", "db.1", "true")
+
+
 @pytest.mark.parametrize("place", [0, 1], ids=["here", "on another node"])
 async def test_input_ends_and_clients_may_go(place: int) -> None:
     async with swarm(1, 1) as s:
@@ -42,6 +51,7 @@ async def test_input_ends_and_clients_may_go(place: int) -> None:
         await s.load_busybox(s.hosts[1])
         only = "--constraint", f"node.hostname=={there.name}"
         await s.create("db", *only, "--update-monitor", "1s", command=("sleep", "1000"))
+        await keep_one_connection(h1)
         at_rest = [await connections_of(host) for host in s.hosts]
 
         dump = await shell(h1, DUMP)
@@ -63,15 +73,13 @@ async def test_input_ends_and_clients_may_go(place: int) -> None:
         for child in ("sleep 1000", "while echo; do sleep 0.01; done", "yes"):
             await shell(h1, f"docker exec db.1 sh -c '{child} &' > /dev/null")
 
-        # Of each kind more than the connections that are kept for the next call.
-        leaving = ["attach --no-stdin db.1", "exec db.1 sleep 1000"] * (KEPT_PER_NODE_MAX + 1)
+        leaving = ["attach --no-stdin db.1", "exec db.1 sleep 1000"]
         await shell(h1, "".join(f"timeout -s KILL 2 docker {one} & " for one in leaving) + "wait")
         begun = "docker exec db.1 test -e /tmp/begun"
         await kill_client(h1, f"docker exec db.1 sh -c '{MIGRATE}'", once=begun)
+        await keep_one_connection(h1)
         for host, count in zip(s.hosts, at_rest, strict=True):
-            await eventually(
-                partial(connections_of, host), until=(count + place * KEPT_PER_NODE_MAX).__ge__
-            )
+            await eventually(partial(connections_of, host), until=count.__ge__)
 
         # The command goes on, and its end is told.
         await h1.run("docker", "exec", "db.1", "touch", "/tmp/go")
