@@ -42,6 +42,7 @@ from swarmlet.manager.liveness import (
     Suspected,
     Tick,
 )
+from swarmlet.manager.lulls import Lulls
 from swarmlet.manager.roster import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP, Session
 from swarmlet.model import (
@@ -80,7 +81,7 @@ from swarmlet.waiting import Bell, wait_any
 
 logger = logging.getLogger(__name__)
 
-#: Seconds between two pushes of assignments, at most: what happens meanwhile goes out together.
+#: Seconds between two pushes, at most but for a flood: what happens meanwhile goes out together.
 PUSH_INTERVAL = 0.05
 #: The pause in times of what it took to work them out: with few tasks there is next to none.
 PUSH_PAUSE = 4.0
@@ -389,9 +390,10 @@ class Dispatcher:
 
     async def _push_forever(self) -> None:
         leadership = self._leadership
+        lulls = Lulls(leadership.news)
         while True:
             began = trio.current_time()
-            index, seen = leadership.store.state.index, leadership.observations.changes
+            index, seen = leadership.news()
             view, attempts = leadership.view, Attempts(leadership.boundary)
             followed, draining = self._followed.rung, self._draining
             try:
@@ -419,10 +421,11 @@ class Dispatcher:
             ]
             if draining.is_waiting:
                 news.append(partial(self._followed.wait_beyond, followed))
-            pause = min(PUSH_INTERVAL, PUSH_PAUSE * (trio.current_time() - began))
+            ended = trio.current_time()
             with trio.move_on_at(draining.deadline):
                 await wait_any(news)
-            await trio.sleep(pause)
+            await lulls.wait(began, ended)
+            await trio.sleep(min(PUSH_INTERVAL, PUSH_PAUSE * (ended - began)))
 
     # The watch over the nodes.
 

@@ -28,6 +28,7 @@ from swarmlet.manager.changes import changes_of
 from swarmlet.manager.clock import ClusterTime, newest_stamp, restamped
 from swarmlet.manager.decisions import Attempt, Decisions, Steps
 from swarmlet.manager.gossippreset import PresetChoice
+from swarmlet.manager.lulls import Lulls
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
@@ -137,8 +138,9 @@ class Leadership:
             scheduler.connect_nodes,
         )
         began = trio.current_time()  # not the cluster's time, which may be put right later
+        lulls = Lulls(self.news)
         while True:
-            index, seen = self.store.state.index, self.observations.changes
+            (index, seen), looked = self.news(), trio.current_time()
             wake_at = self.now() + RESYNC
             try:
                 async with self.writing:
@@ -167,9 +169,15 @@ class Leadership:
             except Exception as exc:  # else this leader would end, and each one after it
                 self.boundary.explain("leadership", exc)
                 wake_at = self.now() + FAILED_RETRY
+            ended = trio.current_time()
             with trio.move_on_after(min(RESYNC, max(0.0, wake_at - self.now()))):
                 await self._wait_for_news(index, seen)
+            await lulls.wait(looked, ended)
             await trio.sleep(DEBOUNCE)
+
+    def news(self) -> tuple[int, int]:
+        """How far the state and the observations are."""
+        return self.store.state.index, self.observations.changes
 
     async def follow_time(self) -> None:
         """After the time went back: leave no stamp in the future, where it would be waited for.
