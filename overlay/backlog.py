@@ -7,6 +7,7 @@ and a new sandbox does not wait for all of them.
 
 from __future__ import annotations
 
+from collections.abc import Sized
 from dataclasses import replace
 
 from overlay.desired import LINKS, RULES, Parts
@@ -26,6 +27,8 @@ class Backlog:
         self._remembering: dict[str, None] = {}
         self._owed: list[tuple[Survivors, set[str]]] = []  # of each change, and who remembers
         self._failed: Survivors | None = None
+        self._had_new = False  # the last step made a sandbox
+        self._lets_pass = False  # this step is a new sandbox's alone
 
     @property
     def behind(self) -> frozenset[str]:
@@ -38,7 +41,8 @@ class Backlog:
     def next_rules(self, known: Parts, wanted: Parts, count: int) -> Parts:
         """Return *wanted*, with the *known* rules for those that wait; *count* of them follow now.
 
-        A sandbox whose links change never waits: its rules belong to them.
+        A sandbox whose links change never waits: its rules belong to them. A new one gets a step
+        to itself if the line is longer than a step; not twice in a row, so that the line moves.
         """
         due = dict.fromkeys(
             id_
@@ -47,8 +51,10 @@ class Backlog:
             and known.get((LINKS, id_)) is wanted[LINKS, id_]
             and known[RULES, id_] is not rules
         )
+        has_new = any(part[0] == LINKS for part in wanted.keys() - known.keys())
+        self._lets_pass, self._had_new = has_new and not self._had_new, has_new
         first = dict.fromkeys(id_ for id_ in self._old_rules if id_ in due)
-        self._old_rules = dict.fromkeys(list(first | due)[count:])
+        self._old_rules = dict.fromkeys(list(first | due)[self._share(due, count) :])
         return {**wanted, **{(RULES, id_): known[RULES, id_] for id_ in self._old_rules}}
 
     def next_to_forget(
@@ -71,7 +77,9 @@ class Backlog:
         assert keep is not None
         there = {sandbox.id for sandbox in new.sandboxes}
         waiting = [id_ for id_ in self._remembering if id_ in there]
-        now = set([id_ for id_ in waiting if id_ not in self._old_rules][:FORGETTING_A_STEP])
+        ready = [id_ for id_ in waiting if id_ not in self._old_rules]
+        now = set(ready[: self._share(waiting, FORGETTING_A_STEP)])
+        self._lets_pass = False
         self._remembering = dict.fromkeys(id_ for id_ in waiting if id_ not in now)
         self._owed = [
             (replace(one, opened=frozenset()), left)  # ports are the host's, which forgets now
@@ -79,6 +87,9 @@ class Backlog:
             if (left := ids & self._remembering.keys())
         ]
         return keep, {HOST, *now}
+
+    def _share(self, line: Sized, most: int) -> int:
+        return 0 if self._lets_pass and len(line) > most else most
 
     def forget_later(self, keep: Survivors) -> None:
         """The kernel failed at *keep*: nobody waits for it, and the next look begins again."""

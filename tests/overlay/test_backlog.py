@@ -48,6 +48,10 @@ async def backends_of(lab: Lab, tasks: list[Task]) -> list[str]:
 async def test_a_new_sandbox_is_first_and_the_others_follow_in_turn(cluster: Lab) -> None:
     keeper = await begin(cluster)
     await keeper.converge(served_by(cluster, WEB[1], NEW), gives_way=lambda: True)
+    assert await backends_of(cluster, [NEW, *CLIENTS]) == ["web2", *["web1"] * 4]
+    # New ones that keep coming do not stop the line.
+    later = Task("later", 2, (SHOP,), 31)
+    await keeper.converge(served_by(cluster, WEB[1], NEW, later), gives_way=lambda: True)
     assert await backends_of(cluster, [NEW, *CLIENTS]) == ["web2", "web2", "web1", "web1", "web1"]
     assert keeper.behind >= {task.name for task in CLIENTS[1:]}
     assert await keeper.heal() == 0, "to lag is not a fault"
