@@ -61,9 +61,11 @@ def chains(topology: Topology, names: Naming, version: int) -> Iterator[Chain]:
     ]
     if version == 6:
         allowed.append("icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept")
+    # The subnet may hold another host's address, under which frames get into any overlay.
+    vxlan = f"udp dport {topology.underlay.port} drop"
     yield Chain(
         "internal_arrived",
-        (f"iifname != {links} accept", *allowed, "drop"),
+        (f"iifname != {links} accept", vxlan, *allowed, "drop"),
         "type filter hook prerouting priority raw",
     )
     # Published ports are at that address, too, and lead to the containers of other networks.

@@ -7,6 +7,7 @@ import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import IPv4Network
 from itertools import product
 from pathlib import Path
 
@@ -18,13 +19,14 @@ from overlay import NotConverged, netns, nftables
 from overlay.naming import Naming
 from overlay.rulesets import host_ruleset, sandbox_ruleset, virtual_chains
 from overlay.tables import Chain, difference, whole
-from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, Topology
+from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, NetworkId, Topology
 from tests.overlay.clusters import FEW, topologies
 from tests.overlay.lab import (
     INGRESS,
     OUTSIDE,
     PATIENCE,
     Lab,
+    Task,
     ask_tcp,
     ask_udp,
     laboratory,
@@ -33,6 +35,7 @@ from tests.overlay.lab import (
     rest_until_told,
     run_in,
     socket_in,
+    topology_of,
 )
 from tests.overlay.shop import DESK, SHOP, VIP, WEB, place, wanted
 
@@ -261,6 +264,31 @@ async def test_vxlan_is_tracked_only_for_a_firewall(cluster: Lab, firewall: str)
     run_in(host.namespace, "sh", "-c", firewall)
     assert await ask_tcp(client, server, 80)
     assert run_in(*count) != "0\n"
+
+
+async def test_no_vxlan_comes_from_an_internal_network(cluster: Lab) -> None:
+    """Its subnet may hold the address of another host, as the hosts' own LAN does here."""
+    host, other = cluster.hosts[0], cluster.hosts[2]
+    subnet = IPv4Network((other.address, 24), strict=False)
+    cell = replace(SHOP, id=NetworkId("cell"), vni=0, subnet=subnet)
+    cell = replace(cell, internal=True, internal_addresses=(subnet[99],))
+    member = Task("member", 0, (cell,), 98)
+    await host.reconciler.converge(topology_of(cluster, host, [*WEB, member]))
+    victim, target = place(cluster, WEB[0]), str(WEB[0].address(SHOP))
+    inner = frame_of(mac_on(victim, "eth1"), "02:00:00:00:00:77", "10.1.0.77", target)
+    async with Listener(victim) as listener:
+        send_frame(
+            place(cluster, member),
+            "eth0",
+            to_mac=mac_on(host.namespace, Naming().internal_link(cell.id)),
+            from_mac=mac_on(place(cluster, member), "eth0"),
+            source=str(other.address),
+            target=str(subnet[99]),
+            data=struct.pack("!II", 1 << 27, SHOP.vni << 8) + inner,
+            port=VXLAN_PORT,
+        )
+        send_udp(place(cluster, WEB[2]), target, b"as it should")
+        assert await listener.first() == b"as it should"
 
 
 async def test_neither_arp_nor_broadcasts_cross_the_underlay(cluster: Lab) -> None:
