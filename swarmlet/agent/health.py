@@ -30,7 +30,7 @@ from swarmlet.docker.times import duration
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
 from swarmlet.quickclass import dataclass
-from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process
 from swarmlet.runtime.state import Status
@@ -44,6 +44,8 @@ REASON_CHARACTERS_MAX = 512
 FINISHING_SECONDS = 1.0
 #: Seconds for the shell of a check to end once its programs are killed.
 REAPING_SECONDS = 1.0
+#: The code of a check that was killed, and seconds to learn whether its container's end did that.
+KILLED, ENDING_SECONDS = 128 + signal.SIGKILL, 1.0
 #: Results of checks that are kept for `inspect`, as many as Docker keeps.
 CHECKS_MAX = 5
 #: Seconds beyond its timeout for a check's process to be made. After a start of the daemon all
@@ -135,14 +137,19 @@ async def watch_health(
 async def ask_unless_paused(
     supervisor: Supervisor, container: str, spec: ContainerSpec, check: Healthcheck
 ) -> tuple[int, str] | None:
-    """As ask(); None if the container is paused, or a pause may have made the check fail."""
+    """As ask(); None if the container is paused, or a pause or its end may have failed it."""
     before = supervisor.state_of(container)
     if before is not None and before.status is Status.PAUSED:
         return None
     code, output = await ask(supervisor, container, spec, check)
+    if code == KILLED:
+        # The kernel kills a container's other processes before it reports the end of the first.
+        with trio.move_on_after(ENDING_SECONDS), suppress(NoSuchContainer):
+            await supervisor.wait(container)
     after = supervisor.state_of(container)
+    has_ended = before is not None and (after is None or not after.status.alive)
     was_paused = before is not None and after is not None and after.pauses > before.pauses
-    return None if code != 0 and was_paused else (code, output)
+    return None if code != 0 and (was_paused or has_ended) else (code, output)
 
 
 async def ask(

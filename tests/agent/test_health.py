@@ -141,6 +141,21 @@ async def test_a_check_that_hangs_leaves_nothing_in_the_container(
         lab.clean()
 
 
+@pytest.mark.level4
+async def test_the_end_of_a_container_fails_no_check(tmp_path: Path) -> None:
+    lab = Lab(tmp_path, make_layer(tmp_path / "layer"))
+    spec = lab.spec("sh", "-c", "until [ -e /done ]; do sleep 0.02; done")
+    try:
+        async with lab.supervisor() as supervisor:
+            await supervisor.create("c", spec, start=True)
+            for line, answer in (("kill -9 $$", (137, "")), ("touch /done; sleep 100", None)):
+                check = Healthcheck(test=("CMD-SHELL", line), timeout=60)
+                assert await health.ask_unless_paused(supervisor, "c", spec, check) == answer
+            await supervisor.remove("c", force=True)
+    finally:
+        lab.clean()
+
+
 async def test_a_check_that_cannot_be_made_has_failed_and_no_more() -> None:
     async def exec_(container: str, process: Process) -> Session:
         raise OSError(errno.EMFILE, "Too many open files")
