@@ -214,6 +214,8 @@ async def test_filters_of_containers(api: Api) -> None:
         ({"volume": ["of"]}, ""),
         ({"id": [ids["mid"][:12]]}, "mid"),
         ({"id": [ids["mid"][1:]]}, ""),
+        ({"id": [""]}, ""),
+        ({"id": ["", ids["mid"]]}, "mid"),
         ({"expose": ["1-65535"]}, "old"),
         ({"expose": ["81-65535", "1-80/udp"]}, "mid"),
         ({"name": []}, "mid new old web"),

@@ -32,7 +32,6 @@ from swarmlet.api.calls.filters import (
     check_values,
     matches_exactly,
     matches_labels,
-    matches_prefix,
     parse_filters,
     wants_true,
     with_pattern,
@@ -421,7 +420,8 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
         if name in filters and not _has_one_of(_ports(found, published), filters[name]):
             return False
     return (
-        matches_prefix(filters, "id", found.id)
+        # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
+        ("id" not in filters or found.id.startswith(tuple(filter(None, filters["id"]))))
         and matches_exactly(filters, "status", found.status)
         and matches_exactly(filters, "health", health_of(found))
         and matches_labels(filters, "label", found.config.labels)
