@@ -89,3 +89,13 @@ def test_exposed_ranges_that_overlap_name_each_port_once() -> None:
     texts = ("90-92", "80/udp", *(f"{first}-95" for first in range(80, 95)))
     exposed = read_exposed(Fields({"ExposedPorts": {text: {} for text in texts}}))
     assert sorted(exposed) == sorted(["80/udp", *(f"{port}/tcp" for port in range(80, 96))])
+
+
+def test_an_extra_host_may_have_several_names() -> None:
+    def read(text: str) -> tuple[str, ...]:
+        return read_create({"Image": "box", "HostConfig": {"ExtraHosts": [text]}}).hosts
+
+    assert read("db db.example:10.0.0.9") == ("db db.example:10.0.0.9",)
+    for wrong in (" :10.0.0.9", "db\nweb:10.0.0.9"):
+        with pytest.raises(SpecError, match="is not NAME:ADDRESS"):
+            read(wrong)

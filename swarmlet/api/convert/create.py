@@ -383,12 +383,12 @@ def _addresses(host: Fields, name: str) -> tuple[str, ...]:
 
 
 def read_extra_hosts(host: Fields) -> tuple[str, ...]:
-    """ExtraHosts: "name:address". Raises SpecError."""
+    """ExtraHosts: "name:address", or "name alias:address". Raises SpecError."""
     found = []
     for index, text in enumerate(host.texts("ExtraHosts")):
         name, separator, address = text.partition(":")
         path = f"{host.at('ExtraHosts')}[{index}]"
-        if not (name and separator and address) or set(" \t\n\0") & set(name):
+        if not (name.strip() and separator and address) or set("\t\n\0") & set(name):
             raise SpecError(path, f"{text[:60]!r} is not NAME:ADDRESS")
         if address == HOST_GATEWAY:
             found.append(text)
