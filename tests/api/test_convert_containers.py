@@ -9,7 +9,7 @@ import pytest
 
 from swarmlet.agent.standalone.records import BY_MOUNT, MountKind, MountPoint
 from swarmlet.api.convert.containers import command_text
-from swarmlet.api.convert.create import read_create, read_exposed
+from swarmlet.api.convert.create import discarded_of_host, read_create, read_exposed
 from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.fields.errors import SpecError
@@ -99,3 +99,11 @@ def test_an_extra_host_may_have_several_names() -> None:
     for wrong in (" :10.0.0.9", "db\nweb:10.0.0.9"):
         with pytest.raises(SpecError, match="is not NAME:ADDRESS"):
             read(wrong)
+
+
+@pytest.mark.parametrize("name", ["CpuCount", "CpuPercent"])
+def test_a_limit_of_processors_on_windows_is_shown_and_warned_of(name: str) -> None:
+    assert read_create({"Image": "box", "HostConfig": {name: 2}}).as_written == {name: "2"}
+    (warning,) = discarded_of_host(Fields({name: 2}))
+    assert warning.startswith(f"{name} discarded")
+    assert discarded_of_host(Fields({name: 0})) == []

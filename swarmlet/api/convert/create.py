@@ -54,6 +54,8 @@ from swarmlet.runtime.spec import RLIMITS
 
 PORTS_MAX = 65_535
 USERS = ("", "private", "host")
+#: Compose files have them as cpu_count and cpu_percent, and Docker on Linux ignores them.
+WINDOWS_CPUS = ("CpuCount", "CpuPercent")
 CONSOLE_SIDE_MAX = 10_000
 CONTAINER_MODES = re.compile(r"container:.+\Z|ns:/.+\Z")
 DEVICE_RULE = re.compile(r"[abc] ([0-9]+|\*):([0-9]+|\*) [rwm]{1,3}\Z")
@@ -236,17 +238,16 @@ def read_console(fields: Fields, usual: tuple[int, int]) -> tuple[int, int]:
     return (size[0], size[1]) if all(size) else usual
 
 
-def _read_rest(host: Fields) -> dict[str, str]:
+def _read_rest(host: Fields) -> dict[str, str | int]:
     """Refuse by name what Docker has and we do not; return what has no effect and is shown."""
     for name, reason in (
-        ("CpuCount", "exists on Windows only"),
-        ("CpuPercent", "exists on Windows only"),
         ("IOMaximumIOps", "exists on Windows only"),
         ("IOMaximumBandwidth", "exists on Windows only"),
         ("Cgroup", "does not exist on Linux"),
     ):
         host.refuse(name, reason)
-    shown = {"ContainerIDFile": host.text("ContainerIDFile")}
+    shown: dict[str, str | int] = {name: host.integer(name) for name in WINDOWS_CPUS}
+    shown["ContainerIDFile"] = host.text("ContainerIDFile")
     for name, allowed, reason in (
         ("Isolation", ("", "default"), "exists on Windows only"),
         (
@@ -269,6 +270,8 @@ def discarded_of_host(host: Fields) -> list[str]:
         for name in ("KernelMemory", "KernelMemoryTCP")
         if host.integer(name) > 0
     ]
+    asked = filter(host.integer, WINDOWS_CPUS)
+    warnings += [f"{name} discarded: it exists on Windows only; use --cpus" for name in asked]
     if host.flag("OomKillDisable"):
         warnings.append("OomKillDisable discarded: give more --memory, or --oom-score-adj")
     return warnings
