@@ -107,3 +107,12 @@ def test_a_limit_of_processors_on_windows_is_shown_and_warned_of(name: str) -> N
     (warning,) = discarded_of_host(Fields({name: 2}))
     assert warning.startswith(f"{name} discarded")
     assert discarded_of_host(Fields({name: 0})) == []
+
+
+def test_what_says_nothing_about_a_mount_is_taken() -> None:
+    assert read_bind("/srv:/data:", "Binds").target == "/data"
+    with pytest.raises(SpecError, match="invalid volume specification"):
+        read_bind("/srv:", "Binds")
+    assert read_tmpfs("/a", "nomand,mpol=default").options == read_tmpfs("/a", "").options
+    folder = {"Type": "tmpfs", "Target": "/a", "TmpfsOptions": {"Mode": 1 << 31 | 0o750}}
+    assert read_mount(Fields(folder)).mode == 0o750

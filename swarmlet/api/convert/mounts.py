@@ -27,6 +27,7 @@ TMPFS_DEFAULTS = ("nosuid", "nodev", "noexec")
 TMPFS_NO_EFFECT = (
     *("defaults", "atime", "noatime", "diratime", "nodiratime", "relatime", "strictatime"),
     *("sync", "async", "dirsync", "private", "rprivate"),
+    *("norelatime", "nostrictatime", "nomand", "mpol=default"),
 )
 #: What a tmpfs is told by value, each with an example.
 TMPFS_VALUES = {
@@ -42,6 +43,8 @@ TMPFS_VALUES = {
 def read_bind(text: str, path: str) -> MountPoint:
     """`/host:/in[:ro]`, `name:/in`, `/in`."""
     parts = text.split(":")
+    if parts[2:] == [""]:  # programs join three parts, also without a mode
+        parts.pop()
     if not 1 <= len(parts) <= 3 or not all(parts):
         raise SpecError(path, f"invalid volume specification: '{text[:120]}'")
     if len(parts) == 1:
@@ -77,8 +80,9 @@ def read_bind(text: str, path: str) -> MountPoint:
 
 def read_mount(fields: Fields) -> MountPoint:
     """One of HostConfig.Mounts. Raises SpecError."""
-    consistency = fields.text("Consistency")
-    return _with_plain_target(replace(read_point(fields), consistency=consistency))
+    consistency, point = fields.text("Consistency"), read_point(fields)
+    mode = point.mode and point.mode & 0o7777  # Docker's mount drops the flags of Go's FileMode
+    return _with_plain_target(replace(point, consistency=consistency, mode=mode))
 
 
 def _with_plain_target(point: MountPoint) -> MountPoint:
