@@ -577,3 +577,10 @@ async def test_a_passphrase_that_is_not_ascii_is_refused() -> None:
     with pytest.raises(ApiError, match="is not base64") as refusal:
         await restore(call)
     assert refusal.value.status == 400
+
+
+async def test_a_doubled_slash_before_the_path_is_redirected(api: Api) -> None:
+    for target in ("//_ping", "//v1.45/info", "/v1.45//containers/json?all=1"):
+        reply = await api.call("GET", target)
+        assert (reply.status, reply.headers["location"]) == (301, target.replace("//", "/"))
+    assert (await api.call("GET", "/containers//json")).status == 404  # an id is missing

@@ -96,6 +96,8 @@ IMAGE_STATUS: tuple[tuple[type[ImageError], int], ...] = (
 OF_SWARM = frozenset({"configs", "nodes", "secrets", "services", "tasks"})
 #: Docker's calls that are not supported, which say so by name.
 UNSUPPORTED = re.compile(r"/(plugins)(?:/.*)?|/containers/.+/(checkpoints)(?:/[^/]*)?")
+#: What a client asks for whose address of the daemon ends with a slash. Docker redirects it.
+DOUBLED = re.compile(r"(/v[0-9.]+)?/+(/\w.*)", re.ASCII)
 
 
 #: Debian 12's skopeo asks for this version alone, for `docker-daemon:`. The two calls that it makes
@@ -129,6 +131,9 @@ class Router:
         return self._finished(answer, request)
 
     async def _respond(self, request: Request) -> Answer:
+        if request.method in ("GET", "HEAD") and (doubled := DOUBLED.fullmatch(request.target)):
+            # Not answered here: a proxy that allows calls by their paths must see the real one.
+            return Response(301, b"", (("Location", "".join(doubled.groups(""))),))
         if request.version != ARCHIVES_VERSION or not ARCHIVES.fullmatch(request.path):
             check_version(request.version)
         route, params = self.find(request.method, request.path)
