@@ -553,7 +553,8 @@ def _taken(position: int, published: int, port: PortConfig, owner: str | None) -
     return SpecError(
         f"endpoint_spec.ports[{position}].published_port",
         f"{published}/{port.protocol} is already published by service {owner}; "
-        "choose another port or remove that one",
+        "choose another port or remove that one "
+        f"(in Docker's words: port '{published}' is already in use by service '{owner}')",
     )
 
 

@@ -115,7 +115,7 @@ def remove(
         wait = "" if may_hide else ", and let that update end"
         raise Conflicting(
             f"{kind} {current.name} is in use by service {', '.join(users)}; take it out there "
-            f"first, with `service update --{kind}-rm {current.name}`{wait}"
+            f"first, with `service update --{kind}-rm {current.name}`{wait} {_as_docker(users)}"
         )
     if may_hide and id_ in _needed(state, cls):
         labels = current.labels if len(pack(current.labels)) <= HIDDEN_LABELS_BYTES_MAX else {}
@@ -128,10 +128,16 @@ def remove(
             raise Conflicting(
                 f"{kind} {current.name} is in use by service {service.spec.name}: a task of an "
                 f"earlier version{where} still has it; wait until that is replaced (see `service "
-                f"ps {service.spec.name}`)"
+                f"ps {service.spec.name}`) {_as_docker([service.spec.name])}"
             )
     draft.delete(current)
     return current
+
+
+def _as_docker(users: list[str]) -> str:
+    """Programs that rotate secrets try to remove all old ones, and go on only at these words."""
+    services = "services" if len(users) > 1 else "service"
+    return f"(in Docker's words: it is in use by the following {services}: {', '.join(users)})"
 
 
 def unneeded(state: ClusterState) -> Iterator[Secret | Config]:

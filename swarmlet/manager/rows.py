@@ -43,5 +43,8 @@ def refuse_taken_name(state: ClusterState, table: Table, name: str) -> None:
     """Raise Conflicting if a row of *table* has this *name* in its spec."""
     for row in state.rows(table).values():
         if row.spec.name == name:
-            kind = table.value
+            # Docker's words, which clients look for.
+            kind = f"name conflicts with an existing object: {table.value}"
+            if table is Table.NETWORK:
+                kind = "network with name"
             raise Conflicting(f"{kind} {name} already exists (id {row.id}); choose another name")

@@ -163,7 +163,7 @@ def test_a_port_that_tasks_have_on_their_hosts_is_not_published_everywhere() -> 
     with pytest.raises(SpecError, match="8080/tcp is already published by service"):
         world.add_service(publish(service_spec("api"), everywhere))
     world.add_service(publish(service_spec("api"), dataclasses.replace(everywhere, published=81)))
-    with pytest.raises(SpecError, match="81/tcp is already published by service api"):
+    with pytest.raises(SpecError, match="port '81' is already in use by service 'api'"):
         world.add_service(publish(service_spec("x"), dataclasses.replace(on_host, published=81)))
 
 

@@ -93,6 +93,8 @@ async def test_an_ingress_network_takes_the_place_only_of_one_that_is_not_made_y
     await control.create_network(NetworkSpec(name="own", ingress=True))
     with pytest.raises(Conflicting, match=r"ingress network \(own\) is already present.* rm own`"):
         await control.create_network(NetworkSpec(name="second", ingress=True))
+    with pytest.raises(Conflicting, match="network with name own already exists"):
+        await control.create_network(NetworkSpec(name="own"))
 
 
 async def test_the_ingress_network_can_be_removed_before_it_is_made() -> None:

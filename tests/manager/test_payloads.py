@@ -107,7 +107,9 @@ def test_what_is_removed_under_an_old_task_is_hidden_and_goes_with_that() -> Non
     old = add(world, "old")
     web = world.add_service(dataclasses.replace(using(old), mode=Global()))
     world.tick(6)
-    with pytest.raises(Conflicting, match=r"in use by service web.*--secret-rm old`$"):
+    with pytest.raises(
+        Conflicting, match=r"in use by service web.*--secret-rm old` .*following service: web"
+    ):
         remove(world, old)
     world.drain("n2", Availability.PAUSE)
     world.update(web, dataclasses.replace(using(), mode=Global()))

@@ -88,7 +88,8 @@ async def test_what_cannot_be_asked_for() -> None:
         await h1.run(*create, "--name", "one", "--publish", "8080:80", "busybox", "sleep", "99")
         text = await refused(h1, *create, "--name", "two", "--publish", "8080:80", "busybox")
         assert "8080/tcp is already published by service one" in text
-        assert "already exists" in await refused(h1, *create, "--name", "one", "busybox")
+        text = await refused(h1, *create, "--name", "one", "busybox")
+        assert "name conflicts with an existing object: service one already exists" in text
         text = await refused(h1, *create, "--name", "y", "--network", "nowhere", "busybox")
         assert "network create -d overlay nowhere" in text
         text = await refused(h1, *create, "--name", "y", "--constraint", "zone=north", "busybox")
