@@ -80,6 +80,9 @@ def exec_() -> None:
     assert (b"TERM=" in plain, b"TERM=xterm" in terminal) == (False, True)
     assert box.exec_run("pwd", workdir="/tmp")[1] == b"/tmp\n"
     assert box.exec_run("id -u", user="1")[1] == b"1\n"
+    for user in ("1", "1:2"):
+        shown = api.exec_inspect(api.exec_create(box.id, "id", user=user))
+        assert shown["ProcessConfig"]["user"] == user
     assert box.exec_run(["sh", "-c", "echo $A$C"], environment={"C": "d"})[1] == b"bd\n"
     assert b"".join(box.exec_run("seq 1 5000", stream=True)[1]).split()[-1] == b"5000"
     code, output = box.exec_run("nosuch")

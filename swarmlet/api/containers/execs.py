@@ -297,7 +297,7 @@ async def inspect_exec(call: Call) -> Answer:
             "entrypoint": process.args[0],
             "arguments": list(process.args[1:]),
             "privileged": exec_.privileged,
-            "user": process.user.user,
+            "user": f"{process.user.user}:{process.user.group}".removesuffix(":"),
         },
         "OpenStdin": exec_.with_stdin,
         "OpenStdout": exec_.outputs[0],
