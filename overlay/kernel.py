@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import secrets
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -20,6 +19,7 @@ from typing import assert_never
 from overlay import conntrack, netlink, netlinkwrites, netns, nftables, passage, shaping
 from overlay.clashes import Care, example
 from overlay.faults import Faults
+from overlay.indexes import index_in_order, new_index
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
 from overlay.plan import Create, Delete, Operation
 from overlay.resources import (
@@ -56,8 +56,6 @@ from overlay.sublinks import alias_of, create_sublink, read_sublink
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Topology
 
-#: Interface indexes that the kernel itself does not get to: it counts up from 1.
-INDEX_MIN, INDEX_MAX = 1 << 24, 1 << 30
 LINKS = (Bridge, Vxlan, Veth, Sublink)
 #: What cannot be batched: it concerns more than one namespace, or is not netlink.
 DONE_SINGLY = (Namespace, Sysctl, Passage, Ruleset, ShortcutProgram, Shortcut, *LINKS)
@@ -317,7 +315,7 @@ class Pass:
 
     def _delete_group(self, namespace: str, links: Sequence[Resource]) -> None:
         sock = self._socket(namespace)
-        group = _new_index()  # a number that no group has, as for interfaces
+        group = new_index()  # a number that no group has, as for interfaces
         names = [link.name for link in links if isinstance(link, LINKS)]
         for name in names:
             self._indexes.pop((namespace, name), None)
@@ -373,7 +371,7 @@ class Pass:
                 raise AssertionError(other)
 
     def _create_link(self, link: Link) -> None:
-        index = _new_index()
+        index = _index_for(link.namespace, link.name)
         match link:
             case Bridge():
                 self._do(link.namespace, netlinkwrites.create_bridge(link, index, self._naming))
@@ -383,7 +381,8 @@ class Pass:
                 within = TUNNEL_NAMESPACE if link.name == ENCRYPTED_VXLAN else HOST
                 self._do(within, [netlinkwrites.create_vxlan(link, index, descriptor)])
             case Veth():
-                peer, peer_index = link.peer_namespace, _new_index()
+                peer = link.peer_namespace
+                peer_index = _index_for(peer, link.peer_name)
                 messages = netlinkwrites.create_veth(
                     link, index, peer_index, self._descriptor(peer), self._naming
                 )
@@ -573,9 +572,8 @@ class Pass:
         return self._indexes[key]
 
 
-def _new_index() -> int:
-    """Return an interface index that is almost surely free (if not, making the link fails)."""
-    return secrets.randbelow(INDEX_MAX - INDEX_MIN) + INDEX_MIN
+def _index_for(namespace: str, name: str) -> int:
+    return new_index() if namespace == HOST or holds_bridge(namespace) else index_in_order(name)
 
 
 def _link_of(resource: Resource) -> str:

@@ -34,6 +34,8 @@ SandboxId = NewType("SandboxId", str)
 
 #: The IANA port of VXLAN. Docker and flannel may use it too: VNIs keep them apart.
 VXLAN_PORT = 4789
+#: A sandbox's interface to its host and the outside, beside those on networks.
+WAY_OUT = "gw0"
 #: What VXLAN adds to a frame: IPv4 20, UDP 8, VXLAN 8, inner Ethernet 14.
 VXLAN_OVERHEAD_BYTES = 50
 #: The header of IPv6 is longer, where the hosts reach each other by that.
@@ -210,7 +212,7 @@ class GatewayPort:
     address: IPAddress
     mac: str
     address_ipv6: IPv6Address | None = None
-    interface: str = "gw0"
+    interface: str = WAY_OUT
     settings: Settings = ()
     meets: bool = False
     priority: int = 0  # of one that meets: as that of an Attachment

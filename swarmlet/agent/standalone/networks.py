@@ -19,6 +19,7 @@ from overlay.drafts import Drafts
 from overlay.naming import derived_mac
 from overlay.topology import (
     NAME_LENGTH_MAX,
+    WAY_OUT,
     Alias,
     IPAddress,
     IPNetwork,
@@ -61,8 +62,6 @@ PREFIX_LENGTH = 22
 #: networks; the last one is for hosts where a VPN has all of the others.
 _POOLS = "172.18.0.0/15 172.20.0.0/14 172.24.0.0/13 172.16.0.0/15 192.168.0.0/16 100.64.0.0/10"
 POOLS = tuple((ipaddress.ip_network(text), PREFIX_LENGTH) for text in _POOLS.split())
-#: The interface of the way out, beside those on networks.
-WAY_OUT = "gw0"
 FULL_ID = re.compile("[0-9a-f]{64}")
 #: Docker's options: of a network, whether its containers reach each other, and whether they have
 #: the host's address outside. PREFIX_OPTION is how the names of its interfaces begin.
