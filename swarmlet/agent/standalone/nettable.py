@@ -33,7 +33,7 @@ from swarmlet.agent.standalone.errors import (
     not_connected,
 )
 from swarmlet.agent.standalone.names import new_id, new_network_id
-from swarmlet.agent.standalone.pools import address_in_one, pool_in
+from swarmlet.agent.standalone.pools import address_in_one, pool_in, subnet_beside
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
     BUILT_IN_IDS,
@@ -282,20 +282,7 @@ class NetworkTable:
                 )
             except Taken as exc:
                 raise Conflict(str(exc)) from exc
-        try:
-            subnet = ipaddress.ip_network(asked)
-        except ValueError as exc:
-            with suppress(ValueError):
-                whole = ipaddress.ip_network(asked, strict=False)
-                raise Invalid(f"invalid subnet {asked}: it should be {whole}") from exc
-            raise Invalid(f"subnet {asked!r}: {exc}; write for example 172.20.0.0/16") from exc
-        if subnet.version != 4:
-            raise Invalid(f"subnet {asked} is of IPv6, which needs --ipv6")
-        for other in taken:
-            if other.version == subnet.version and subnet.overlaps(other):
-                raise Forbidden(
-                    f"Pool overlaps with other one on this address space: {asked} and {other}"
-                )
+        subnet = subnet_beside(asked, taken)
         for one in surroundings.networks:
             if not is_lan and hides(subnet, one.subnet, is_link=one.is_link):
                 raise Forbidden(

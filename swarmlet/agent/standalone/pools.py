@@ -6,10 +6,29 @@ import ipaddress
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
-from swarmlet.agent.standalone.errors import Invalid
+from swarmlet.agent.standalone.errors import Forbidden, Invalid
 from swarmlet.agent.standalone.records import Pool
 from swarmlet.fields.reader import shown
 from swarmlet.model.subnets import IPNetwork, usual_gateway
+
+
+def subnet_beside(asked: str, taken: Collection[IPNetwork]) -> IPNetwork:
+    """The subnet of IPv4 that was *asked* for. Raises Invalid; Forbidden if some is *taken*."""
+    try:
+        subnet = ipaddress.ip_network(asked)
+    except ValueError as exc:
+        with suppress(ValueError):
+            whole = ipaddress.ip_network(asked, strict=False)
+            raise Invalid(f"invalid subnet {asked}: it should be {whole}") from exc
+        raise Invalid(f"subnet {asked!r}: {exc}; write for example 172.20.0.0/16") from exc
+    if subnet.version != 4:
+        raise Invalid(f"subnet {asked} is of IPv6, which needs --ipv6")
+    for other in taken:
+        if other.version == subnet.version and subnet.overlaps(other):
+            raise Forbidden(
+                f"Pool overlaps with other one on this address space: {asked} and {other}"
+            )
+    return subnet
 
 
 def _address_in(subnet: IPNetwork, asked: str, what: str) -> str:
