@@ -374,6 +374,22 @@ async def test_who_reaches_whom_on_a_host() -> None:
         ]
 
 
+async def _networks_share_a_lan_by_their_ranges(b: Box) -> None:
+    """`one` has the only address of the range 192.0.2.9/32."""
+    create = ("network", "create", "--subnet", "192.0.2.0/24")
+    lan, apart = ("-d", "macvlan", "-o", "parent=eth0"), ("--ip-range", "192.0.2.16/28")
+    for wrong in (lan, apart, (*lan, "--ip-range", "192.0.2.8/29")):
+        assert "Pool overlaps" in await b.refused(*create, *wrong, "next")
+    for name, number in (("next", 16), ("last", 32)):
+        six = ("--ipv6", "--subnet", "fd00:7::/64", "--ip-range", f"fd00:7::{number}:0/112")
+        await b.docker(*create, *lan, "--ip-range", f"192.0.2.{number}/28", *six, name)
+    on_both = ("run", "--rm", "--network", "next", "--network", "last", "busybox", "sh", "-c")
+    said = (await b.swarmlet(*on_both, "ping -c 1 192.0.2.9 && ip address")).stdout
+    for address in ("192.0.2.16/24", "192.0.2.32/24", "fd00:7::16:", "fd00:7::32:"):
+        assert address in said
+    await b.docker("network", "rm", "next", "last")
+
+
 @pytest.mark.level5
 async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
     async with box("docker") as b:
@@ -393,6 +409,7 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
         await b.docker(*third, "ping", "-c", "1", "two")
         said = await b.refused("network", "create", "--subnet", "198.51.100.0/24", "other")
         assert "Pool overlaps" in said
+        await _networks_share_a_lan_by_their_ranges(b)
         await b.docker("run", "-d", "--name", "both", "busybox", "sleep", "999")
         before = await b.out("exec", "both", "ip", "route")
         await b.swarmlet("network", "connect", "--gw-priority", "1", "lan", "both")

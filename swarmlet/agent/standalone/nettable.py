@@ -33,7 +33,7 @@ from swarmlet.agent.standalone.errors import (
     not_connected,
 )
 from swarmlet.agent.standalone.names import new_id, new_network_id
-from swarmlet.agent.standalone.pools import address_in_one, pool_in, subnet_beside
+from swarmlet.agent.standalone.pools import address_in_one, pool_in, subnet_beside, taken_by
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
     BUILT_IN_IDS,
@@ -206,21 +206,25 @@ class NetworkTable:
         async with self._changing:
             self._check_name(name)
             id_ = new_network_id(self._rng)
+            asked = Pool(subnet, gateway, ip_range)
+            on_wire = is_lan and options.get(PARENT_OPTION)
+            ranges = [pool.ip_range for pool in (asked, ipv6, *more) if pool and on_wire]
+            taken = taken_by(self.table.values(), ranges)
             if ipv4:
-                chosen = await self._subnet(subnet, is_lan=is_lan)
+                chosen = await self._subnet(subnet, taken, is_lan=is_lan)
             else:
-                chosen = self._subnet_of_ipv6(subnet, id_)
-            beside = self._subnet_of_ipv6(ipv6.subnet, id_) if ipv6 is not None else None
+                chosen = self._subnet_of_ipv6(subnet, id_, taken)
+            beside = self._subnet_of_ipv6(ipv6.subnet, id_, taken) if ipv6 is not None else None
             subnets = [chosen]
             for one in more:
-                subnets.append(await self._subnet(one.subnet, is_lan=is_lan, beside=subnets))
+                subnets.append(await self._subnet(one.subnet, [*taken, *subnets], is_lan=is_lan))
             every = [*subnets, *([beside] if beside else ())]
             kept = {
                 name: address_in_one(every, address, f"auxiliary address {name}")
                 for name, address in (reserved or {}).items()
             }
             filled = partial(pool_in, reserved=kept.values(), is_lan=is_lan)
-            first = filled(chosen, Pool(subnet, gateway, ip_range))
+            first = filled(chosen, asked)
             network = LocalNetwork(
                 id=id_,
                 name=name,
@@ -259,16 +263,9 @@ class NetworkTable:
                     f"{other.wire}: {network.wire} cannot be there at the same time"
                 )
 
-    async def _subnet(
-        self, asked: str, *, is_lan: bool = False, beside: Iterable[IPNetwork] = ()
-    ) -> IPNetwork:
+    async def _subnet(self, asked: str, beside: Iterable[IPNetwork], *, is_lan: bool) -> IPNetwork:
         """Of a LAN they are the addresses that the host and others have there."""
-        pools = (pool for network in self.table.values() for pool in (network.pool, *network.more))
-        taken = [
-            *(ipaddress.ip_network(pool.subnet) for pool in pools),
-            self._host.gateway,
-            *beside,
-        ]
+        taken = [*beside, self._host.gateway]
         cluster = self._host.assignment.all(Kind.NETWORK, NetworkView)
         taken += [ipaddress.ip_network(s) for v in cluster for s in (v.subnet, *v.more_subnets)]
         surroundings = self._host.surroundings
@@ -291,7 +288,7 @@ class NetworkTable:
                 )
         return subnet
 
-    def _subnet_of_ipv6(self, text: str, id_: str) -> IPNetwork:
+    def _subnet_of_ipv6(self, text: str, id_: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
         """Return addresses of IPv6 for the network *id_*: those in *text*, or some of its own.
 
         Raises Invalid, Forbidden.
@@ -305,12 +302,11 @@ class NetworkTable:
             subnet = ipaddress.IPv6Network(text)
         except ValueError as exc:
             raise Invalid(f"subnet {text!r}: {exc}; write for example fd00:20::/64") from exc
-        for other in self.table.values():
-            theirs = other.ipv6.subnet if other.ipv6 else other.subnet
-            if ":" in theirs and subnet.overlaps(ipaddress.IPv6Network(theirs)):
+        for theirs, name in taken.items():
+            if theirs.version == 6 and subnet.overlaps(theirs):
                 raise Forbidden(
                     f"Pool overlaps with other one on this address space: {text} and "
-                    f"{theirs} of network {other.name}"
+                    f"{theirs} of network {name}"
                 )
         return subnet
 

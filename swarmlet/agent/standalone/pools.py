@@ -3,13 +3,33 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
-from swarmlet.agent.standalone.records import Pool
+from swarmlet.agent.standalone.records import LocalNetwork, Pool
 from swarmlet.fields.reader import shown
 from swarmlet.model.subnets import IPNetwork, usual_gateway
+
+
+def taken_by(networks: Iterable[LocalNetwork], lan_ranges: Iterable[str]) -> dict[IPNetwork, str]:
+    """The subnets that a new network may not touch, each with the name of one that has it.
+
+    Networks on a LAN share its subnet if their ranges are apart; *lan_ranges* are the new one's.
+    """
+    parts: list[IPNetwork] = []
+    for text in lan_ranges:
+        with suppress(ValueError):  # none, or pool_in() refuses it
+            parts.append(ipaddress.ip_network(text, strict=False))
+    taken = {}
+    for network in networks:
+        for pool in filter(None, (network.pool, network.ipv6, *network.more)):
+            subnet = ipaddress.ip_network(pool.subnet)
+            given = ipaddress.ip_network(pool.ip_range or subnet)
+            inside = [part for part in parts if part.overlaps(subnet)]
+            if not (network.parent and inside) or any(map(given.overlaps, inside)):
+                taken[subnet] = network.name
+    return taken
 
 
 def subnet_beside(asked: str, taken: Collection[IPNetwork]) -> IPNetwork:
