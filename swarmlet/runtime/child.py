@@ -39,6 +39,7 @@ if TYPE_CHECKING:  # typing costs the zygote half a megabyte
     from typing import Any
 
 MAPPED, READY, GO, MASTER = b"mapped", b"ready", b"go", b"master"
+NULL_DEVICE = os.makedev(1, 3)
 
 # <linux/if.h>, <linux/sockios.h>, <asm-generic/ioctls.h>
 SIOCSIFFLAGS = 0x8914
@@ -105,17 +106,46 @@ class Child(Launcher):
         ]
 
     def replace_null(self) -> None:
+        self.streams = [self._new_null() if self._is_null(fd) else fd for fd in self.streams]
+
+    def open_null(self, as_input: bool) -> None:
+        for number, fd in enumerate(self.streams):
+            if (as_input and number == 0) or self._is_null(fd):
+                try:
+                    self.streams[number] = self._inner_null()
+                except OSError:
+                    # The root of a user namespace can make none, but does not own the host's.
+                    with suppress(PermissionError):
+                        self.streams[number] = self._new_null()
+
+    def _is_null(self, file: int | str) -> bool:
+        found = self.kernel.stat(file)
+        return stat.S_ISCHR(found.st_mode) and found.st_rdev == NULL_DEVICE
+
+    def _inner_null(self) -> int:
+        """Open /dev/null, where the container may have put anything. Raises OSError."""
+        flags = os.O_NOFOLLOW | os.O_CLOEXEC
+        folder = self.kernel.open("/dev", flags | os.O_PATH | os.O_DIRECTORY)
+        try:
+            flags |= os.O_RDWR | os.O_NONBLOCK | os.O_NOCTTY
+            fd = self.kernel.open("null", flags, dir_fd=folder)
+        finally:
+            self.kernel.close(folder)
+        if not self._is_null(fd):
+            self.kernel.close(fd)
+            raise OSError(errno.ENODEV, "not the null device", "/dev/null")
+        self.kernel.set_blocking(fd, True)
+        return fd
+
+    def _new_null(self) -> int:
+        """Open a null device that no path leads to."""
         memory = self.kernel.make_file_system("tmpfs", 0)
-        null = f"/proc/self/fd/{memory}/null"
-        self.kernel.mknod(null, stat.S_IFCHR, os.makedev(1, 3))
-        self.kernel.chmod(null, 0o666)
-        self.streams = [
-            self.kernel.open(null, os.O_RDWR | os.O_CLOEXEC)
-            if stat.S_ISCHR(self.kernel.stat(fd).st_mode)
-            else fd
-            for fd in self.streams
-        ]
-        self.kernel.close(memory)
+        try:
+            self.kernel.mknod("null", stat.S_IFCHR, NULL_DEVICE, dir_fd=memory)
+            self.kernel.chmod("null", 0o666, dir_fd=memory)
+            return self.kernel.open("null", os.O_RDWR | os.O_CLOEXEC, dir_fd=memory)
+        finally:
+            self.kernel.close(memory)
 
     def set_propagation(self, flags: int) -> None:
         self.kernel.mount("", "/", "", flags, "")

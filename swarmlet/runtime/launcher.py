@@ -86,6 +86,7 @@ class Linux:
     setresuid = staticmethod(os.setresuid)
     access = staticmethod(os.access)
     set_inheritable = staticmethod(os.set_inheritable)
+    set_blocking = staticmethod(os.set_blocking)
     execve = staticmethod(os.execve)
     fork = staticmethod(os.fork)  # noqa: TID251 (a child of the zygote, which has one thread)
     getpid = staticmethod(os.getpid)

@@ -26,6 +26,7 @@ from swarmlet.runtime.host import Host
 from swarmlet.runtime.light import cache
 from swarmlet.runtime.modulesteps import LoadModule, RunModule
 from swarmlet.runtime.mounts import Groups, mounted
+from swarmlet.runtime.nullsteps import OpenNull
 from swarmlet.runtime.rootfs import STATE_FILE, Place
 from swarmlet.runtime.spec import (
     ContainerSpec,
@@ -283,6 +284,7 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
     for mount in rootfs.system_mounts(spec):
         steps += mounted(mount, groups)
     steps += rootfs.devices(spec.devices, own_users=spec.own_users)
+    steps.append(OpenNull())
     steps += rootfs.terminal(spec.process)
     steps += rootfs.usual_files(spec)
     for mount in rootfs.user_mounts(spec, place):
@@ -446,6 +448,8 @@ def exec_plan(
     )
     joins = driver.joins(place.id, spec.resources, more=controllers(spec))
     birth = module(process, spec.root, host, place) + entry(process, spec.namespaces, host, joins)
+    if not process.stdin and not process.terminal:
+        birth.append(OpenNull(as_input=True))
     return birth, launch(process, host, seccomp, modules=True)
 
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.machines.steps import EngineStep, LoadKeeper
 from swarmlet.runtime.modulesteps import LoadModule
+from swarmlet.runtime.nullsteps import OpenNull, ReplaceNull
 from swarmlet.runtime.values import value
 
 TYPE_CHECKING = False
@@ -177,15 +178,6 @@ class OpenStdio:
     stdin: str
     stdout: str
     stderr: str
-
-
-@value
-class ReplaceNull:
-    """Have a /dev/null of its own for each stream that is the host's.
-
-    crun makes the container's root the owner of its streams (containers/crun#1845), who could then
-    take the host's device away from all other users.
-    """
 
 
 @value
@@ -534,6 +526,7 @@ BirthStep: TypeAlias = (
     | Unshare
     | NewSession
     | OpenStdio
+    | OpenNull
     | ReplaceNull
     | TakeStdio
     | SetPropagation

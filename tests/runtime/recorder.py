@@ -106,7 +106,7 @@ class Answers:
         if name in kernel.files or name == "/bin/true":
             size = len(kernel.files.get(name, b""))
             return SimpleNamespace(st_mode=stat.S_IFREG | 0o755, st_size=size)
-        if name == "/dev/null":
+        if name in ("/dev/null", "null"):
             return SimpleNamespace(st_mode=stat.S_IFCHR | 0o666, st_rdev=os.makedev(1, 3))
         return SimpleNamespace(st_mode=stat.S_IFDIR | 0o755)
 

@@ -143,7 +143,7 @@ async def test_killed_zygote_is_replaced_and_containers_run_on(lab: Lab) -> None
 async def test_an_exec_and_a_terminal_outlive_their_zygote(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await supervisor.create("c", lab.spec("sh", terminal=True, stdin=True), start=True)
-        process = lab.spec("sh", "-c", "read line; exit 5").process
+        process = lab.spec("sh", "-c", "read line; exit 5", stdin=True).process
         async with await supervisor.exec("c", process) as entered:
             zygote = supervisor.table.zygote_pid
             kill_zygote(zygote)

@@ -58,6 +58,8 @@ def test_a_process_may_run_before_the_start(bench: Bench, users: bool) -> None:
     assert bench.state("c")["status"] == "created"
     bench.call("start", "c")
     assert bench.state("c")["status"] == "running"
+    for given in ("/proc/1/fd/0", "/dev/stdin"):  # the caller gave both the host's
+        bench.call("exec", "c", "test", given, "-ef", "/dev/null")
 
 
 def test_no_process_runs_before_the_container_has_its_root(bench: Bench) -> None:

@@ -57,7 +57,9 @@ async def running(supervisor: Supervisor, lab: Lab, name: str = "c", **fields: o
 
 async def test_any_user_reads_dev_stdin_also_after_its_end(lab: Lab) -> None:
     """As `echo … | docker run -i … psql -f /dev/stdin` does."""
-    late = Process(args=("sh", "-c", "sleep 0.3; cat /dev/stdin"), user=User(user="1000"))
+    late = Process(
+        args=("sh", "-c", "sleep 0.3; cat /dev/stdin"), stdin=True, user=User(user="1000")
+    )
 
     async def passed_on(session: Session) -> str:
         assert session.stdin is not None
@@ -78,11 +80,31 @@ async def test_any_user_reads_dev_stdin_also_after_its_end(lab: Lab) -> None:
             await supervisor.remove(name, force=True)
 
 
+async def test_without_input_a_process_reads_a_null_device_that_is_not_the_hosts(lab: Lab) -> None:
+    async def said(script: str) -> str:
+        async with await supervisor.exec("c", Process(args=("sh", "-c", script))) as session:
+            return await read_all(session.stdout)
+
+    show = "stat -Lc '%t:%T %d'"
+    hosts = f"1:3 {os.stat('/dev/null').st_dev}\n"
+    async with lab.supervisor() as supervisor:
+        await running(supervisor, lab)
+        own = await said(f"{show} /dev/null")
+        assert own != hosts
+        assert await said(f"{show} /proc/1/fd/0 /dev/stdin") == own * 2
+        for spoil in ("touch", "mkfifo", "ln -s zero"):
+            await said(f"rm /dev/null; {spoil} /dev/null")
+            made = await said(f"{show} /dev/stdin")
+            assert made.startswith("1:3 ")
+            assert made not in (own, hosts)
+        await supervisor.remove("c", force=True)
+
+
 async def test_exec_has_streams_and_an_exit_code(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await running(supervisor, lab)
         before = own_descriptors()
-        process = Process(args=("sh", "-c", "cat; echo err >&2; exit 5"))
+        process = Process(args=("sh", "-c", "cat; echo err >&2; exit 5"), stdin=True)
         async with await supervisor.exec("c", process) as session:
             assert session.stdin is not None
             await session.stdin.send_all(b"hello\n")

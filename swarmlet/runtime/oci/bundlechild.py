@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from swarmlet.runtime.oci.steps import HookCall
 
 HOOKS = b"hooks"
-NULL_DEVICE = os.makedev(1, 3)
 #: Bytes of a state that the runtime passes (annotations are the engine's, and may be long).
 STATE_BYTES_MAX = 1 << 18
 
@@ -173,8 +172,7 @@ class BundleChild(Child):
 
     def mask_paths(self, paths: list[str]) -> None:
         # With no mount on /dev it is the image's, which could show anything in place of a secret.
-        found = self.kernel.stat("/dev/null")
-        if not stat.S_ISCHR(found.st_mode) or found.st_rdev != NULL_DEVICE:
+        if not self._is_null("/dev/null"):
             text = "/dev/null of the image is not the null device: mount a tmpfs on /dev"
             raise LaunchError(errno.EPERM, text, "/dev/null")
         super().mask_paths(paths)

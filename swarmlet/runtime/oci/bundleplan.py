@@ -19,6 +19,7 @@ from swarmlet.runtime.cgroups import COUNTED, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounts import CGROUPS, SAFE, Groups, MountPoint, attributes_of, hold, mounted
+from swarmlet.runtime.nullsteps import OpenNull
 from swarmlet.runtime.oci.config import Config, Hook
 from swarmlet.runtime.oci.mounts import VIEWS
 from swarmlet.runtime.oci.resources import ControlFile
@@ -252,6 +253,7 @@ def birth(
     if not any(mount.bind and mount.target.rstrip("/") == "/dev" for mount in config.mounts):
         # Else the bundle brings a /dev of its own.
         steps += rootfs.devices(config.devices, own_users=own_users(config))
+    steps.append(OpenNull())
     steps += rootfs.terminal(process)
     steps += rootfs.inner_settings(process, namespaces, config.hostname, config.domainname)
     # Last, since each would refuse something above.
@@ -323,7 +325,7 @@ def exec_plan(
         process = changed(process, oom_score_adj=config.process.oom_score_adj)
     namespaces = changed(config.namespaces, time=config.time or "host")
     joins = driver.joins(group, config.resources, more=COUNTED)
-    steps: list[Any] = [*containers.entry(process, namespaces, host, joins)]
+    steps: list[Any] = [*containers.entry(process, namespaces, host, joins), OpenNull()]
     if not has_own(config):
         steps = [
             EnterBeside(step.flags, first) if isinstance(step, EnterContainer) else step

@@ -18,6 +18,7 @@ from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.cgroups import Driver
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounts import SAFE
+from swarmlet.runtime.nullsteps import ReplaceNull
 from swarmlet.runtime.others import users
 from swarmlet.runtime.others.document import check, config_of, process_of
 from swarmlet.runtime.plan import Clone, Plan, check_host, prepare
@@ -33,7 +34,6 @@ from swarmlet.runtime.steps import (
     Mount,
     NewSession,
     PlaceTree,
-    ReplaceNull,
     SetPropagation,
     TakeStdio,
     WriteDocument,
