@@ -584,3 +584,10 @@ async def test_a_doubled_slash_before_the_path_is_redirected(api: Api) -> None:
         reply = await api.call("GET", target)
         assert (reply.status, reply.headers["location"]) == (301, target.replace("//", "/"))
     assert (await api.call("GET", "/containers//json")).status == 404  # an id is missing
+
+
+async def test_options_is_answered_and_allows_a_web_page_nothing(api: Api) -> None:
+    for target in ("/", "/v1.45/containers/create"):
+        reply = await api.call("OPTIONS", target)
+        assert reply.status == 200
+        assert not any(name.startswith("access-control") for name in reply.headers)

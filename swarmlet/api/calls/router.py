@@ -136,6 +136,9 @@ class Router:
             return Response(301, b"", (("Location", "".join(doubled.groups(""))),))
         if request.version != ARCHIVES_VERSION or not ARCHIVES.fullmatch(request.path):
             check_version(request.version)
+        if request.method == "OPTIONS":
+            # As Docker, for any path. Without headers of CORS it allows a web page nothing.
+            return Response(200, b"", ())
         route, params = self.find(request.method, request.path)
         call = Call(request, self._node, params, self._execs, self._projects)
         return await answer_as(call, route.right, route.handler)
