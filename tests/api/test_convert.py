@@ -422,7 +422,7 @@ def test_what_cannot_be_is_refused_by_name(where: str, value: Any, reason: str) 
 def test_what_the_client_always_sends_empty_is_taken() -> None:
     document = wire(FULL)
     container = document["TaskTemplate"]["ContainerSpec"]
-    container |= {"Secrets": None, "Configs": [], "Isolation": "default"}
+    container |= {"Secrets": None, "Configs": [], "Isolation": "Default"}
     document["TaskTemplate"]["Placement"]["Platforms"] = []
     document["TaskTemplate"]["Resources"]["Reservations"] = {"GenericResources": None}
     document["RollbackConfig"] = None

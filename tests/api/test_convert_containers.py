@@ -116,3 +116,15 @@ def test_what_says_nothing_about_a_mount_is_taken() -> None:
     assert read_tmpfs("/a", "nomand,mpol=default").options == read_tmpfs("/a", "").options
     folder = {"Type": "tmpfs", "Target": "/a", "TmpfsOptions": {"Mode": 1 << 31 | 0o750}}
     assert read_mount(Fields(folder)).mode == 0o750
+
+
+def test_a_mac_may_be_written_with_dots() -> None:
+    dots, colons = (
+        {"Image": "box", "MacAddress": mac} for mac in ("0242.AC11.0099", "02:42:ac:11:00:99")
+    )
+    assert read_create(dots) == read_create(colons)
+
+
+@pytest.mark.parametrize("host", [{"Isolation": "Default"}, {"SecurityOpt": ["disable"]}])
+def test_other_spellings_of_what_holds_anyway_are_taken(host: dict[str, Any]) -> None:
+    assert read_create({"Image": "box", "HostConfig": host}).as_written.keys() == host.keys()

@@ -51,7 +51,7 @@ def read_container(fields: Fields) -> ContainerTemplate:
         configs=tuple(_read_reference(f, "Config") for f in fields.children("Configs")),
     )
     isolation = fields.text("Isolation")
-    if isolation not in ("", "default"):
+    if isolation.lower() not in ("", "default"):
         raise SpecError(fields.at("Isolation"), f"{isolation!r} exists on Windows only")
     return container
 

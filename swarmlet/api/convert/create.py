@@ -60,7 +60,9 @@ CONSOLE_SIDE_MAX = 10_000
 CONTAINER_MODES = re.compile(r"container:.+\Z|ns:/.+\Z")
 DEVICE_RULE = re.compile(r"[abc] ([0-9]+|\*):([0-9]+|\*) [rwm]{1,3}\Z")
 DNS_NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,252}", re.ASCII)
-MAC = re.compile(r"[0-9a-fA-F]{2}([:-][0-9a-fA-F]{2}){5}\Z")
+MAC = re.compile(
+    r"([0-9a-f]{2}([:-][0-9a-f]{2}){5}|[0-9a-f]{4}(\.[0-9a-f]{4}){2})\Z", re.IGNORECASE
+)
 
 
 def read_create(body: Any, identify: Callable[[str], str] = str) -> ContainerConfig:
@@ -248,17 +250,13 @@ def _read_rest(host: Fields) -> dict[str, str | int]:
         host.refuse(name, reason)
     shown: dict[str, str | int] = {name: host.integer(name) for name in WINDOWS_CPUS}
     shown["ContainerIDFile"] = host.text("ContainerIDFile")
-    for name, allowed, reason in (
-        ("Isolation", ("", "default"), "exists on Windows only"),
-        (
-            "VolumeDriver",
-            ("", "local"),
-            "volumes are folders of this host: the only driver is local",
-        ),
-    ):
-        value = shown[name] = host.text(name)
-        if value not in allowed:
-            raise SpecError(host.at(name), f"{value!r}: {reason}")
+    isolation = shown["Isolation"] = host.text("Isolation")
+    if isolation.lower() not in ("", "default"):
+        raise SpecError(host.at("Isolation"), f"{isolation!r}: exists on Windows only")
+    driver = shown["VolumeDriver"] = host.text("VolumeDriver")
+    if driver not in ("", "local"):
+        reason = "volumes are folders of this host: the only driver is local"
+        raise SpecError(host.at("VolumeDriver"), f"{driver!r}: {reason}")
     discarded_of_host(host)  # create_container() tells of it
     return shown
 
@@ -533,7 +531,7 @@ def _own_address(ipam: Fields, version: int) -> str:
 def _mac(text: str, path: str) -> str:
     if not MAC.match(text):
         raise SpecError(path, f"{text[:40]!r} is not a MAC address")
-    mac = text.lower().replace("-", ":")
+    mac = bytes.fromhex(re.sub("[:.-]", "", text)).hex(":")
     if int(mac[:2], 16) & 1 or not mac.strip("0:"):
         raise SpecError(path, f"{text!r} is not the address of one interface; begin it with 02:")
     return mac

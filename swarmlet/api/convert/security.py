@@ -41,6 +41,8 @@ def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
                 config = replace(config, landlock=_landlock(value, path))
             case "label", _ if value.partition(":")[0] in LABELS:
                 pass  # as with a dockerd that was started without --selinux-enabled
+            case "disable", "":
+                pass  # short for label=disable
             case "systempaths", "unconfined":
                 config = replace(config, masked_paths=(), readonly_paths=())
             case _:
