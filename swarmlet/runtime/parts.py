@@ -29,8 +29,8 @@ class User:
 
     @classmethod
     def parse(cls, text: str) -> User:
-        """Read Docker's form, `USER[:GROUP]`; empty text is root."""
-        user, _, group = text.partition(":")
+        """Read Docker's form, `USER[:GROUP]`; empty text is root, further fields are ignored."""
+        user, group, *_ = f"{text}:".split(":")
         return cls(user=user or "0", group=group)
 
 

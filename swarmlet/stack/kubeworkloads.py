@@ -217,7 +217,7 @@ class Writer:
         own: Document,
         volumes: dict[str, Document],
     ) -> Document:
-        user, _, group = container.get("User", "").partition(":")
+        user, group, *_ = (container.get("User", "") + ":").split(":")
         privileges = container.get("Privileges") or {}
         seccomp = (privileges.get("Seccomp") or {}).get("Mode") == "unconfined"
         capabilities = {

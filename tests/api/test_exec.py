@@ -110,7 +110,7 @@ class TestInAContainer:
             assert (found, began + text in err) == (1, True), err
         code, out, _ = await box.docker("exec", "-u", "who", "box", "true")
         assert (code, out.startswith("unable to find user who: no matching entries")) == (126, True)
-        for option, value, said in (("-w", "tmp", "an absolute path"), ("-u", "a:b:c", "a user")):
+        for option, value, said in (("-w", "tmp", "an absolute path"), ("-u", "a\nb", "a user")):
             code, out, _ = await box.docker("exec", option, value, "box", "true")
             assert (code, said in out) == (126, True), out
 

@@ -164,7 +164,7 @@ def test_capabilities_as_docker_adds_and_drops_them() -> None:
 def test_users_in_dockers_form() -> None:
     assert User.parse("") == User(user="0")
     assert User.parse("app") == User(user="app")
-    assert User.parse("1000:5") == User(user="1000", group="5")
+    assert User.parse("1000:5") == User.parse("1000:5:x") == User(user="1000", group="5")
 
 
 def test_signals_by_any_name() -> None:

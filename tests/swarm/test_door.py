@@ -54,7 +54,7 @@ SERVICE: list[tuple[str, Any, str]] = [
     ("Env", ["A={{.No}}"], "env: 'A={{.No}}'"),
     ("Command", ["a\0b"], "Command[0]"),
     ("Dir", "/a\0b", "Dir"),
-    ("User", "a:b:c", "User"),
+    ("User", "a\nb", "User"),
     ("Groups", [""], "Groups"),
     ("CapabilityAdd", ["FLY"], "CapabilityAdd"),
     ("CapabilityDrop", ["FLY"], "CapabilityDrop"),
@@ -111,7 +111,7 @@ OURS: list[tuple[str, Any, str]] = [
 CONTAINER: list[tuple[str, Any, str]] = [
     ("Hostname", "a b", "hostname"),
     ("Cmd", ["a\0b"], "Cmd"),
-    ("User", "a:b:c", "user"),
+    ("User", "a\nb", "user"),
     ("WorkingDir", "a/b", "WorkingDir"),
     ("StopSignal", "SIGNO", "stop_signal"),
     ("Healthcheck", {"Test": ["CMD-SHELL", "http://elsewhere/"]}, "Healthcheck.Test"),

@@ -15,7 +15,7 @@ USERS_BYTES_MAX = 1 << 20
 
 def find_user(root: int, text: str) -> tuple[int, int]:
     """User and group that *text*, `name[:group]` or numbers, means in the container."""
-    user, _, group = text.partition(":")
+    user, group, *_ = f"{text}:".split(":")
     uid, gid = _find_id(root, "/etc/passwd", user)
     return uid, _find_id(root, "/etc/group", group)[0] if group else gid
 
