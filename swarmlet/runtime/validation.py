@@ -42,6 +42,8 @@ SYSTEM_FOLDERS = ("/proc", "/dev", "/sys")
 #: Files that only tell how large the machine is; lxcfs has others for them, by the container's
 #: limits. The runtime reads none of them.
 PROC_VIEWS = ("cpuinfo", "diskstats", "loadavg", "meminfo", "slabinfo", "stat", "swaps", "uptime")
+#: Folders about the host's hardware, which a tmpfs may hide. Nor does it read these.
+PROC_HARDWARE = ("acpi", "asound", "scsi")
 
 
 def is_container_id(text: str) -> bool:
@@ -200,8 +202,8 @@ def validate_root(root: Root) -> None:
 
 def validate_mount(path: str, mount: Mount) -> None:
     folder, _, name = mount.target.rpartition("/")
-    is_view = mount.type == "bind" and folder == "/proc" and name in PROC_VIEWS
-    if not is_view and not is_system_of_host(mount):
+    may_cover = {"bind": PROC_VIEWS, "tmpfs": PROC_HARDWARE}.get(mount.type, ())
+    if not (folder == "/proc" and name in may_cover) and not is_system_of_host(mount):
         _validate_place(f"{path}.target", mount.target)
     if mount.type == "tmpfs":
         require(not mount.source, f"{path}.source", "a tmpfs has none")

@@ -128,3 +128,9 @@ def test_a_mac_may_be_written_with_dots() -> None:
 @pytest.mark.parametrize("host", [{"Isolation": "Default"}, {"SecurityOpt": ["disable"]}])
 def test_other_spellings_of_what_holds_anyway_are_taken(host: dict[str, Any]) -> None:
     assert read_create({"Image": "box", "HostConfig": host}).as_written.keys() == host.keys()
+
+
+def test_only_a_tmpfs_may_hide_the_hardware_in_proc() -> None:
+    validate_mount("mount", runtime.Mount(target="/proc/acpi", type="tmpfs"))
+    with pytest.raises(SpecError, match="belongs to the runtime"):
+        validate_mount("mount", runtime.Mount(target="/proc/acpi", type="bind", source="/srv"))
