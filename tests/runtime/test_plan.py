@@ -68,6 +68,13 @@ def test_birth_of_a_plain_container() -> None:
     assert places == sorted(places)
 
 
+def test_a_tmpfs_at_dev_shm_is_the_only_mount_there() -> None:
+    asked = Mount(type="tmpfs", target="/dev/shm", size_bytes=4096)
+    birth = make(spec_of(mounts=(asked,))).birth
+    (made,) = (one for one in birth if isinstance(one, steps.Mount) and one.target == "/dev/shm")
+    assert "size=4096" in made.data
+
+
 def test_launch_gives_up_rights_in_the_only_order_that_works() -> None:
     launch = kinds(make(spec_of()).launch)
     assert launch == [
