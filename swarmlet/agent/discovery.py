@@ -23,7 +23,7 @@ from overlay.topology import (
 )
 from swarmlet.model import ORDINAL, OUTSIDE, NodeId, ServiceId
 from swarmlet.model.subnets import ipv6_beside
-from swarmlet.numerals import SHORT_ID as SHORT_ID
+from swarmlet.numerals import SHORT_ID
 from swarmlet.session import EndpointView, NetworkView, ServiceNetwork, ServiceView
 
 #: Addresses that are parsed once: at each change that took half of the time, with 400 services.

@@ -23,7 +23,7 @@ from swarmlet.images.errors import (
 from swarmlet.images.manifest import Descriptor, Manifest, Platform, chain_ids, rank
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.table import Row, encode_entries
-from swarmlet.numerals import SHORT_ID as SHORT_ID
+from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 
 PREFIX_MIN = 4

@@ -38,6 +38,7 @@ from swarmlet.manager.hosts import address_faults
 from swarmlet.manager.networks import default_ingress
 from swarmlet.manager.view import View
 from swarmlet.model import Network, NetworkId, Table, Task, TaskState
+from swarmlet.numerals import SHORT_ID
 
 
 async def list_networks(call: Call) -> Answer:
@@ -147,7 +148,7 @@ def _peers_on(network: Network, view: View) -> list[dict[str, str]]:
     }
     nodes |= {row.node for row in on_network(view.state, network.id)}
     rows = [view.state.nodes[node] for node in sorted(nodes) if node in view.state.nodes]
-    return [{"Name": node.id[:12], "IP": node.facts.vtep} for node in rows]
+    return [{"Name": node.id[:SHORT_ID], "IP": node.facts.vtep} for node in rows]
 
 
 def _used_networks(view: View) -> frozenset[NetworkId]:

@@ -11,7 +11,6 @@ from functools import cache, partial
 from typing import Any
 
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.entry import attempt_of, companion_of
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.ports import parse_exposed
@@ -59,7 +58,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
-from swarmlet.numerals import is_number
+from swarmlet.numerals import SHORT_ID, is_number
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.state import ContainerState
 

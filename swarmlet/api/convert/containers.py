@@ -9,7 +9,6 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from swarmlet.agent.container import TASK_NAME
-from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.entry import companion_of
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.health import Health
@@ -36,6 +35,7 @@ from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
 from swarmlet.fields.reader import without_empty
 from swarmlet.model.lans import IPVLAN
 from swarmlet.model.subnets import length_of
+from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES
 
@@ -210,7 +210,7 @@ def _in_order(document: dict[str, Any], names: tuple[str, ...]) -> dict[str, Any
 
 def _write_config(container: Found) -> dict[str, Any]:
     record, config, state = container.record, container.config, container.state
-    hostname = config.hostname or record.id[:12]
+    hostname = config.hostname or record.id[:SHORT_ID]
     document: dict[str, Any] = {
         **write_options(config, "run"),
         # The host's, or that of the container whose network it shares, is known when it runs.

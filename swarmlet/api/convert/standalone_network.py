@@ -9,7 +9,6 @@ from dataclasses import field
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmlet.agent.discovery import SHORT_ID
 from swarmlet.agent.standalone.networks import (
     MASQUERADE_OPTION,
     PREFIX_OPTION,
@@ -43,6 +42,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.lans import FLAG_OPTION, FLAGS, LAN_MODES, PARENT_OPTION
 from swarmlet.model.validation import MTU_OPTION, read_mtu
+from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 
 BRIDGE, OVERLAY = "bridge", "overlay"

@@ -37,7 +37,7 @@ from swarmlet.api.host.turns import in_turns
 from swarmlet.api.sharing import write_shared
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
-from swarmlet.images.catalog import ANY_USER, SHORT_ID, ImageRecord
+from swarmlet.images.catalog import ANY_USER, ImageRecord
 from swarmlet.images.config import moment_of
 from swarmlet.images.errors import (
     BlobNotFound,
@@ -60,6 +60,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.images.summaries import ImageSummary, Removal
 from swarmlet.images.tags import REGISTRY_PATIENCE
 from swarmlet.images.whole import complete_image
+from swarmlet.numerals import SHORT_ID
 
 if TYPE_CHECKING:
     from swarmlet.images.pushing import Departure
