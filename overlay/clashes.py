@@ -34,11 +34,11 @@ class Rules(NamedTuple):
     answered: tuple[str, ...] = ()
 
 
-def rules(arrived: str, care: Care) -> Rules:
-    """Return those for what the match *arrived* finds."""
+def rules(link: str, care: Care) -> Rules:
+    """Return those for what arrives by *link*, which is in quotes."""
     found = Rules()
     if care >= Care.ZONES:
-        found = _zones(arrived)
+        found = _zones(link)
     if care >= Care.SAME_PORTS:
         found = Rules(found.chains + _SAME_PORTS, found.arrived, _ENDING)
     return found
@@ -46,11 +46,11 @@ def rules(arrived: str, care: Care) -> Rules:
 
 def example(care: Care) -> tuple[Chain, ...]:
     """Return a table that a machine takes only if it can take that *care*."""
-    found = rules('iifname "eth0"', care)
+    found = rules('"eth0"', care)
     return *found.chains, Chain("arrived", found.arrived), Chain("answered", found.answered)
 
 
-def _zones(arrived: str) -> Rules:
+def _zones(link: str) -> Rules:
     """Put each connection into a zone of its host, the end of its MAC. The kernel then gives one
     that clashes another port of the client.
 
@@ -61,11 +61,11 @@ def _zones(arrived: str) -> Rules:
     name, client = "zoneless", "ip saddr . tcp sport . ether saddr"
     zone = "ct original zone set @ll,80,16"
     zoning = (
-        f"{arrived} {client} @{name} update @{name} {{ {client} }} return",
-        f"{arrived} meta l4proto {{ tcp, udp, sctp }} {zone}",
+        f"iifname != {link} return",
+        f"{client} @{name} update @{name} {{ {client} }} return",
+        f"meta l4proto {{ tcp, udp, sctp }} {zone}",
         # An error is looked up in its own zone. This is the protocol of the packet that it quotes.
-        f"{arrived} icmp type {{ destination-unreachable, time-exceeded }} "
-        f"@th,136,8 {{ 6, 17, 132 }} {zone}",
+        f"icmp type {{ destination-unreachable, time-exceeded }} @th,136,8 {{ 6, 17, 132 }} {zone}",
     )
     hook = "type filter hook prerouting priority raw"
     memory = Memory("ipv4_addr . inet_service . ether_addr", SILENT_SECONDS)

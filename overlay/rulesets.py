@@ -130,12 +130,11 @@ def host_ruleset(
         Chain(
             "input",
             (
-                # Tasks on the ingress network have no business with the host's own services, and
-                # other hosts on the detour only with the swarm's.
-                f"iifname {ingress} ct state new drop",
-                f"iifname {gateway} ct state new jump {senders.CHAIN}",
                 *detour["input"],
                 *vxlan["input"],
+                # Tasks on the ingress network have no business with the host's own services.
+                f"iifname {ingress} ct state new drop",
+                f"iifname {gateway} ct state new jump {senders.CHAIN}",
                 *kept,
                 *(
                     f"{local} {port.match} goto refuse"
@@ -160,6 +159,7 @@ def host_ruleset(
             "forward",
             (
                 *vxlan["forward"],
+                f"{_SYN} jump clamp",
                 "ct state established,related accept",
                 f"iifname {ingress} drop",
                 f"iifname {gateway} jump {senders.CHAIN}",
@@ -179,7 +179,6 @@ def host_ruleset(
                 # The way out may be narrower than the sandboxes' interfaces (a PPPoE line).
                 f"iifname {gateway} {_CLAMP} rt mtu",
             ),
-            "type filter hook forward priority mangle",
         ),
         Chain(
             "postrouting",
@@ -427,24 +426,20 @@ def entry_chains(
     if marks:
         elements = ", ".join(f"{mac} : {mark:#x}" for mac, mark in marks.items())
         entries = [f"ct direction original ct mark set ether saddr map {{ {elements} }}"]
-    apart = clashes.rules(arrived, care if marks else Care.NONE)
+    apart = clashes.rules(f'"{interface}"', care if marks else Care.NONE)
+    # Services that share nothing but having a published port must not meet here.
+    strangers = f"{marked} != {MARK_BASE:#x} drop"
     chains = [
         *apart.chains,
         # TCP takes the segment size from the route to the client, which is the gateway's: that only
         # the mark leads back here it does not know.
-        Chain("arrived", (*apart.arrived, *entries, clamp)),
+        Chain("arrived", (*apart.arrived, *entries, strangers, clamp)),
         Chain("entry", (f"{arrived} jump arrived",), "type filter hook prerouting priority mangle"),
         Chain("answered", (clamp, "meta mark set ct mark", *apart.answered)),
         Chain(
             "return_path",
             (f"ct direction reply {marked} == {MARK_BASE:#x} jump answered",),
             "type route hook output priority mangle",
-        ),
-        Chain(
-            "input",
-            # Services that share nothing but having a published port must not meet here.
-            (f"{arrived} {marked} != {MARK_BASE:#x} drop",),
-            "type filter hook input priority filter",
         ),
     ]
     if sandbox.gateway:
@@ -500,7 +495,8 @@ def _by_protocol(elements: Iterable[tuple[PortRange, str]]) -> list[tuple[str, s
 #: The kernel drops what comes from the wire for a loopback address, but only after translation.
 #: By loopback0, Windows reaches the loopback of its Linux (WSL).
 _NOT_LOOPBACK = 'ip daddr 127.0.0.0/8 iifname != "loopback0" return'
-_CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"
+_SYN = "tcp flags & (syn | rst) == syn"
+_CLAMP = f"{_SYN} tcp option maxseg size set"
 _REFUSE = Chain(
     "refuse",
     ("meta l4proto tcp reject with tcp reset", "reject with icmp type port-unreachable"),
