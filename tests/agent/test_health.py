@@ -157,7 +157,7 @@ async def test_the_end_of_a_container_fails_no_check(tmp_path: Path) -> None:
 
 
 async def test_a_check_that_cannot_be_made_has_failed_and_no_more() -> None:
-    async def exec_(container: str, process: Process) -> Session:
+    async def exec_(container: str, process: Process, stdin: bool) -> Session:
         raise OSError(errno.EMFILE, "Too many open files")
 
     spec = ContainerSpec(process=Process(args=("httpd",)), root=Root(layers=("/nowhere",)))
@@ -188,8 +188,8 @@ async def test_the_first_process_gets_no_killed_child_of_a_check(
             check = Healthcheck(test=("CMD-SHELL", line), timeout=1000)
             shells: list[Session] = []
 
-            async def exec_(container: str, process: Process) -> Session:
-                shells.append(await supervisor.exec(container, process))
+            async def exec_(container: str, process: Process, stdin: bool) -> Session:
+                shells.append(await supervisor.exec(container, process, stdin=stdin))
                 return shells[0]
 
             watched: Any = SimpleNamespace(exec=exec_)
@@ -376,7 +376,7 @@ async def test_output_is_kept_as_written_and_the_reason_is_short(
         async def wait(self) -> SimpleNamespace:
             return SimpleNamespace(code=1)
 
-    async def exec_(container: str, process: Process) -> Ended:
+    async def exec_(container: str, process: Process, stdin: bool) -> Ended:
         Ended.stdout.put_data(written)
         Ended.stdout.put_eof()
         return Ended()
@@ -413,7 +413,7 @@ async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
             self.stdout.put_eof()
             return SimpleNamespace(code=0)
 
-    async def exec_(container: str, process: Process) -> Running:
+    async def exec_(container: str, process: Process, stdin: bool) -> Running:
         await trio.sleep(making)
         return Running()
 
@@ -436,7 +436,7 @@ async def test_a_hook_that_is_invalid_or_late_has_failed_and_no_more(
         stdout, stderr = trio.testing.MemoryReceiveStream(), None
         wait = staticmethod(trio.sleep_forever)
 
-    async def exec_(container: str, process: Process) -> Hanging:
+    async def exec_(container: str, process: Process, stdin: bool) -> Hanging:
         validate_process(process)
         return Hanging()
 

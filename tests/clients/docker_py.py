@@ -73,6 +73,7 @@ def exec_() -> None:
         3,
         (b"out\n", b"err\n"),
     )
+    assert box.exec_run("test /dev/stdin -ef /dev/null")[0] == 0
     assert box.exec_run("echo x", stdout=False)[1] == b""
     assert box.exec_run(["sh", "-c", "echo out; echo err >&2"], stderr=False)[1] == b"out\n"
     assert box.exec_run("tty", tty=True)[1].startswith(b"/dev/pts/")

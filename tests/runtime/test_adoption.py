@@ -43,7 +43,7 @@ LIMITS = Resources(memory_bytes=64 << 20, pids_max=50)
 
 
 async def test_containers_do_not_notice_a_new_daemon(lab: Lab) -> None:
-    spec = lab.spec("sh", "-c", "echo one; read line; echo got $line; exit 5", stdin=True)
+    spec = lab.spec("sh", "-c", "echo one; read line; echo got $line; exit 5")
     async with lab.supervisor() as first:
         await first.create("c", spec)
         await first.start("c")

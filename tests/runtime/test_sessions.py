@@ -57,9 +57,7 @@ async def running(supervisor: Supervisor, lab: Lab, name: str = "c", **fields: o
 
 async def test_any_user_reads_dev_stdin_also_after_its_end(lab: Lab) -> None:
     """As `echo … | docker run -i … psql -f /dev/stdin` does."""
-    late = Process(
-        args=("sh", "-c", "sleep 0.3; cat /dev/stdin"), stdin=True, user=User(user="1000")
-    )
+    late = Process(args=("sh", "-c", "sleep 0.3; cat /dev/stdin"), user=User(user="1000"))
 
     async def passed_on(session: Session) -> str:
         assert session.stdin is not None
@@ -82,7 +80,8 @@ async def test_any_user_reads_dev_stdin_also_after_its_end(lab: Lab) -> None:
 
 async def test_without_input_a_process_reads_a_null_device_that_is_not_the_hosts(lab: Lab) -> None:
     async def said(script: str) -> str:
-        async with await supervisor.exec("c", Process(args=("sh", "-c", script))) as session:
+        process = Process(args=("sh", "-c", script))
+        async with await supervisor.exec("c", process, stdin=False) as session:
             return await read_all(session.stdout)
 
     show = "stat -Lc '%t:%T %d'"
@@ -104,7 +103,7 @@ async def test_exec_has_streams_and_an_exit_code(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await running(supervisor, lab)
         before = own_descriptors()
-        process = Process(args=("sh", "-c", "cat; echo err >&2; exit 5"), stdin=True)
+        process = Process(args=("sh", "-c", "cat; echo err >&2; exit 5"))
         async with await supervisor.exec("c", process) as session:
             assert session.stdin is not None
             await session.stdin.send_all(b"hello\n")

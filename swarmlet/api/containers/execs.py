@@ -205,7 +205,9 @@ async def _begin(call: Call, exec_: Exec) -> Session:
     """Start the process. Raises RuntimeFailure, SpecError, OSError."""
     process = exec_.process
     try:
-        session = await call.node.supervisor.exec(exec_.container, process, exec_id=exec_.id)
+        session = await call.node.supervisor.exec(
+            exec_.container, process, exec_id=exec_.id, stdin=process.stdin
+        )
     except RuntimeFailure as failure:
         exec_.exit = ExitStatus(command_failure(failure)[1])
         raise
