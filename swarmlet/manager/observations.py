@@ -63,7 +63,8 @@ class Observations:
         self, task: TaskId, known: Observation | None, seen: Observation, now: float
     ) -> None:
         """Keep since when the task is ready, and when it failed: by this clock, not its node's."""
-        was_restarted = seen.attempt > (known.attempt if known is not None else 0)
+        attempt = known.attempt if known is not None else 0
+        was_restarted = seen.attempt > attempt
         if not seen.ready or was_restarted:
             since = self._ready_since.pop(task, None)
             if since is not None:
@@ -73,7 +74,9 @@ class Observations:
         has_ended = seen.exit_code is not None and (
             known is None or known.exit_code is None or known.at != seen.at
         )
-        if was_restarted or has_ended:
+        # A container that a power cut took has no exit code, and says nothing about its version.
+        exits = (end.exit_code is not None for end in seen.ends if end.attempt >= attempt)
+        if has_ended or (was_restarted and (seen.error or any(exits))):
             self._failed_at[task] = now
 
     def acknowledge(self, node: NodeId, index: int) -> None:

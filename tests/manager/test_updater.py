@@ -10,6 +10,7 @@ import pytest
 
 from swarmlet.model import (
     Availability,
+    End,
     FailureAction,
     Global,
     Placement,
@@ -18,6 +19,7 @@ from swarmlet.model import (
     ReplicatedJob,
     Resources,
     ServiceSpec,
+    TaskState,
     UpdateConfig,
     UpdateOrder,
     UpdatePhase,
@@ -478,3 +480,32 @@ def test_a_paused_node_keeps_its_global_task_until_it_is_active_again() -> None:
     world.drain("n2", Availability.ACTIVE)
     world.tick(20)
     assert world.images(web) == ["busybox:2"] * 3
+
+
+def restarted_in_an_update(config: UpdateConfig, *ends: End) -> tuple[list[str], Any]:
+    """The first new task gets another container. Return what runs in the end, and the phase."""
+    world = World(3)
+    web = world.add_service(dataclasses.replace(service_spec(replicas=1), update=config))
+    world.tick(6)
+    (old,) = world.running(web)
+    spec = service_spec(replicas=1, image="busybox:2")
+    world.update(web, dataclasses.replace(spec, update=config))
+    world.tick(2)
+    (new,) = (task for task in world.tasks(web) if task.id != old.id)
+    world.observe(new.id, TaskState.PREPARING, attempt=len(ends) or 1, ends=ends)
+    world.look()
+    world.tick(30)
+    return world.images(web), world.phase(web)
+
+
+@pytest.mark.parametrize("ends", [(), (End(attempt=0, at=0),)], ids=["half made", "lost"])
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize("action", FailureAction)
+def test_a_power_cut_is_not_a_failure_of_the_new_version(action, order, ends) -> None:
+    found = restarted_in_an_update(rolling(failure_action=action, order=order), *ends)
+    assert found == (["busybox:2"], UpdatePhase.COMPLETED)
+
+
+def test_a_power_cut_hides_no_crash_before_it() -> None:
+    ends = End(attempt=0, at=0, exit_code=1), End(attempt=1, at=0)
+    assert restarted_in_an_update(rolling(), *ends)[1] is UpdatePhase.PAUSED
