@@ -529,9 +529,9 @@ class Supervisor:
                 wait=wait,
             )
         pipes.close_theirs()
-        stdin, stdout, stderr = pipes.streams()
+        way_in, stdout, stderr = pipes.streams()
         return Session(
-            stdin=stdin, stdout=stdout, stderr=stderr, pid=answer.fields["pid"], wait=wait
+            stdin=way_in, stdout=stdout, stderr=stderr, pid=answer.fields["pid"], wait=wait
         )
 
     async def attach(self, container_id: str) -> Session:
