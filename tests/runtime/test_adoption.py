@@ -43,7 +43,7 @@ LIMITS = Resources(memory_bytes=64 << 20, pids_max=50)
 
 
 async def test_containers_do_not_notice_a_new_daemon(lab: Lab) -> None:
-    spec = lab.spec("sh", "-c", "echo one; read line; echo got $line; exit 5")
+    spec = lab.spec("sh", "-c", "echo one; read line; echo got $line; exit 5", stdin=True)
     async with lab.supervisor() as first:
         await first.create("c", spec)
         await first.start("c")
@@ -143,7 +143,7 @@ async def test_killed_zygote_is_replaced_and_containers_run_on(lab: Lab) -> None
 async def test_an_exec_and_a_terminal_outlive_their_zygote(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await supervisor.create("c", lab.spec("sh", terminal=True, stdin=True), start=True)
-        process = lab.spec("sh", "-c", "read line; exit 5", stdin=True).process
+        process = lab.spec("sh", "-c", "read line; exit 5").process
         async with await supervisor.exec("c", process) as entered:
             zygote = supervisor.table.zygote_pid
             kill_zygote(zygote)
