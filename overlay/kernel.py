@@ -1,22 +1,21 @@
 """One pass over the namespaces of this host: read what is ours, or apply operations.
 
 Sync: a Pass lives in one thread that dies with it, because it wanders from namespace to
-namespace. It opens one netlink socket for each namespace that it touches and closes them all.
+namespace (visits.py).
 """
 
 from __future__ import annotations
 
 import errno
-import os
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 from pathlib import Path
 from types import TracebackType
 from typing import assert_never
 
-from overlay import conntrack, netlink, netlinkwrites, netns, nftables, passage, shaping
+from overlay import forgetting, netlink, netlinkwrites, netns, nftables, passage, shaping
 from overlay.clashes import Care, example
 from overlay.faults import Faults
 from overlay.indexes import index_in_order, new_index
@@ -48,13 +47,14 @@ from overlay.resources import (
     Veth,
     Vxlan,
 )
-from overlay.retirement import Survivors, reached
-from overlay.rtnetlink import Message, NetlinkError, NetlinkSocket
+from overlay.retirement import Survivors
+from overlay.rtnetlink import Message
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
-from overlay.shortcuts import Shortcuts, port_request
+from overlay.shortcuts import port_request
 from overlay.sublinks import alias_of, create_sublink, read_sublink
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Topology
+from overlay.visits import Visits
 
 LINKS = (Bridge, Vxlan, Veth, Sublink)
 #: What cannot be batched: it concerns more than one namespace, or is not netlink.
@@ -105,15 +105,9 @@ class Pass:
     def __init__(self, directory: Path, host: Path, naming: Naming, memory: Memory) -> None:
         self._directory = directory
         self._saved = SavedSettings(directory.parent)
-        self._host = host
         self._naming = naming
         self._memory = memory
-        self._stack = ExitStack()
-        self._descriptors: dict[str, int] = {}
-        self._sockets: dict[str, NetlinkSocket] = {}
-        self._indexes: dict[tuple[str, str], int] = {}
-        self._shortcuts: dict[str, Shortcuts] = {}
-        self._here: str | None = None
+        self._visits = Visits(directory, host, naming)
         #: namespaces that the last read() could not read, and why
         self.unread: dict[str, str] = {}
         #: namespaces in which apply() found something that it did not expect
@@ -128,7 +122,7 @@ class Pass:
         value: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self._stack.close()
+        self._visits.close()
 
     # Reading.
 
@@ -161,12 +155,12 @@ class Pass:
         host = [HOST] if scope is None or HOST in scope else []
         for namespace in [*host, *(name for name, mounted in there.items() if mounted)]:
             try:
-                table = netlink.read(self._socket(namespace), namespace, self._naming)
+                table = netlink.read(self._visits.socket(namespace), namespace, self._naming)
                 here: set[Resource] = set()
                 here.update(self._read_sysctls(namespace, sysctls.get(namespace, []), table))
                 if holds_bridge(namespace):
                     names = {link.index: name for name, link in table.links.items()}
-                    here.update(self._shortcuts_of(namespace).read(names))
+                    here.update(self._visits.shortcuts_of(namespace).read(names))
                 else:
                     here.update(self._read_rulesets(namespace, rulesets))
             except Exception as exc:
@@ -184,7 +178,7 @@ class Pass:
             if namespace == HOST:
                 found.update(self._read_passage(desired))
         if scope is None:
-            alive = {(namespace, self._inode(namespace)) for namespace in self._descriptors}
+            alive = self._visits.opened()
             for key in [key for key in self._memory.rulesets if key[:2] not in alive]:
                 del self._memory.rulesets[key]
         for namespace, table in tables.items():
@@ -202,7 +196,7 @@ class Pass:
         wait for it. So it is with a VLAN that the host has by itself.
         """
         wanted = [resource for resource in desired if isinstance(resource, Sublink)]
-        here = netlink.read_links(self._socket(HOST), HOST) if wanted else {}
+        here = netlink.read_links(self._visits.socket(HOST), HOST) if wanted else {}
         lost = {(link.namespace, link.name) for link in wanted if link.parent not in here}
         for name in (link.name for link in wanted if link.namespace == HOST and link.name in here):
             if not netlink.is_ours(here[name], HOST, self._naming):
@@ -211,7 +205,7 @@ class Pass:
 
     def mtu_bytes_of(self, address: IPAddress) -> int | None:
         """Return the MTU of the host's interface that has *address*, None if none has."""
-        return netlink.mtu_bytes_of(self._socket(HOST), address)
+        return netlink.mtu_bytes_of(self._visits.socket(HOST), address)
 
     def care(self) -> Care:
         """Return the most that this machine can do about connections that clash."""
@@ -225,7 +219,7 @@ class Pass:
         self, namespace: str, wanted: Sequence[Sysctl], table: netlink.Table
     ) -> Iterator[Sysctl]:
         if wanted:
-            self._enter(namespace)
+            self._visits.enter(namespace)
         for sysctl in wanted:
             try:
                 value = (PROC_SYS_NET / sysctl.name).read_text().strip()
@@ -239,11 +233,11 @@ class Pass:
     def _read_rulesets(
         self, namespace: str, wanted: Mapping[tuple[str, str], tuple[Chain, ...]]
     ) -> Iterator[Ruleset]:
-        self._enter(namespace)
+        self._visits.enter(namespace)
         memory, nft = self._memory.rulesets, nftables.open_nft()
         is_unchanged = False
         for table in (self._naming.table, self._naming.table_6):
-            key = (namespace, self._inode(namespace), table)
+            key = (namespace, self._visits.inode(namespace), table)
             if is_unchanged and key not in memory and (namespace, table) not in wanted:
                 continue  # most sandboxes have none for IPv6
             known = nftables.verify(nft, table, wanted.get((namespace, table)), memory.get(key))
@@ -258,12 +252,12 @@ class Pass:
         """Whether the last who changed rules in the host's namespace were we, as far as known."""
         known = [k.generation for (where, *_), k in self._memory.rulesets.items() if where == HOST]
         with suppress(OSError):
-            self._enter(HOST)
+            self._visits.enter(HOST)
             return nftables.generation() in known
         return False
 
     def _read_passage(self, desired: Collection[Resource]) -> Iterator[Passage]:
-        self._enter(HOST)
+        self._visits.enter(HOST)
         ours = Passage(HOST, self._naming.links)
         is_open = passage.is_open(nftables.open_nft(), ours.links)
         if is_open or (is_open is None and ours in desired):
@@ -294,7 +288,7 @@ class Pass:
         if not requests:
             return
         try:
-            errors = self._socket(namespace).execute([message for _, message in requests])
+            errors = self._visits.socket(namespace).execute([message for _, message in requests])
         except Exception as exc:
             for operation, _ in requests:
                 yield from self._failure(operation, exc)
@@ -314,11 +308,11 @@ class Pass:
             yield from self._apply_singly(links)
 
     def _delete_group(self, namespace: str, links: Sequence[Resource]) -> None:
-        sock = self._socket(namespace)
+        sock = self._visits.socket(namespace)
         group = new_index()  # a number that no group has, as for interfaces
         names = [link.name for link in links if isinstance(link, LINKS)]
         for name in names:
-            self._indexes.pop((namespace, name), None)
+            self._visits.lose_link(namespace, name)
         # One that is gone already does not matter.
         sock.execute([netlinkwrites.set_group(name, group) for name in names])
         sock.request(netlinkwrites.delete_group(group))
@@ -342,31 +336,39 @@ class Pass:
     def _apply_one(self, operation: Operation) -> None:
         create = isinstance(operation, Create)
         match operation.resource:
+            case Namespace(namespace) if create:
+                self._visits.create(namespace, self._memory.given.get(namespace))
             case Namespace(namespace):
-                self._change_namespace(namespace, create=create)
+                self._visits.remove(namespace)
             case Sysctl() as sysctl:
                 self._set_sysctl(sysctl)
             case Passage(namespace, links):
-                self._enter(namespace)
+                self._visits.enter(namespace)
                 (passage.open_to if create else passage.close_to)(nftables.open_nft(), links)
             case Ruleset(namespace, table, chains):
                 self._change_ruleset(namespace, table, chains if create else None)
             case ShortcutProgram(namespace):
-                self._shortcuts_of(namespace).set_program(create)
+                self._visits.shortcuts_of(namespace).set_program(create)
             case Shortcut(namespace, mac, port) as shortcut:
                 if create:
-                    self._enter(namespace)
-                    self._shortcuts_of(namespace).put(shortcut, self._index(namespace, port))
+                    self._visits.enter(namespace)
+                    self._visits.shortcuts_of(namespace).put(
+                        shortcut, self._visits.index(namespace, port)
+                    )
                 else:
-                    self._shortcuts_of(namespace).remove(mac)
+                    self._visits.shortcuts_of(namespace).remove(mac)
             case (Bridge() | Vxlan() | Veth() | Sublink()) as link:
                 if create:
                     self._create_link(link)
                 else:
                     if link.namespace == HOST:
-                        self._index(HOST, link.name)  # the host may have one of that name itself
-                    self._indexes.pop((link.namespace, link.name), None)
-                    self._socket(link.namespace).request(netlinkwrites.delete_link(link.name))
+                        self._visits.index(
+                            HOST, link.name
+                        )  # the host may have one of that name itself
+                    self._visits.lose_link(link.namespace, link.name)
+                    self._visits.socket(link.namespace).request(
+                        netlinkwrites.delete_link(link.name)
+                    )
             case other:
                 raise AssertionError(other)
 
@@ -377,14 +379,14 @@ class Pass:
                 self._do(link.namespace, netlinkwrites.create_bridge(link, index, self._naming))
             case Vxlan():
                 # No alias: every link in such a namespace is ours.
-                descriptor = self._descriptor(link.namespace)
+                descriptor = self._visits.descriptor(link.namespace)
                 within = TUNNEL_NAMESPACE if link.name == ENCRYPTED_VXLAN else HOST
                 self._do(within, [netlinkwrites.create_vxlan(link, index, descriptor)])
             case Veth():
                 peer = link.peer_namespace
                 peer_index = _index_for(peer, link.peer_name)
                 messages = netlinkwrites.create_veth(
-                    link, index, peer_index, self._descriptor(peer), self._naming
+                    link, index, peer_index, self._visits.descriptor(peer), self._naming
                 )
                 self._do(link.namespace, messages)
                 # A crash before this leaves a pair that reads as lost, and is made again.
@@ -392,9 +394,11 @@ class Pass:
             case Sublink():
                 if link.namespace != HOST:
                     with suppress(OSError):  # one that a crash left without its alias
-                        self._socket(link.namespace).request(netlinkwrites.delete_link(link.name))
-                parent = netlink.find_link(self._socket(HOST), HOST, link.parent).index
-                descriptor = self._descriptor(link.namespace)
+                        self._visits.socket(link.namespace).request(
+                            netlinkwrites.delete_link(link.name)
+                        )
+                parent = netlink.find_link(self._visits.socket(HOST), HOST, link.parent).index
+                descriptor = self._visits.descriptor(link.namespace)
                 self._do(HOST, [create_sublink(link, index, parent, descriptor)])
                 alias = alias_of(link, self._naming)
                 self._do(link.namespace, [netlinkwrites.set_alias(index, alias)])
@@ -403,12 +407,12 @@ class Pass:
 
     def _do(self, namespace: str, messages: Sequence[Message]) -> None:
         """Do *messages*, and raise what the kernel had against the first that it refused."""
-        for error in self._socket(namespace).execute(messages):
+        for error in self._visits.socket(namespace).execute(messages):
             if error:
                 raise error
 
     def _set_sysctl(self, sysctl: Sysctl) -> None:
-        self._enter(sysctl.namespace)
+        self._visits.enter(sysctl.namespace)
         path = PROC_SYS_NET / sysctl.name
         if sysctl.namespace == HOST and not sysctl.link:
             self._saved.keep(sysctl.name)
@@ -416,25 +420,14 @@ class Pass:
 
     def restore(self) -> None:
         """Give the host its own settings back, and remove what remembers them."""
-        self._enter(HOST)
+        self._visits.enter(HOST)
         self._saved.restore()
         with suppress(OSError):  # not empty: the caller has said so already
             self._directory.rmdir()
 
-    def _change_namespace(self, namespace: str, *, create: bool) -> None:
-        self._forget(namespace)
-        if create:
-            self._here = None
-            netns.create(self._path(namespace), self._memory.given.get(namespace))
-            self._here = namespace
-        else:
-            if self._here == namespace:
-                self._enter(HOST)
-            netns.remove(self._path(namespace))
-
     def _change_ruleset(self, namespace: str, table: str, chains: tuple[Chain, ...] | None) -> None:
-        self._enter(namespace)
-        key = (namespace, self._inode(namespace), table)
+        self._visits.enter(namespace)
+        key = (namespace, self._visits.inode(namespace), table)
         known = self._memory.rulesets.pop(key, None)
         nft = nftables.open_nft()
         if chains is None:
@@ -448,28 +441,32 @@ class Pass:
         create = isinstance(operation, Create)
         match operation.resource:
             case LinkSettings() as settings:
-                index = self._index(settings.namespace, settings.name)
-                master = self._index(settings.namespace, settings.master) if settings.master else 0
+                index = self._visits.index(settings.namespace, settings.name)
+                master = (
+                    self._visits.index(settings.namespace, settings.master)
+                    if settings.master
+                    else 0
+                )
                 return netlinkwrites.apply_settings(settings, index, master)
             case PortSettings() as port:
-                return netlinkwrites.apply_port(port, self._index(port.namespace, port.name))
+                return netlinkwrites.apply_port(port, self._visits.index(port.namespace, port.name))
             case Shaper(namespace, link, rate):
-                return shaping.request(self._index(namespace, link), rate if create else 0)
+                return shaping.request(self._visits.index(namespace, link), rate if create else 0)
             case ShortcutPort(namespace, link):
-                return port_request(self._index(namespace, link), create=create)
+                return port_request(self._visits.index(namespace, link), create=create)
             case InterfaceAddress() as address:
-                index = self._index(address.namespace, address.link)
+                index = self._visits.index(address.namespace, address.link)
                 return netlinkwrites.address_request(address, index, create=create)
             case Route() as route:
-                index = self._index(route.namespace, route.link) if route.link else 0
+                index = self._visits.index(route.namespace, route.link) if route.link else 0
                 return netlinkwrites.route_request(route, index, create=create)
             case Rule() as rule:
                 return netlinkwrites.rule_request(rule, create=create)
             case (FdbEntry() | PortEntry()) as entry:
-                index = self._index(entry.namespace, entry.link)
+                index = self._visits.index(entry.namespace, entry.link)
                 return netlinkwrites.entry_request(entry, index, create=create)
             case Neighbour() as neighbour:
-                index = self._index(neighbour.namespace, neighbour.link)
+                index = self._visits.index(neighbour.namespace, neighbour.link)
                 return netlinkwrites.neighbour_request(neighbour, index, create=create)
             case other:
                 raise AssertionError(other)
@@ -482,94 +479,8 @@ class Pass:
         Raises:
             OSError: some of it could not be done.
         """
-        for namespace, subnets in reached(topology).items():
-            versions = {subnet.version for subnet in survivors.concerned & subnets}
-            hosts: dict[int, set[IPAddress]] = {}
-            if survivors.opened and namespace == HOST:
-                for version in (4, 6) if topology.redirects else (4,):
-                    found = netlink.read_addresses(self._socket(HOST), conntrack.FAMILIES[version])
-                    hosts[version] = {address for _, _, address, _ in found}
-            if (versions or hosts) and namespace in where:
-                self._enter(namespace)
-                conntrack.forget(survivors, versions, hosts)
-        links = [
-            (str(sandbox.id), attachment.interface, attachment.network)
-            for sandbox in topology.sandboxes
-            for attachment in sandbox.attachments
-        ]
-        if topology.ingress and topology.own_ingress:
-            links.append((HOST, self._naming.ingress_link, topology.ingress.network))
-        for namespace, link, network in links:
-            if namespace in where and (addresses := survivors.moved.get(network)):
-                # Few sandboxes know any, and there may be hundreds of addresses and of sandboxes.
-                sock = self._socket(namespace)
-                known = [(index, a) for index, a, _, _ in netlink.read_neighbours(sock)]
-                if known := [(index, a) for index, a in known if a in addresses]:
-                    own = self._index(namespace, link)
-                    sock.execute(
-                        [
-                            netlinkwrites.forget_neighbour(a, index)
-                            for index, a in known
-                            if index == own
-                        ]
-                    )
-
-    # Namespaces.
-
-    def _path(self, namespace: str) -> Path:
-        assert namespace != HOST
-        return self._directory / namespace
-
-    def _inode(self, namespace: str) -> int:
-        return os.fstat(self._descriptor(namespace)).st_ino
-
-    def _descriptor(self, namespace: str) -> int:
-        if namespace not in self._descriptors:
-            path = self._host if namespace == HOST else self._path(namespace)
-            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-            self._stack.callback(os.close, descriptor)
-            self._descriptors[namespace] = descriptor
-        return self._descriptors[namespace]
-
-    def _enter(self, namespace: str) -> None:
-        if self._here != namespace:
-            self._here = None
-            netns.enter_descriptor(self._descriptor(namespace), namespace or "host")
-            self._here = namespace
-
-    def _socket(self, namespace: str) -> NetlinkSocket:
-        if namespace not in self._sockets:
-            self._enter(namespace)
-            self._sockets[namespace] = self._stack.enter_context(NetlinkSocket())
-        return self._sockets[namespace]
-
-    def _shortcuts_of(self, namespace: str) -> Shortcuts:
-        if namespace not in self._shortcuts:
-            self._shortcuts[namespace] = Shortcuts(self._socket(namespace), namespace)
-            self._stack.callback(self._shortcuts[namespace].close)
-        return self._shortcuts[namespace]
-
-    def _forget(self, namespace: str) -> None:
-        """Nothing that is known of *namespace* holds any more (its descriptors close later)."""
-        self._descriptors.pop(namespace, None)
-        self._shortcuts.pop(namespace, None)
-        if sock := self._sockets.pop(namespace, None):
-            sock.close()
-        self._indexes = {key: i for key, i in self._indexes.items() if key[0] != namespace}
-
-    def _index(self, namespace: str, name: str) -> int:
-        """Return the index of our link *name*.
-
-        Raises:
-            OSError: there is none, or it is another program's.
-        """
-        key = (namespace, name)
-        if key not in self._indexes:
-            link = netlink.find_link(self._socket(namespace), namespace, name)
-            if name != "lo" and not netlink.is_ours(link, namespace, self._naming):
-                raise NetlinkError(errno.EPERM, f"interface {name} is there and is not ours")
-            self._indexes[key] = link.index
-        return self._indexes[key]
+        forgetting.end_flows(self._visits, topology, survivors, where)
+        forgetting.forget_neighbours(self._visits, topology, survivors, where)
 
 
 def _index_for(namespace: str, name: str) -> int:
