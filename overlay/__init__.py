@@ -28,6 +28,7 @@ The life of a change
 6. retirement.py says which flows and neighbours the kernel should forget: a map decides the next
    connection, but the kernel remembers those before. announcing.py does the same for a LAN.
    Where hundreds of sandboxes get new rules or have to forget, they do so in steps (backlog.py).
+   forgetting.py looks only at those that have talked to what changed (contacts.py).
 7. names.views(topology) goes to Resolver.update(), which answers 127.0.0.11 in each sandbox.
 
 The looks and changes run in a thread with file descriptors of its own (apart.py), because

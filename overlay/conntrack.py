@@ -32,6 +32,18 @@ _NFGENMSG = struct.Struct("=BBH")  # family, version, resource id
 _OF_UDP = u8(CTA_PROTO_NUM, socket.IPPROTO_UDP)
 
 
+def count() -> int:
+    """Return how many flows the namespace has, which is far cheaper than a look at them."""
+    return int((PROC_SYS_NET / "netfilter/nf_conntrack_count").read_bytes())
+
+
+def destinations(version: int) -> frozenset[bytes]:
+    """Return the packed addresses that flows have asked for, and those that they were sent to."""
+    with NetlinkSocket(NETFILTER) as sock:
+        entries = sock.dump(CT_GET, _NFGENMSG.pack(FAMILIES[version], 0, 0))
+    return frozenset(address for entry in entries for address in _asked_and_backend(_parts(entry)))
+
+
 def forget(
     survivors: Survivors, versions: Iterable[int], hosts: Mapping[int, Set[IPAddress]]
 ) -> None:
@@ -40,9 +52,6 @@ def forget(
     And those that are astray, in the versions for which *hosts* has the host's own addresses.
     Raises OSError.
     """
-    # A look takes 10 ms, however few flows there are: the table is one for all namespaces.
-    if (PROC_SYS_NET / "netfilter/nf_conntrack_count").read_text().strip() == "0":
-        return
     with NetlinkSocket(NETFILTER) as sock:
         for version in versions:
             end_flows(sock, survivors.is_over, FAMILIES[version])
@@ -85,8 +94,7 @@ def _end_untranslated(sock: NetlinkSocket, addresses: Set[bytes], family: int) -
     is_near = re.compile(b"|".join(re.escape(attribute(kind, one)) for one in addresses)).search
 
     def is_there(body: bytes) -> bool:
-        answered = attributes(_parts(body)[CTA_TUPLE_REPLY])
-        return attributes(answered[CTA_TUPLE_IP])[kind] in addresses
+        return _asked_and_backend(_parts(body))[1] in addresses
 
     _end(sock, head, filter(is_there, filter(is_near, _dump(sock, head, 0))))
 
@@ -208,14 +216,20 @@ def _flow(found: dict[int, bytes]) -> Flow | None:
     status = int.from_bytes(found.get(CTA_STATUS, b""), "big")
     if not status & IPS_DST_NAT:
         return None
-    asked = attributes(found[CTA_TUPLE_ORIG])
-    answered = attributes(found[CTA_TUPLE_REPLY])
-    ports = attributes(answered[CTA_TUPLE_PROTO])
-    to, sender = attributes(asked[CTA_TUPLE_IP]), attributes(answered[CTA_TUPLE_IP])
+    asked, backend = _asked_and_backend(found)
+    ports = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_PROTO])
     return Flow(
-        asked=ip_address(to.get(CTA_IP_V4_DST) or to[CTA_IP_V6_DST]),
-        backend=ip_address(sender.get(CTA_IP_V4_SRC) or sender[CTA_IP_V6_SRC]),
+        asked=ip_address(asked),
+        backend=ip_address(backend),
         is_datagram=ports[CTA_PROTO_NUM][0] == socket.IPPROTO_UDP,
         is_answered=bool(status & IPS_SEEN_REPLY),
         backend_port=int.from_bytes(ports.get(CTA_PROTO_SRC_PORT, b""), "big"),
     )
+
+
+def _asked_and_backend(found: dict[int, bytes]) -> tuple[bytes, bytes]:
+    to = attributes(attributes(found[CTA_TUPLE_ORIG])[CTA_TUPLE_IP])
+    sender = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_IP])
+    return to.get(CTA_IP_V4_DST) or to[CTA_IP_V6_DST], sender.get(CTA_IP_V4_SRC) or sender[
+        CTA_IP_V6_SRC
+    ]

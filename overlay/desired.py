@@ -29,7 +29,7 @@ from functools import partial
 from ipaddress import IPv4Address, ip_network
 from typing import TypeAlias
 
-from overlay import internal, naming, shutin, wiring
+from overlay import contacts, internal, naming, shutin, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.naming import Naming
@@ -533,9 +533,11 @@ class _Builder:
             own.append(shutin.answers_only(*way_in))
         own += gateway_resolver_chains(self._topology, sandbox)
         own += lan_chains(self._topology, sandbox, 4)
+        subnets = [s for a in sandbox.attachments for s in self._networks[a.network].subnets]
+        own += contacts.chains(subnets, 4)
         yield Ruleset(str(sandbox.id), self._names.table, (*common, *own))
         if common_6 is not None:
-            common_6 += lan_chains(self._topology, sandbox, 6)
+            common_6 += lan_chains(self._topology, sandbox, 6) + contacts.chains(subnets, 6)
             yield Ruleset(str(sandbox.id), self._names.table_6, common_6)
 
     def _chains_on(

@@ -6,27 +6,71 @@ Sync, in the thread of a Pass (kernel.py). What cannot be done is an OSError.
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
+from typing import TypeAlias
 
-from overlay import conntrack, netlink, netlinkwrites
+from overlay import conntrack, contacts, netlink, netlinkwrites, nftables
 from overlay.resources import HOST
 from overlay.retirement import Survivors, reached
 from overlay.topology import IPAddress, Topology
 from overlay.visits import Visits
 
+#: By namespace, its inode and the table's name.
+Tables: TypeAlias = dict[tuple[str, int, str], nftables.Known]
+#: With more flows it is not worth finding out where all of them go, to save later looks.
+FLOWS_LISTED_MAX = 500
+
+
+def from_the_start(table: nftables.Known) -> nftables.Known:
+    """Return *table*, which was just written here. If there is no flow yet, it will note all."""
+    if table.unnoted is None and contacts.chain_in(table.chains) and not conntrack.count():
+        return replace(table, unnoted=frozenset())
+    return table
+
 
 def end_flows(
-    visits: Visits, topology: Topology, survivors: Survivors, where: Collection[str]
+    visits: Visits, tables: Tables, topology: Topology, survivors: Survivors, where: Collection[str]
 ) -> None:
-    for namespace, subnets in reached(topology).items():
+    changed = {address.packed for address in survivors.changed or ()}
+
+    def is_concerned(namespace: str, version: int) -> bool:
+        found = _contacts(visits, tables, namespace, version)
+        return found is None or not changed.isdisjoint(found)
+
+    for namespace, subnets in reached(topology, where).items():
         versions = {subnet.version for subnet in survivors.concerned & subnets}
         hosts: dict[int, set[IPAddress]] = {}
         if survivors.opened and namespace == HOST:
             for version in (4, 6) if topology.redirects else (4,):
                 found = netlink.read_addresses(visits.socket(HOST), conntrack.FAMILIES[version])
                 hosts[version] = {address for _, _, address, _ in found}
-        if (versions or hosts) and namespace in where:
-            visits.enter(namespace)
+        if not (versions or hosts):
+            continue
+        visits.enter(namespace)
+        if not conntrack.count():
+            continue
+        if survivors.changed is not None:
+            versions = {version for version in versions if is_concerned(namespace, version)}
+        if versions or hosts:
             conntrack.forget(survivors, versions, hosts)
+
+
+def _contacts(visits: Visits, tables: Tables, namespace: str, version: int) -> set[bytes] | None:
+    """Return the packed addresses to which flows of *namespace* may go; None: to any."""
+    name = visits.naming.table if version == 4 else visits.naming.table_6
+    key = namespace, visits.inode(namespace), name
+    if (table := tables.get(key)) is None or not contacts.chain_in(table.chains):
+        return None
+    if (unnoted := table.unnoted) is None:
+        if conntrack.count() > FLOWS_LISTED_MAX:
+            return None
+        unnoted = conntrack.destinations(version)
+        tables[key] = replace(table, unnoted=unnoted)
+    try:
+        noted = nftables.elements(name, contacts.NAME)
+    except (OSError, KeyError):  # its container's root can make anything of the table
+        return None
+    return noted | unnoted if len(noted) < contacts.CONTACTS_MAX else None
 
 
 def forget_neighbours(

@@ -83,12 +83,12 @@ class Failure:
 
 @dataclass(slots=True)
 class Memory:
-    """What a pass may take over from the one before: rulesets by namespace, its inode and table.
+    """What a pass may take over from the one before: what is known of rulesets.
 
     *given* are descriptors of existing namespaces, to be kept under these names.
     """
 
-    rulesets: dict[tuple[str, int, str], nftables.Known] = field(default_factory=dict)
+    rulesets: forgetting.Tables = field(default_factory=dict)
     given: dict[str, int] = field(default_factory=dict)
     faults: Faults = field(default_factory=Faults)
 
@@ -433,7 +433,8 @@ class Pass:
         if chains is None:
             nftables.remove(nft, table)
         else:
-            made = self._memory.rulesets[key] = nftables.replace(nft, table, chains, known)
+            made = forgetting.from_the_start(nftables.replace(nft, table, chains, known))
+            self._memory.rulesets[key] = made
             if made.generation == nftables.NEVER:
                 self.doubted.add(namespace)  # another program changed rules as well
 
@@ -479,7 +480,7 @@ class Pass:
         Raises:
             OSError: some of it could not be done.
         """
-        forgetting.end_flows(self._visits, topology, survivors, where)
+        forgetting.end_flows(self._visits, self._memory.rulesets, topology, survivors, where)
         forgetting.forget_neighbours(self._visits, topology, survivors, where)
 
 

@@ -24,9 +24,9 @@ from functools import cache
 from pathlib import Path
 from typing import Protocol
 
-from overlay import modules, netns, tables
+from overlay import contacts, modules, netns, tables
 from overlay.apart import apart, own_descriptors
-from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes, string
+from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes, listed, string, text
 from overlay.tables import Chain
 
 LIBRARY = "libnftables.so.1"
@@ -34,7 +34,10 @@ LIBRARY = "libnftables.so.1"
 NFT_CTX_OUTPUT_STATELESS, NFT_CTX_OUTPUT_HANDLE = 1 << 2, 1 << 3
 # linux/netfilter/nfnetlink.h, nf_tables.h
 NFT_MSG_GETTABLE, NFT_MSG_GETGEN = (10 << 8) | 1, (10 << 8) | 16
-NFTA_GEN_ID = NFTA_TABLE_NAME = 1
+NFT_MSG_GETSETELEM = (10 << 8) | 13
+NFTA_GEN_ID = NFTA_TABLE_NAME = NFTA_SET_ELEM_KEY = NFTA_DATA_VALUE = 1
+NFTA_SET_ELEM_LIST_TABLE, NFTA_SET_ELEM_LIST_SET, NFTA_SET_ELEM_LIST_ELEMENTS = 1, 2, 3
+NFPROTO = {"ip": 2, "ip6": 10}
 #: The tables of iptables-legacy in the thread's namespace; no file where it was never used.
 LEGACY_TABLES = (
     Path("/proc/thread-self/net/ip_tables_names"),
@@ -72,12 +75,15 @@ class Known:
     """What a table is, as of a generation. *listing* is the kernel's, once it was needed.
 
     One that is not *ours* was changed by another program: *chains* only says that it differs.
+    *unnoted* are the packed addresses of flows that are older than its notes (contacts.py); None
+    while they are not known.
     """
 
     chains: tuple[Chain, ...]
     generation: int
     listing: str | None = None
     ours: bool = True
+    unnoted: frozenset[bytes] | None = None
 
 
 @apart
@@ -89,9 +95,11 @@ def replace(nft: Nft, table: str, chains: tuple[Chain, ...], known: Known | None
             The table is as it was.
     """
     before = generation()
-    commands = None
+    commands = unnoted = None
     if known and known.ours and known.generation == before:
         commands = tables.difference(table, known.chains, chains)
+        if commands and contacts.chain_in(known.chains) == contacts.chain_in(chains):
+            unnoted = known.unnoted
     commands = commands or tables.whole(table, chains)
     nft(commands)
     if len(commands) >= TRIM_BYTES_MIN:
@@ -99,7 +107,7 @@ def replace(nft: Nft, table: str, chains: tuple[Chain, ...], known: Known | None
     after = generation()
     # Another number than the next one: another program changed rules as well, perhaps ours.
     alone = after == (before + 1) % GENERATIONS
-    return Known(chains, after if alone else NEVER)
+    return Known(chains, after if alone else NEVER, unnoted=unnoted)
 
 
 def remove(nft: Nft, table: str) -> None:
@@ -116,6 +124,20 @@ def has_others(own: str) -> bool:
     if any(string(table.get(NFTA_TABLE_NAME)) != own for table in found):
         return True
     return has_legacy_tables()
+
+
+def elements(table: str, name: str) -> set[bytes]:
+    """Return the keys in the set *name*, as the kernel has them. Raises OSError."""
+    family, own = table.split()
+    request = bytes([NFPROTO[family]]) + _NFGENMSG[1:]
+    request += text(NFTA_SET_ELEM_LIST_TABLE, own) + text(NFTA_SET_ELEM_LIST_SET, name)
+    with NetlinkSocket(NETFILTER) as sock:
+        answers = sock.dump(NFT_MSG_GETSETELEM, request)
+    return {
+        attributes(attributes(element)[NFTA_SET_ELEM_KEY])[NFTA_DATA_VALUE]
+        for body in answers
+        for _, element in listed(attributes(body[len(_NFGENMSG) :])[NFTA_SET_ELEM_LIST_ELEMENTS])
+    }
 
 
 def has_legacy_tables() -> bool:

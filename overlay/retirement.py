@@ -8,7 +8,7 @@ keeps a MAC for half a minute after its owner is another.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from operator import attrgetter
@@ -70,6 +70,8 @@ class Survivors:
     opened: frozenset[int] = frozenset()
     #: Virtual IPs that have just begun to lead somewhere. What is not translated there ends.
     served: frozenset[IPAddress] = frozenset()
+    #: A sandbox that has sent to none of these has no flow to end. None: any may have.
+    changed: frozenset[IPAddress] | None = None
 
     def is_astray(self, flow: Datagrams) -> bool:
         """Whether *flow* began before a port was opened, and may keep a client away from it."""
@@ -119,7 +121,7 @@ def survivors(
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
     known, live, concerned = _known(new, macs), _live(new), subnets
     left: frozenset[IPAddress] = frozenset()
-    served = _open_virtual_ips(new)
+    served, silent, changed = _open_virtual_ips(new), _silent(new) - live, None
     if old:
         # A host that was away hears in one change that an address was given up and given again.
         replaced = {address for addresses in moved.values() for address in addresses}
@@ -129,6 +131,9 @@ def survivors(
             v.address for v in new.virtual_ips if v.network in joined
         }
         changed = (_known(old, old_macs) - known) | left | served
+        changed |= silent - _silent(old)
+        # What was refused at one stays so, though its address may be a task's next.
+        changed |= {v.address for v in old.virtual_ips} - {v.address for v in new.virtual_ips}
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
         if _open_ports(new) - _open_ports(old):
             concerned |= {new.gateway}  # the host's own clients were refused until now
@@ -136,6 +141,7 @@ def survivors(
     for earlier in owed:
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
         left, opened, served = left | earlier.left, opened | earlier.opened, served | earlier.served
+        changed = None if changed is None or earlier.changed is None else changed | earlier.changed
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
     if not (moved or concerned or opened):
@@ -144,12 +150,13 @@ def survivors(
         subnets=subnets,
         known=known,
         live=live,
-        silent=_silent(new) - live,
+        silent=silent,
         moved={network: frozenset(addresses) for network, addresses in moved.items()},
         concerned=concerned,
         left=left,
         opened=opened,
         served=served,
+        changed=changed,
     )
 
 
@@ -267,15 +274,18 @@ def concerned_sandboxes(topology: Topology, keep: Survivors) -> list[str]:
     return [s.id for s in topology.sandboxes if any(a.network in networks for a in s.attachments)]
 
 
-def reached(topology: Topology) -> dict[str, set[IPNetwork]]:
-    """Return the subnets to whose addresses each namespace translates."""
+def reached(topology: Topology, where: Collection[str]) -> dict[str, set[IPNetwork]]:
+    """Return the subnets to whose addresses each of the namespaces *where* translates."""
     subnets = {network.id: network.subnets for network in topology.networks}
     reached = {
         str(sandbox.id): {
             s for attachment in sandbox.attachments for s in subnets[attachment.network]
         }
         for sandbox in topology.sandboxes
+        if sandbox.id in where
     }
+    if HOST not in where:
+        return reached
     reached[HOST] = {topology.gateway, *(n.subnet for n in topology.networks if n.host_address)}
     if topology.ingress:
         reached[HOST].update(subnets[topology.ingress.network])

@@ -213,15 +213,18 @@ def text(kind: int, value: str) -> bytes:
 
 def attributes(data: bytes) -> Attributes:
     """Return the attributes in *data* by kind; of several of one kind the last."""
-    found: Attributes = {}
+    return dict(listed(data))
+
+
+def listed(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Return the kind and the value of each attribute in *data*."""
     offset = 0
     while offset + _ATTRIBUTE.size <= len(data):
         length, kind = _ATTRIBUTE.unpack_from(data, offset)
         if length < _ATTRIBUTE.size:
             break
-        found[kind & NLA_TYPE_MASK] = data[offset + _ATTRIBUTE.size : offset + length]
+        yield kind & NLA_TYPE_MASK, data[offset + _ATTRIBUTE.size : offset + length]
         offset += (length + 3) & ~3
-    return found
 
 
 def number(value: bytes | None) -> int:

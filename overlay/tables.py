@@ -19,13 +19,14 @@ _ADDRESSES = {"ip": "ipv4_addr", "ip6": "ipv6_addr"}
 class Memory:
     """A set of the type *key* that rules fill, or a map if it has a *value*.
 
-    It names no size, for the kernel would reserve 32 bytes for each place at once. Without one it
-    grows as needed, up to 65,535 elements.
+    Elements stay for *seconds*; 0: for ever. For each place of a *size* the kernel reserves 32
+    bytes at once. Without one it grows as needed, up to 65,535 elements.
     """
 
     key: str
-    seconds: int
+    seconds: int = 0
     value: str = ""
+    size: int = 0
 
     @property
     def kind(self) -> str:
@@ -34,7 +35,9 @@ class Memory:
     @property
     def declaration(self) -> str:
         type_ = f"{self.key} : {self.value}" if self.value else self.key
-        return f"{{ type {type_}; flags dynamic, timeout; timeout {self.seconds}s; }}"
+        size = f" size {self.size};" if self.size else ""
+        timeout = f", timeout; timeout {self.seconds}s" if self.seconds else ""
+        return f"{{ type {type_};{size} flags dynamic{timeout}; }}"
 
 
 @dataclass(frozen=True, slots=True)

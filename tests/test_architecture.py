@@ -171,6 +171,7 @@ PURE = {
     "overlay/shutin.py",
     "overlay/internal.py",
     "overlay/clashes.py",
+    "overlay/contacts.py",
     "overlay/senders.py",
     "overlay/dns.py",
     "overlay/rulesets.py",
