@@ -20,7 +20,7 @@ from overlay.clashes import Care, example
 from overlay.faults import Faults
 from overlay.indexes import index_in_order, new_index
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
-from overlay.plan import Create, Delete, Operation
+from overlay.plan import Create, Delete, Operation, link_of
 from overlay.resources import (
     HOST,
     Bridge,
@@ -201,7 +201,7 @@ class Pass:
         for name in (link.name for link in wanted if link.namespace == HOST and link.name in here):
             if not netlink.is_ours(here[name], HOST, self._naming):
                 lost.add((HOST, name))
-        return {r for r in desired if lost and (r.namespace, _link_of(r)) in lost}
+        return {r for r in desired if lost and (r.namespace, link_of(r)) in lost}
 
     def mtu_bytes_of(self, address: IPAddress) -> int | None:
         """Return the MTU of the host's interface that has *address*, None if none has."""
@@ -486,11 +486,6 @@ class Pass:
 
 def _index_for(namespace: str, name: str) -> int:
     return new_index() if namespace == HOST or holds_bridge(namespace) else index_in_order(name)
-
-
-def _link_of(resource: Resource) -> str:
-    """The interface that *resource* is, or stands on; "" if it does on none."""
-    return getattr(resource, "link", "") or getattr(resource, "name", "")
 
 
 def _group(operation: Operation) -> tuple[type[Operation], type[Resource], str]:

@@ -103,6 +103,11 @@ def ends_of(link: Link) -> list[tuple[str, str]]:
     return [*ends, (link.peer_namespace, link.peer_name)] if isinstance(link, Veth) else ends
 
 
+def link_of(resource: Resource) -> str:
+    """The interface that *resource* is, or stands on; "" if it does on none."""
+    return getattr(resource, "link", "") or getattr(resource, "name", "")
+
+
 def _goes_with_another(resource: Resource, gone: set[Key]) -> bool:
     """Whether the kernel drops *resource* because what it stands on is deleted.
 

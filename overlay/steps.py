@@ -5,10 +5,14 @@ Sync: each runs in the thread of one Pass (kernel.py).
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from overlay.kernel import Failure, Pass
 from overlay.leeway import Leeway
-from overlay.plan import Create, Operation, plan, touched
-from overlay.resources import HOST, Namespace, Resource, Ruleset, Sysctl
+from overlay.naming import sandbox_port
+from overlay.plan import Create, Operation, link_of, plan, touched
+from overlay.resources import HOST, Namespace, Resource, Ruleset, Shortcut, ShortcutPort, Sysctl
+from overlay.topology import SandboxId
 
 #: Operations that an error or a log line names.
 NAMED_MAX = 3
@@ -33,6 +37,18 @@ class NotConverged(Exception):
     def namespaces(self) -> frozenset[str]:
         """Where something differs: ids of sandboxes, HOST, or an overlay's namespace."""
         return frozenset(operation.resource.namespace for operation in self.operations)
+
+    def owners(self, sandboxes: Iterable[SandboxId]) -> frozenset[str]:
+        """The same, but the port that one of the *sandboxes* has on a bridge counts as its own.
+
+        Frames arrive without a new shortcut, too, so that counts for nobody.
+        """
+        by_port = {sandbox_port(sandbox): sandbox for sandbox in sandboxes}
+        return frozenset(
+            by_port.get(link_of(one.resource), one.resource.namespace)
+            for one in self.operations
+            if not (isinstance(one, Create) and isinstance(one.resource, Shortcut | ShortcutPort))
+        )
 
     @property
     def misconfigured(self) -> dict[str, str]:

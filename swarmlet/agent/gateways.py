@@ -10,6 +10,9 @@ from ipaddress import IPv6Address, IPv6Network
 from overlay.naming import derived_mac
 from overlay.topology import Attachment, IPAddress, IPNetwork
 
+#: A bridge of Linux has 1,023 ports, and up to three of them are not for containers.
+SANDBOXES_MAX = 1020
+
 
 @lru_cache(1)
 def ipv6_beyond(gateway: IPNetwork) -> IPv6Network:
@@ -59,6 +62,11 @@ def give_gateways(
         mac = wanted[sandbox]
         if mac and any(mac == (wanted[id_] or mac_of(gateway[n])) for id_, n in given.items()):
             refused[sandbox] = f"MAC address {mac} is taken on network bridge"
+        elif len(given) >= SANDBOXES_MAX:
+            refused[sandbox] = (
+                f"this host has {SANDBOXES_MAX:,} containers on networks, which is all that a "
+                "Linux bridge has ports for"
+            )
         elif (offset := next(free, None)) is None:
             refused[sandbox] = (
                 f"this host's network for containers, {gateway}, has no free address: give the "

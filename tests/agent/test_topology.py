@@ -374,6 +374,13 @@ def test_places_on_the_bridge_are_kept_and_given_again_when_free() -> None:
     assert give_gateways(GATEWAY, first, {"b": "", "c": ""}) == ({"b": 3, "c": 2}, {})
 
 
+def test_no_more_get_a_place_than_a_bridge_has_ports() -> None:
+    large, running = GATEWAY.supernet(new_prefix=16), {f"z{n}": n for n in range(2, 1021)}
+    given, refused = give_gateways(large, running, dict.fromkeys([*running, "a", "b"], ""))
+    assert given == running | {"a": 1021}
+    assert "1,020 containers" in refused["b"]
+
+
 def test_no_mac_is_twice_on_the_bridge() -> None:
     """Tools that make a container again ask for the MAC that `inspect` showed."""
     second, third = mac_of(GATEWAY[2]), mac_of(GATEWAY[3])

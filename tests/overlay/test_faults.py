@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -9,8 +10,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from overlay import NotConverged, Resolver, netlink, views
-from overlay.naming import Naming
+from overlay import NotConverged, Resolver, netlink, netlinkwrites, views
+from overlay.naming import Naming, sandbox_port
 from overlay.netlink import Table
 from overlay.rtnetlink import NetlinkSocket
 from overlay.topology import Name, SandboxId
@@ -141,3 +142,21 @@ async def test_nobody_waits_for_a_sandbox_that_cannot_have_its_network(
         assert resolver.statistics().sandboxes == 1
         nursery.cancel_scope.cancel()
     assert caplog.text.count("network not converged") == 1
+
+
+async def test_a_port_that_its_bridge_refuses_is_the_sandboxs_failure(host, monkeypatch):
+    lab, here = host
+    apply_settings = netlinkwrites.apply_settings
+
+    def full(settings, index, master):
+        if settings.name == sandbox_port(SandboxId(VICTIM.name)):
+            raise OSError(errno.EXFULL, "Exchange full")
+        return apply_settings(settings, index, master)
+
+    monkeypatch.setattr(netlinkwrites, "apply_settings", full)
+    monkeypatch.setattr("overlay.reconciler.ATTEMPT_PAUSES", (0.0, 0.0))
+    topology = topology_of(lab, here, [NEIGHBOUR, VICTIM])
+    async with reconciling(here):
+        with pytest.raises(NotConverged, match="Exchange full") as caught:
+            await here.reconciler.converge(topology)
+    assert caught.value.owners(one.id for one in topology.sandboxes) == {VICTIM.name}
