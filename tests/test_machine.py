@@ -121,6 +121,18 @@ async def test_a_worker_whose_power_was_cut_works_with_no_manager_in_reach() -> 
         print(f"a task ran {await seconds_until_running(machine):.1f} s after the daemon's start")
 
 
+async def test_the_daemon_makes_room_for_a_crowd_on_a_small_machine(monkeypatch) -> None:
+    monkeypatch.setattr("tests.lab.machine.MEMORY_MIB", 1000)
+    crowd = "python3", "-m", "tests.overlay.crowd"
+    async with Machine(told=tell) as machine:
+        failed = await machine.run(*crowd, within=3 * PATIENCE)
+        assert failed.stdout.split() == ["connections", "all_pairs", "watchers"]
+        await machine.run("swarmlet", "install")
+        await machine.run("python3", "-c", IMPORT)
+        await machine.run("swarmlet", "run", "--rm", "busybox", "true")
+        assert (await machine.run(*crowd, within=3 * PATIENCE)).stdout == ""
+
+
 async def addresses(s: Swarm, host: Host) -> str:
     """The address of web's task in the network shop."""
     [task] = await s.running("web", on=host)

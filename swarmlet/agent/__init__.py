@@ -17,6 +17,7 @@ The life of an assignment
     6. surroundings.py looks at what the host has of its own: ports that its programs listen on
        (listeners.py) are left to them, and the leader hears of those and of the host's addresses.
        detours.py says how nodes are reached that can only dial out, pathmtu.py with what MTU.
+       room.py raises limits of the kernel that many containers would run into.
     7. What becomes of it is reported, batched. Nothing of that is written here.
 
 After a reboot the same begins at 4, from the journal: no manager is asked. After a restart of the

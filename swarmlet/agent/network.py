@@ -79,8 +79,13 @@ class HostNetwork:
         state_dir: Path,
         boundary: Boundary,
         keeper: SocketKeeper | None = None,
+        make_room: Callable[[], None] = lambda: None,
     ) -> None:
-        """*address* is this host's own while it is in no cluster; *keeper* the resolver's."""
+        """*address* is this host's own while it is in no cluster; *keeper* the resolver's.
+
+        *make_room* is called in a thread whenever the network has come up (room.py).
+        """
+        self._make_room = make_room
         self._address_alone = address
         self._gateway: IPNetwork = ipaddress.ip_network(gateway)
         self._run_dir, self._boundary = run_dir, boundary
@@ -344,6 +349,7 @@ class HostNetwork:
                 for side in (*sides, self._six_servers):
                     nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
+                nursery.start_soon(self._make_room_after, self._done.rung)
                 await self._keep()
                 nursery.cancel_scope.cancel()
             await self._remove_all()
@@ -372,6 +378,11 @@ class HostNetwork:
                 await self._wish.wait_beyond(wish)
             if waiting.cancelled_caught and self._is_idle:
                 return
+
+    async def _make_room_after(self, passes: int) -> None:
+        await self._done.wait_beyond(passes)  # the first rules load conntrack's module
+        with self._boundary.contained("limits of the kernel"):
+            await trio.to_thread.run_sync(self._make_room)
 
     async def _follow_programs(self) -> None:
         """Leave a published port to a program that has it now, and take it back at its end."""
@@ -415,7 +426,8 @@ class HostNetwork:
                 self._misconfigured = exc.misconfigured
                 # Else a container would run as if its ports were open.
                 publishing = [port.sandbox for port in topology.host_ports if exc.lacks_ports]
-                differing = dict.fromkeys([*exc.namespaces, *publishing], str(exc))
+                owners = exc.owners(sandbox.id for sandbox in topology.sandboxes)
+                differing = dict.fromkeys([*owners, *publishing], str(exc))
             self._measure_paths(topology.underlay.address)
             if differing.keys() <= self._unused:
                 applied = self.applied

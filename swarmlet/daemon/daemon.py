@@ -17,6 +17,7 @@ import trio
 from swarmlet import VERSION
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.room import make_room
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.networks import pools_of
 from swarmlet.api.backend import (
@@ -82,6 +83,7 @@ class Daemon:
             run_dir=settings.run_dir,
             state_dir=settings.state_dir,
             keeper=self.supervisor.table.deposit,
+            make_room=make_room,
             boundary=boundary,
         )
         self.events = EventBus(boundary)

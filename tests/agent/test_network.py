@@ -11,8 +11,9 @@ import pytest
 import trio
 
 from overlay import NotConverged, Statistics
+from overlay.naming import GATEWAY_NAMESPACE, sandbox_port
 from overlay.plan import Create
-from overlay.resources import HOST, Namespace, Resource, Ruleset
+from overlay.resources import HOST, Namespace, PortEntry, Resource, Ruleset
 from overlay.topology import HostPort, Protocol, SandboxId, Topology
 from swarmlet.agent import network
 from swarmlet.agent.assignment import Assignment
@@ -159,6 +160,17 @@ async def test_a_sandbox_that_cannot_be_made_is_given_up_and_keeps_nobody(
         nursery.start_soon(host.attach, "sound")
         with pytest.raises(NetworkFailed, match="1 differences remain"):
             await host.attach("broken")
+
+
+async def test_a_container_does_not_start_without_its_port_on_the_bridge(
+    tmp_path, monkeypatch, autojump_clock
+):
+    entry = PortEntry(GATEWAY_NAMESPACE, sandbox_port(SandboxId("web")), "02:00:00:00:00:01")
+    monkeypatch.setattr(SlowKernel, "refused", entry)
+    async with slow_host(tmp_path, monkeypatch) as host:
+        host.set_local(LocalTopology(sandboxes=(LocalSandbox(id="web", interface="eth0"),)))
+        with pytest.raises(NetworkFailed, match="port entry"):
+            await host.wait_attached("web")
 
 
 async def test_a_container_whose_ports_the_kernel_refuses_does_not_start_without_them(
