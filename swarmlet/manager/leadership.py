@@ -146,6 +146,7 @@ class Leadership:
                 async with self.writing:
                     await self.follow_time()
                 self.observations.forget_unknown(self.store.state)
+                self.observations.note_outages(self.store.state)
                 for role in roles:
                     decisions = await self._look(role)
                     if decisions.wake_at is not None:

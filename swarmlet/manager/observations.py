@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 
 from swarmlet.manager.view import View
-from swarmlet.model import Connection, NodeId, Observation, Table, TaskId
+from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
 from swarmlet.session import HeldImage, HostView, Report
 from swarmlet.state import ClusterState
 from swarmlet.waiting import Bell
@@ -23,6 +23,8 @@ class Observations:
         self._node_of: dict[TaskId, NodeId] = {}
         self._ready_since: dict[TaskId, float] = {}
         self._failed_at: dict[TaskId, float] = {}
+        self._lost_at: dict[TaskId, float] = {}
+        self._down_at: dict[NodeId, float] = {}
         self._held: dict[TaskId, float] = {}
         self._reported: set[NodeId] = set()
         self._acknowledged: dict[NodeId, int] = {}
@@ -65,19 +67,31 @@ class Observations:
         """Keep since when the task is ready, and when it failed: by this clock, not its node's."""
         attempt = known.attempt if known is not None else 0
         was_restarted = seen.attempt > attempt
+        # A container that a power cut took has no exit code. The updater counts those apart.
+        exits = [end.exit_code is not None for end in seen.ends if end.attempt >= attempt]
+        down_at = now
+        if was_restarted and not all(exits):
+            self._lost_at[task] = now
+            down_at = self._down_at.get(self._node_of[task], now)
         if not seen.ready or was_restarted:
             since = self._ready_since.pop(task, None)
             if since is not None:
-                self._held[task] = max(now - since, self._held.get(task, 0.0))
+                until = down_at if since <= down_at <= now else now
+                self._held[task] = max(until - since, self._held.get(task, 0.0))
         if seen.ready:
             self._ready_since.setdefault(task, now)
         has_ended = seen.exit_code is not None and (
             known is None or known.exit_code is None or known.at != seen.at
         )
-        # A container that a power cut took has no exit code, and says nothing about its version.
-        exits = (end.exit_code is not None for end in seen.ends if end.attempt >= attempt)
         if has_ended or (was_restarted and (seen.error or any(exits))):
             self._failed_at[task] = now
+
+    def note_outages(self, state: ClusterState) -> None:
+        """Keep when each node last went down: what was lost with it was ready only until then."""
+        self._down_at = {node: at for node, at in self._down_at.items() if node in state.nodes}
+        for node in state.nodes.values():
+            if node.state is NodeState.DOWN:
+                self._down_at[node.id] = node.state_since
 
     def acknowledge(self, node: NodeId, index: int) -> None:
         if index > self._acknowledged.get(node, 0):
@@ -164,7 +178,7 @@ class Observations:
 
     def put_right(self, now: float, ahead: float) -> None:
         """Correct times: the leader's was so much *ahead*, and is *now* again."""
-        for times in (self._ready_since, self._failed_at):
+        for times in (self._ready_since, self._failed_at, self._lost_at):
             times.update({task: at - ahead for task, at in times.items() if at > now})
         self._copies = None
 
@@ -185,6 +199,7 @@ class Observations:
                 acknowledged=dict(self._acknowledged),
                 ready_since=dict(self._ready_since),
                 failed_at=dict(self._failed_at),
+                lost_at=dict(self._lost_at),
                 held=dict(self._held),
                 hosts=dict(self._hosts),
             )
@@ -219,4 +234,5 @@ class Observations:
         self._node_of.pop(task, None)
         self._ready_since.pop(task, None)
         self._failed_at.pop(task, None)
+        self._lost_at.pop(task, None)
         self._held.pop(task, None)

@@ -50,6 +50,8 @@ from swarmlet.quickclass import dataclass
 
 UNDER_WAY = {UpdatePhase.UPDATING, UpdatePhase.ROLLBACK_STARTED}
 SETTLED = {UpdatePhase.COMPLETED, UpdatePhase.ROLLBACK_COMPLETED}
+#: A host that goes down under a new task is taken for a power cut. So many in one place are not.
+LOSSES_THAT_FAIL = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,6 +335,7 @@ def _failures(
     assert service.update
     failed: dict[tuple[int, NodeId], str] = {}
     mine = [t for t in tasks if is_current(service, t) and t.created_at >= service.spec_version_at]
+    losses: dict[tuple[int, NodeId], int] = {}
     newest: dict[tuple[int, NodeId], float] = {}
     for task, pause in paced(mine):
         yield from pause
@@ -350,7 +353,26 @@ def _failures(
         if at is not None and at >= service.update.started_at:
             seen = view.status_of(task)
             failed[task.place] = f"task {task.id}: {seen.error or seen.message}"
+        elif lost := _losses(view, task, service.update.started_at, config.monitor):
+            count = losses[task.place] = losses.get(task.place, 0) + lost
+            if count >= LOSSES_THAT_FAIL:
+                why = f"a host went down {count} times just after the new version started there"
+                failed[task.place] = f"task {task.id}: {why}"
     return failed
+
+
+def _losses(view: View, task: Task, since: float, monitor: float) -> int:
+    """How often its host went down under *task*; 0 if not *since* then, or if it proved good."""
+    seen, node = view.observations.get(task.id), view.state.nodes.get(task.node)
+    is_down = node is not None and node.state is NodeState.DOWN
+    if seen is None or node is None or not (is_down or seen.ends):
+        return 0
+    until = node.state_since if is_down else view.now
+    if until - view.ready_since.get(task.id, until) > monitor:
+        return 0
+    if is_down and seen.state is TaskState.RUNNING and until >= since:
+        return seen.losses + 1
+    return seen.losses if view.lost_at.get(task.id, 0.0) >= since else 0
 
 
 def _failed_at(view: View, task: Task) -> float | None:

@@ -46,6 +46,8 @@ class View:
     ready_since: Mapping[TaskId, float] = field(default_factory=dict)
     #: when, on this leader's clock, a task's container ended last, or was started again
     failed_at: Mapping[TaskId, float] = field(default_factory=dict)
+    #: when this leader last heard that a container of the task was lost with its host
+    lost_at: Mapping[TaskId, float] = field(default_factory=dict)
     #: for how many seconds a task that is not ready now was ready, at most
     held: Mapping[TaskId, float] = field(default_factory=dict)
     #: why the scheduler could not place a task

@@ -78,6 +78,11 @@ class Observation:
     opening: bool = False
     listens: int | None = None
 
+    @property
+    def losses(self) -> int:
+        """How many of its last containers were lost with their host: those have no exit code."""
+        return sum(end.exit_code is None for end in self.ends)
+
 
 def last_words(log_tail: Sequence[str]) -> str:
     """The last line that says something: most often it says why a program ended."""

@@ -13,6 +13,7 @@ from swarmlet.model import (
     End,
     FailureAction,
     Global,
+    OfflinePolicy,
     Placement,
     PortConfig,
     Replicated,
@@ -509,3 +510,46 @@ def test_a_power_cut_is_not_a_failure_of_the_new_version(action, order, ends) ->
 def test_a_power_cut_hides_no_crash_before_it() -> None:
     ends = End(attempt=0, at=0, exit_code=1), End(attempt=1, at=0)
     assert restarted_in_an_update(rolling(), *ends)[1] is UpdatePhase.PAUSED
+
+
+def hosts_go_down(times: int, config: UpdateConfig, **more: Any) -> tuple[World, Any]:
+    """Each host is away for longer than tasks are watched, as soon as the new version runs."""
+    world = World(3)
+    web = world.add_service(dataclasses.replace(service_spec(replicas=1), update=config, **more))
+    world.tick(6)
+    spec = service_spec(replicas=1, image="busybox:2")
+    world.update(web, dataclasses.replace(spec, update=config, **more))
+    for number in range(1, times + 1):
+        for _ in range(20):
+            if world.images(web) != ["busybox:2"]:
+                world.tick()
+        (task,) = world.running(web)
+        world.lose(task.node)
+        if more:  # the task waits for its node
+            world.tick(30)
+            world.find_again(task.node)
+            ends = tuple(End(attempt=attempt, at=0) for attempt in range(number))
+            world.observe(task.id, TaskState.RUNNING, ready=True, attempt=number, ends=ends)
+    world.tick(30)
+    return world, web
+
+
+@pytest.mark.parametrize("more", [{}, {"offline": OfflinePolicy.PIN}], ids=["moves", "pinned"])
+@pytest.mark.parametrize(("times", "image"), [(1, "busybox:2"), (2, "busybox:1")])
+def test_a_version_that_takes_its_host_down_again_is_rolled_back(times, image, more) -> None:
+    world, web = hosts_go_down(times, rolling(failure_action=FailureAction.ROLLBACK), **more)
+    assert world.images(web) == [image]
+
+
+def test_an_update_that_lost_hosts_have_paused_can_go_on() -> None:
+    world, web = hosts_go_down(2, rolling())
+    assert "a host went down 2 times" in str(world.state.services[web].update)
+    world.update(web, world.state.services[web].spec)
+    world.tick(30)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+def test_a_new_task_that_is_killed_leaves_the_old_one_to_start_first() -> None:
+    config = rolling(failure_action=FailureAction.CONTINUE, order=UpdateOrder.START_FIRST)
+    killed = End(attempt=0, at=0, exit_code=137, by_hand=True)
+    assert restarted_in_an_update(config, killed) == (["busybox:1"], UpdatePhase.COMPLETED)

@@ -238,6 +238,7 @@ class World:
             if task.node and task.node not in self.silent and task.node in self.state.nodes:
                 self._agent(task)
         self.told.forget_unknown(self.state)
+        self.told.note_outages(self.state)
 
     def _agent(self, task: Task) -> None:
         seen = self.observations.get(task.id)
