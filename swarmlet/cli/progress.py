@@ -282,9 +282,10 @@ def count_failures(tasks: Sequence[Document]) -> dict[str, int]:
 
 
 def _failures_of(task: Document) -> int:
-    """Its own end, and the times that its node started it again before that."""
-    ended = task["Status"]["State"] in ("failed", "rejected")
-    return int(task["Status"].get("Attempt", 0)) + ended
+    """Its own end, and the times that its node started it again, but not after a power cut."""
+    status = task["Status"]
+    ended = status["State"] in ("failed", "rejected")
+    return max(0, int(status.get("Attempt", 0) - status.get("LostAttempts", 0))) + ended
 
 
 def awaited_nodes(service: Document, nodes: Sequence[Document]) -> set[str]:

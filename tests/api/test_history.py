@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from swarmlet.api.calls.exchange import Peer
+from swarmlet.cli.progress import count_failures
 from swarmlet.model import (
     Desired,
     End,
@@ -199,3 +200,12 @@ async def test_failures_on_other_nodes_count_as_well(api: Api) -> None:
         put(api, earlier)
     error = (await rows(api))[0]["Status"]["Err"]
     assert error == "crash loop: ended 3 times in about a minute; the last time with exit code 7"
+
+
+@pytest.mark.parametrize(("code", "failures"), [(1, 3), (None, 0)])
+async def test_a_command_that_waits_counts_no_power_cuts(
+    api: Api, code: int | None, failures: int
+) -> None:
+    id_ = await task_of(api)
+    see(api, id_, attempt=3, ends=ends(id_, 3, code=code))
+    assert count_failures(await rows(api)).get(id_, 0) == failures

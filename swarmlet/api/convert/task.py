@@ -158,6 +158,8 @@ def _write_status(task: Task, seen: Observation, fault: str) -> dict[str, Any]:
         status["LogTail"] = list(seen.log_tail)
     if seen.attempt:
         status["Attempt"] = seen.attempt
+    if seen.losses:
+        status["LostAttempts"] = seen.losses
     return status
 
 
