@@ -30,7 +30,7 @@ BRIDGE: Final = "bridge"
 TARGETS: Final = {"tcp": 80, "udp": 9000}
 SERVE: Final = ("sh", "-c", "hostname > /tmp/index.html; exec httpd -f -p 80 -h /tmp")
 ENDS_AT_ONCE: Final = ("--stop-signal", "KILL")
-#: A task that a power cut takes during an update must not halt that.
+#: A task that is killed during an update must not halt that.
 UPDATES: Final = ("--update-failure-action", "continue", "--update-monitor", "100ms")
 
 #: The networks that something is on, each with its alias there, or "".
@@ -63,6 +63,7 @@ class Service:
     dnsrr: bool
     port: int  # of TCP and UDP; 0: none
     in_host_mode: bool = False
+    starts_first: bool = False
 
 
 @dataclass(frozen=True)
@@ -219,8 +220,10 @@ class World:
             dnsrr = self._maybe(0.3) and not is_usual
             publishes = is_usual or ((in_host_mode or not dnsrr) and self._maybe(0.5))
             port = self._free_port() if publishes else 0
-            made = self.services[name] = Service(networks, replicas, dnsrr, port, in_host_mode)
-            first = "start-first" if not in_host_mode and self._maybe(0.4) else "stop-first"
+            starts_first = not in_host_mode and self._maybe(0.4)
+            made = Service(networks, replicas, dnsrr, port, in_host_mode, starts_first)
+            self.services[name] = made
+            first = "start-first" if starts_first else "stop-first"
             yield self._on_manager(
                 *("service", "create", "--detach", "--no-resolve-image", "--name", name),
                 "--mode=global" if replicas is None else f"--replicas={replicas}",
@@ -363,6 +366,10 @@ class World:
 
     def _crash_tasks(self) -> Iterator[Step]:
         yield Step(self.rng.choice(_except(HOSTS, [self.away])), event="crash")
+        # Start-first keeps an old task whose successor was killed, until the user tries again.
+        for name in sorted(self._updated & self.services.keys()):
+            if self.services[name].starts_first:
+                yield self._change(name)
 
     def _join_again(self) -> Iterator[Step]:
         """A worker without containers: theirs may lose their addresses to others meanwhile."""
