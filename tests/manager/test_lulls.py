@@ -5,8 +5,11 @@ from __future__ import annotations
 import pytest
 import trio
 
+from swarmlet.manager import dispatcher, leadership
 from swarmlet.manager.lulls import LULL, PASSES_FREE, WAIT_MAX, Lulls
 from swarmlet.waiting import Bell
+from tests.manager.test_dispatcher import WORKER, leading
+from tests.manager.world import World
 
 
 async def waits_of_passes(changes: int, *, every: float, work: float) -> list[float]:
@@ -46,3 +49,23 @@ async def test_the_wait_ends_with_the_flood(autojump_clock):
 @pytest.mark.parametrize(("every", "work"), [(0.2, 0.03), (0.02, 0.001)])
 async def test_single_changes_and_cheap_passes_never_wait(autojump_clock, every, work):
     assert await waits_of_passes(50, every=every, work=work) == [0] * 50
+
+
+@pytest.mark.parametrize("module", [leadership, dispatcher], ids=["decides", "tells"])
+async def test_the_leader_rests_for_most_of_a_flood(autojump_clock, monkeypatch, module):
+    in_turns, step, flood, worked = module.in_turns, 0.02, 10.0, 0.0
+
+    async def slowly(*steps):
+        nonlocal worked
+        worked += step
+        await trio.sleep(step)
+        return await in_turns(*steps)
+
+    monkeypatch.setattr(module, "in_turns", slowly)
+    async with leading(World(2)) as (leader, _), trio.open_nursery() as nursery:
+        nursery.start_soon(leader.run_roles)
+        for index in range(int(flood / step)):
+            leader.observations.acknowledge(WORKER, index)
+            await trio.sleep(step)
+        nursery.cancel_scope.cancel()
+    assert 0 < worked < flood / 4
