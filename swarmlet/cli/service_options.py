@@ -85,6 +85,12 @@ GROUPS = {
 }  # fmt: skip
 
 
+def _isolation(text: str) -> str:
+    if text.lower() not in ("", "default"):
+        raise ValueError(f"{text!r} is not 'default', the only isolation that Linux has")
+    return text.lower()
+
+
 def _shell_test(command: str) -> list[str]:
     return ["CMD-SHELL", command] if command else []
 
@@ -192,7 +198,7 @@ SCALARS: tuple[Scalar, ...] = (
            "Swap of a task in addition to memory; -1 for no limit (default: as much)."),
     Scalar("--memory-swappiness", f"{RESOURCES}.MemorySwappiness", Between(-1, 100),
            "With 0 and --limit-memory, a task does not swap; other values have no effect."),
-    Scalar("--isolation", f"{CONTAINER}.Isolation", Choice("default", or_empty=True),
+    Scalar("--isolation", f"{CONTAINER}.Isolation", Parsed(_isolation, "default"),
            "Isolation of the containers; Linux has only default."),
     Scalar("--limit-pids", f"{RESOURCES}.Limits.Pids", Between(-1),
            "Maximum number of processes and threads of a task; 0 or -1 for no limit."),

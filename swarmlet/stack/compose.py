@@ -22,7 +22,7 @@ from swarmlet.stack.naming import DEFAULT, is_external, labelled, real_name
 from swarmlet.stack.remainder import NOT_OURS, SECTION, read_remainder, with_remainder
 from swarmlet.stack.services import write_service
 from swarmlet.stack.tree import Findings, Map, Place, Spot, text_of
-from swarmlet.stack.unsupported import REFUSED_SECTIONS
+from swarmlet.stack.unsupported import REFUSED_SECTIONS, asks_for_the_usual
 from swarmlet.stack.variables import read_variables
 
 Document = dict[str, Any]
@@ -389,8 +389,9 @@ def _build(spot: Spot, spec: Document, sources: Sources, root: Spot) -> Document
         "entitlements": "write `swarmlet build --allow` by hand for such an image",
     }
     for key, text in advice.items():
-        if build.at(key) and build.at(key).value is not False:
-            build.at(key).refuse(text)
+        asked = build.at(key)
+        if asked and asked.value is not False and not asks_for_the_usual(key, asked.value):
+            asked.refuse(text)
     arguments = _with_values(build.at("args"), sources)
     context, dockerfile = build.at("context").text(), build.at("dockerfile").text()
     if dockerfile and context.startswith("/"):  # of a URL it is a path in the repository

@@ -25,11 +25,11 @@ from swarmlet.stack.container import (
 from swarmlet.stack.naming import DEFAULT, IMAGE, labelled, real_name, scoped, tagged
 from swarmlet.stack.tree import Map, Spot, text_of
 from swarmlet.stack.unsupported import (
-    AS_IT_IS,
     REFUSED,
     REFUSED_ATTACHED,
     REMARKED,
     REMARKED_ATTACHED,
+    asks_for_the_usual,
 )
 
 HOST = "host"
@@ -116,7 +116,7 @@ def _find_unsupported(spot: Spot) -> None:
         shared = spot.at(key).text() if key in SHARED else ""
         if shared and (shared == HOST or (shared == mode and mode.startswith(SERVICE))):
             continue
-        if spot.at(key).value in AS_IT_IS.get(key, ()):
+        if asks_for_the_usual(key, spot.at(key).value):
             continue
         if spot.at(key) and spot.at(key).value not in (False, "false"):
             spot.at(key).refuse(advice)

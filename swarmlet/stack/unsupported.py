@@ -63,3 +63,7 @@ REMARKED_ATTACHED = {
 }
 #: Values that ask for what every task has.
 AS_IT_IS = {"ipc": ("private", "shareable"), "isolation": ("default",)}
+
+
+def asks_for_the_usual(key: str, value: object) -> bool:
+    return isinstance(value, str) and value.lower() in AS_IT_IS.get(key, ())

@@ -79,7 +79,7 @@ def test_generic_resources_are_devices(shell: Shell) -> None:
         path = ".Spec.TaskTemplate.Resources.Reservations.GenericResources"
         return out(shell, f"service inspect -f '{{{{range {path}}}}}{each}{{{{end}}}}' web")
 
-    usual = "--isolation default --limit-memory 9m --memory-swappiness 0"
+    usual = "--isolation Default --limit-memory 9m --memory-swappiness 0"
     out(shell, f"service create -d --name web {usual} --generic-resource gpu=2 busybox")
     assert reserved() == "gpu=2 \n"
     assert '"SwapBytes": 0' in out(shell, "service inspect web")

@@ -222,7 +222,7 @@ def test_prune_keeps_the_services_of_other_profiles(shell: Shell) -> None:
 
 
 def test_all_ports_of_a_range_lead_to_one_target(shell: Shell) -> None:
-    text = "services: {web: {image: a, isolation: default, ports: ['8000-8001:80']}}"
+    text = "services: {web: {image: a, isolation: Default, ports: ['8000-8001:80']}}"
     assert deploy(shell, text)[0] == 0
     shown = shell.type("swarmlet stack services --format '{{.Ports}}' shop")[1]
     assert shown == "*:8000->80/tcp, *:8001->80/tcp\n"

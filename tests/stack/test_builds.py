@@ -11,7 +11,7 @@ from swarmlet.stack.compose import Findings, Sources, Stack, read_stack
 FILE = """
 services:
   web:
-    build: {context: ., secrets: [token, {source: other, target: key}]}
+    build: {context: ., isolation: default, secrets: [token, {source: other, target: key}]}
 secrets:
   token: {file: keys/token.txt}
   other: %s
