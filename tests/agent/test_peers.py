@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 import trio
@@ -29,15 +31,38 @@ async def pieces(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
+async def opened(folder: Path) -> ImageStore:
+    store = ImageStore(folder)
+    await store.open()
+    return store
+
+
+class Peer(NamedTuple):
+    node: NodeView
+    dial: Callable[[NodeView], Awaitable[FrameStream]]
+    streams: list[FrameStream]  # all that were dialled
+
+
+@asynccontextmanager
+async def peer_that(serve: Callable[[FrameStream], Awaitable[None]]) -> AsyncIterator[Peer]:
+    cluster = Cluster()
+    server, client = manager_of(cluster), worker_of(cluster)
+    streams: list[FrameStream] = []
+    async with serving(server, {Protocol.SYNC: Framed(serve)}) as address:
+
+        async def dial(node: NodeView) -> FrameStream:
+            streams.append(await client.transport.connect(address, Protocol.SYNC))
+            return streams[-1]
+
+        node = NodeView(id=NodeId(server.id), name="there", address=address[0], port=address[1])
+        yield Peer(node, dial, streams)
+
+
 @pytest.mark.parametrize("with_threads", [True, False])
 async def test_blob_goes_on_where_it_broke_off(
     tmp_path: Path, with_threads: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = Cluster()
-    server, client = manager_of(cluster), worker_of(cluster)
-    there, here = ImageStore(tmp_path / "there"), ImageStore(tmp_path / "here")
-    for store in (there, here):
-        await store.open()
+    there, here = await opened(tmp_path / "there"), await opened(tmp_path / "here")
     await there.ingest(BLOB.digest, BLOB.size, pieces(DATA))
     (tmp_path / "here/ingest" / BLOB.digest[7:]).write_bytes(DATA[:1_000_000])
     offsets = []
@@ -50,19 +75,14 @@ async def test_blob_goes_on_where_it_broke_off(
         offsets.append(request.offset)
         await serve_blob(there, stream, request)
 
-    async with serving(server, {Protocol.SYNC: Framed(serve)}) as address:
-
-        async def dial(node: NodeView) -> FrameStream:
-            return await client.transport.connect(address, Protocol.SYNC)
-
-        source = PeerSource(NodeView(id=NodeId(server.id), name="there", address="", port=0), dial)
+    async with peer_that(serve) as peer:
+        source = PeerSource(peer.node, peer.dial)
         await here.fetch_blob(BLOB, [source])
         assert offsets == [1_000_000]
         async with here.open_blob(BLOB.digest) as stream:
             assert b"".join([piece async for piece in stream.chunks]) == DATA
         # One that was damaged there since does not get in.
-        new = ImageStore(tmp_path / "new")
-        await new.open()
+        new = await opened(tmp_path / "new")
         (tmp_path / "there/blobs/sha256" / BLOB.digest[7:]).write_bytes(bytes(len(DATA)))
         with pytest.raises(BlobNotFound):
             await new.fetch_blob(BLOB, [source])
@@ -74,38 +94,24 @@ async def test_blob_goes_on_where_it_broke_off(
 async def test_an_image_comes_by_one_connection_unless_the_node_hangs_up(
     tmp_path: Path, with_threads: bool, is_older: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = Cluster()
-    server, client = manager_of(cluster), worker_of(cluster)
-    there, here = ImageStore(tmp_path / "there"), ImageStore(tmp_path / "here")
-    for store in (there, here):
-        await store.open()
+    there, here = await opened(tmp_path / "there"), await opened(tmp_path / "here")
     image = await there.import_rootfs(pieces(tar_of(("data", DATA))), reference="shop")
     monkeypatch.setattr("swarmlet.images.transfer.Workers.can_pour", with_threads)
-    made: list[FrameStream] = []
 
     async def serve(stream: FrameStream) -> None:
         await (serve_blob if is_older else serve_blobs)(there, stream, await stream.receive())
 
-    async with serving(server, {Protocol.SYNC: Framed(serve)}) as address:
-
-        async def dial(node: NodeView) -> FrameStream:
-            made.append(await client.transport.connect(address, Protocol.SYNC))
-            return made[-1]
-
-        node = NodeView(id=NodeId(server.id), name="there", address=address[0], port=address[1])
-        images = Images(here, NodeId(client.id), dial, lambda _: 0.0)
-        assert await images.bring("shop", image.digest, [node])
-        assert len(made) == (3 if is_older else 1)
-        for stream in made:
+    async with peer_that(serve) as peer:
+        images = Images(here, NodeId("here"), peer.dial, lambda _: 0.0)
+        assert await images.bring("shop", image.digest, [peer.node])
+        assert len(peer.streams) == (3 if is_older else 1)
+        for stream in peer.streams:
             with pytest.raises(OSError, match="closed on this side"):
                 await stream.receive()
 
 
 async def test_transfer_in_a_thread_ends_when_it_is_given_up(tmp_path: Path) -> None:
-    cluster = Cluster()
-    server, client = manager_of(cluster), worker_of(cluster)
-    here = ImageStore(tmp_path)
-    await here.open()
+    here = await opened(tmp_path)
     begun = trio.Event()
 
     async def serve(stream: FrameStream) -> None:
@@ -115,12 +121,8 @@ async def test_transfer_in_a_thread_ends_when_it_is_given_up(tmp_path: Path) -> 
         begun.set()
         await trio.sleep_forever()
 
-    async with serving(server, {Protocol.SYNC: Framed(serve)}) as address:
-
-        async def dial(node: NodeView) -> FrameStream:
-            return await client.transport.connect(address, Protocol.SYNC)
-
-        source = PeerSource(NodeView(id=NodeId(server.id), name="there", address="", port=0), dial)
+    async with peer_that(serve) as peer:
+        source = PeerSource(peer.node, peer.dial)
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(here.fetch_blob, BLOB, [source])
