@@ -178,6 +178,9 @@ def build(
     template = task.template
     digest = template.container.image.partition("@")[2]
     partners, own = template.shares if host.partner else (), template.container
+    if not template.network_mode:
+        # On its own networks it asks the swarm's resolver, and that asks these servers.
+        config = replace(config, dns=())
     record = ContainerRecord(
         id=task.id, name=task.name, created_at=0.0, config=config, image=digest, image_id=digest
     )
@@ -234,8 +237,7 @@ def config_of(task: TaskAssignment, users: Users) -> ContainerConfig:
         mounts=tuple(_mount_points(task)),
         devices=tuple(map(_device, container.devices)),
         network=template.network_mode or DEFAULT_NETWORK,
-        # On its own networks the swarm's resolver asks these for what it does not know.
-        dns=container.dns_servers if template.network_mode else (),
+        dns=container.dns_servers,
         hosts=tuple(_host_entry(line) for line in container.hosts),
         limits=limits_of(template),
         log_driver=driver.name,

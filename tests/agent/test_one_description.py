@@ -261,3 +261,13 @@ def test_variables_that_every_container_has_can_be_taken_away() -> None:
     # Whoever makes the container again from what `inspect` shows must take away the same.
     assert set(config.env) == {"PATH=/opt/bin:/bin", "HOSTNAME", "TERM", "LEVEL"}
     assert "HOSTNAME" in Handed(env=("GPU=0",)).added_to(config).env
+
+
+def test_a_task_shows_its_name_servers_and_asks_the_resolver(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    typed = Typed(monkeypatch)
+    body = typed.body("service create -d --name web --dns 192.0.2.7 box")
+    config = container.configure(task_of(body), IMAGE, HOST)
+    assert shown(config)["HostConfig"]["Dns"] == ["192.0.2.7"]
+    assert as_task(body) == as_task(typed.body("service create -d --name web box"))
