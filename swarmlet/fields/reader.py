@@ -96,11 +96,17 @@ class Field:
         return value
 
     def blob(self) -> bytes:
-        """Return the bytes that the text carries in base64; none where none was given."""
+        """Return the bytes that the text carries in base64; none where none was given.
+
+        As in Go the text may be in lines, as `base64` writes it, or be a list of the bytes.
+        """
         import base64
 
         try:
-            return base64.b64decode(self.text(""), validate=True)
+            if isinstance(self.value, list) and all(type(byte) is int for byte in self.value):
+                return bytes(self.value)
+            coded = self.text("").replace("\r", "").replace("\n", "")
+            return base64.b64decode(coded, validate=True)
         except ValueError:
             self.refuse("is not base64")
 
