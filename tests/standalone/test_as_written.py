@@ -138,6 +138,7 @@ async def test_a_link_is_removed_by_the_name_that_it_gave() -> None:
         await b.host.run("swarmlet", "rm", "--link", "/web/cache")
         assert (await b.docker("start", "-a", "web", check=False)).stdout == "0\n"
         assert await b.out("ps", "--format", "{{.Names}}") == "redis"
+        assert await b.out("stop", "-t", "0", "/redis") == "/redis"  # as `inspect` names it
 
 
 async def test_a_link_follows_a_container_that_starts_again_with_another_address() -> None:
