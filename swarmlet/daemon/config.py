@@ -89,8 +89,10 @@ class Settings:
         """
         reach = reach_of(listen or self.listen, advertise or self.advertise, toward)
         host, port = parse_address(reach.listen)
-        if advertise and host not in (ANY_ADDRESS, reach.advertise) and is_own(reach.advertise):
-            if listen:
+        is_apart = host not in (ANY_ADDRESS, reach.advertise) and is_own(reach.advertise)
+        # A first manager calls itself at that address; a node that joins may only dial out.
+        if is_apart and (advertise or toward is None):
+            if listen or not advertise:
                 raise ValueError(
                     f"a node that listens at {host} only cannot be reached at {reach.advertise}: "
                     f"give both the same address, or listen at {ANY_ADDRESS}"
@@ -294,7 +296,10 @@ def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
     """
     host, port = parse_address(listen)
     if host != ANY_ADDRESS:
-        listen = format_address((_given(host)[0], port))
+        host = _given(host)[0]
+        listen = format_address((host, port))
+        if not advertise and _takes_place_of_route(host, toward):
+            return Reach(listen=listen, advertise=host)
     if not advertise:
         return Reach(listen=listen, advertise=own_address(toward), follows_address=True)
     host, advertised_port = parse_address(advertise, port)
@@ -309,6 +314,15 @@ def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
     return Reach(
         listen=listen, advertise=address, follows_address=bool(interface), interface=interface
     )
+
+
+def _takes_place_of_route(listened: str, toward: str | None) -> bool:
+    """Whether a node is reached where it listens, and not at the address that its route has."""
+    if toward is not None and ipaddress.ip_address(listened).is_loopback:
+        return False  # the swarm that it joins could not send it the packets of networks
+    with contextlib.suppress(OSError):
+        return own_address(toward) != listened
+    return True
 
 
 def data_address_of(text: str, reach: Reach) -> str:

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from swarmlet.api.convert.swarm import read_init
 from swarmlet.daemon.config import (
     GATEWAY_SUBNET,
     Membership,
@@ -124,6 +125,32 @@ def test_a_node_listens_where_it_says_that_it_is_reached() -> None:
     assert (reach.listen, reach.advertise) == ("127.0.0.1:7000", "127.0.0.1")
     with pytest.raises(ValueError, match="only cannot be reached at"):
         settings.reach("127.0.0.1", "127.0.0.2", None)
+
+
+def test_a_node_that_listens_at_one_address_is_reached_there(monkeypatch) -> None:
+    monkeypatch.setattr("swarmlet.daemon.config.own_address", lambda _: "10.0.0.5")
+    monkeypatch.setattr("swarmlet.daemon.config.is_own", lambda _: True)
+    for toward in (None, "10.0.0.1"):
+        assert reach_of("10.1.0.5", "", toward) == Reach(
+            listen="10.1.0.5:7947", advertise="10.1.0.5"
+        )
+        assert reach_of("10.0.0.5", "", toward).follows_address
+    assert reach_of("lo", "", None).advertise == "127.0.0.1"
+    assert reach_of("lo", "", "10.0.0.1").advertise == "10.0.0.5"
+
+
+@pytest.mark.parametrize(("setting", "flag"), [(ANYWHERE, "127.0.0.1"), ("127.0.0.1", "")])
+def test_a_first_manager_that_could_not_call_itself_is_refused(setting: str, flag: str) -> None:
+    settings = Settings(
+        state_dir=Path("/s"), run_dir=Path("/r"), listen=setting, advertise="127.0.0.3"
+    )
+    with pytest.raises(ValueError, match="only cannot be reached at"):
+        settings.reach(flag, "", None)
+
+
+def test_all_addresses_may_be_written_as_with_docker() -> None:
+    meant = {":2377": "", "::": "", "[::]:2377": "", ":7000": "0.0.0.0:7000", "::1": "::1"}
+    assert {text: read_init({"ListenAddr": text}).listen for text in meant} == meant
 
 
 def test_a_host_does_not_live_where_its_containers_do() -> None:

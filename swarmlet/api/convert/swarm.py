@@ -6,6 +6,7 @@ Pure. A host alone loads it to come into a swarm; what needs certificates is in 
 from __future__ import annotations
 
 import dataclasses
+import re
 from typing import Any
 
 from swarmlet.api.backend import DEFAULT_SPEC, InitRequest, JoinRequest
@@ -32,10 +33,9 @@ HISTORY_FOR_ALL = 1000
 def read_init(body: Any) -> InitRequest:
     """Raises SpecError."""
     fields = Fields(body)
-    listen = fields.text("ListenAddr")
     return InitRequest(
         advertise=fields.text("AdvertiseAddr"),
-        listen="" if listen in LISTEN_DEFAULTS else listen,
+        listen=_listen(fields),
         data_path=fields.text("DataPathAddr"),
         data_path_port=_port(fields, "DataPathPort"),
         availability=fields.choice("Availability", Availability, Availability.ACTIVE),
@@ -59,12 +59,11 @@ def _read_init_spec(fields: Fields) -> ClusterSpec:
 def read_join(body: Any) -> JoinRequest:
     """Raises SpecError."""
     fields = Fields(body)
-    listen = fields.text("ListenAddr")
     request = JoinRequest(
         addresses=fields.texts("RemoteAddrs"),
         token=fields.text("JoinToken"),
         advertise=fields.text("AdvertiseAddr"),
-        listen="" if listen in LISTEN_DEFAULTS else listen,
+        listen=_listen(fields),
         availability=fields.choice("Availability", Availability, Availability.ACTIVE),
         data_path=fields.text("DataPathAddr"),
     )
@@ -150,6 +149,12 @@ def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
             "ImageCopies": spec.image_copies,
         },
     }
+
+
+def _listen(fields: Fields) -> str:
+    """Docker has three ways to write all addresses; the advertised one chooses IPv4 or IPv6."""
+    listen = re.sub(r"^(\[::\]|::$|(?=:\d+$))", "0.0.0.0", fields.text("ListenAddr"))
+    return "" if listen in LISTEN_DEFAULTS else listen
 
 
 def _port(fields: Fields, name: str) -> int:
