@@ -5,13 +5,14 @@ Sync, in the thread of a Pass (kernel.py). What cannot be done is an OSError.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Set
 from dataclasses import replace
 from typing import TypeAlias
 
 from overlay import conntrack, contacts, netlink, netlinkwrites, nftables
 from overlay.resources import HOST
 from overlay.retirement import Survivors, reached
+from overlay.rtnetlink import NetlinkError
 from overlay.topology import IPAddress, Topology
 from overlay.visits import Visits
 
@@ -19,6 +20,8 @@ from overlay.visits import Visits
 Tables: TypeAlias = dict[tuple[str, int, str], nftables.Known]
 #: With more flows it is not worth finding out where all of them go, to save later looks.
 FLOWS_LISTED_MAX = 500
+#: So many are deleted whether they are there or not: a listing walks those of all namespaces.
+NEIGHBOURS_UNSEEN_MAX = 4
 
 
 def from_the_start(table: nftables.Known) -> nftables.Known:
@@ -85,11 +88,16 @@ def forget_neighbours(
         links.append((HOST, visits.naming.ingress_link, topology.ingress.network))
     for namespace, link, network in links:
         if namespace in where and (addresses := survivors.moved.get(network)):
-            # Few sandboxes know any, and there may be hundreds of addresses and of sandboxes.
-            sock = visits.socket(namespace)
-            known = [(index, a) for index, a, _, _ in netlink.read_neighbours(sock)]
-            if known := [(index, a) for index, a in known if a in addresses]:
-                own = visits.index(namespace, link)
-                sock.execute(
-                    [netlinkwrites.forget_neighbour(a, index) for index, a in known if index == own]
-                )
+            _forget_on(visits, namespace, link, addresses)
+
+
+def _forget_on(visits: Visits, namespace: str, link: str, addresses: Set[IPAddress]) -> None:
+    sock = visits.socket(namespace)
+    if len(addresses) > NEIGHBOURS_UNSEEN_MAX:
+        addresses &= {address for _, address, _, _ in netlink.read_neighbours(sock)}
+    if addresses:
+        try:
+            index = visits.index(namespace, link)
+        except NetlinkError:
+            return  # its container has renamed or replaced it
+        sock.execute([netlinkwrites.forget_neighbour(address, index) for address in addresses])

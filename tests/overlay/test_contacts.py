@@ -13,7 +13,15 @@ from overlay.contacts import CONTACTS_MAX
 from overlay.netns import run_in_netns
 from overlay.topology import VirtualIp
 from tests.overlay import test_dual_stack as dual
-from tests.overlay.lab import Task, laboratory, reconciling, run_in, socket_in, topology_of
+from tests.overlay.lab import (
+    Task,
+    laboratory,
+    reconciling,
+    rest_until_told,
+    run_in,
+    socket_in,
+    topology_of,
+)
 from tests.overlay.shop import OFFICE, SHOP, VIP
 
 pytestmark = pytest.mark.level4
@@ -130,3 +138,20 @@ async def test_a_new_daemon_keeps_the_rules_and_learns_whom_to_leave_alone(lab, 
             await host.reconciler.converge(served_by(lab, (backend,)))
     assert other.stat().st_ino not in looks
     assert str(CLIENT.address(SHOP)) in run_in(other, "nft", "list set ip swl contacts")
+
+
+@pytest.mark.parametrize("count", [1, 20])
+async def test_neighbours_that_are_gone_are_forgotten_beside_a_renamed_interface(lab, count):
+    host = lab.hosts[0]
+    client, other = host.sandbox("client"), host.sandbox("other")
+    far = [Task(f"far{number}", 1, (SHOP,), 50 + number) for number in range(count + 1)]
+    async with reconciling(host):
+        await host.reconciler.converge(topology_of(lab, host, [CLIENT, *OTHERS, *far]))
+        await rest_until_told(host)
+        for change in "eth0 down", "eth0 name lan", "lan up":
+            run_in(client, "ip", "link", "set", *change.split())
+        for sandbox in client, other:
+            send(sandbox, *(task.address(SHOP) for task in far))
+        await host.reconciler.converge(topology_of(lab, host, [CLIENT, *OTHERS, far[0]]))
+        left = run_in(other, "ip", "-4", "neighbour").splitlines()
+        assert [line.split()[0] for line in left] == [str(far[0].address(SHOP))]
