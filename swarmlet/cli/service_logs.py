@@ -10,7 +10,8 @@ from swarmlet.cli.container import moment
 from swarmlet.cli.declare import Option, add_options, argument, command, pass_app
 from swarmlet.cli.following import print_log
 from swarmlet.cli.tasks import place_of
-from swarmlet.docker.loglines import CONTAINER, ID_CHARACTERS, PREFIX, read_details
+from swarmlet.docker.loglines import CONTAINER, PREFIX, read_details
+from swarmlet.numerals import SHORT_ID as ID_CHARACTERS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmlet.docker.multiplexing import STDOUT, FrameReader
+from swarmlet.numerals import SHORT_ID
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,8 +19,6 @@ WAITING, NOT_WHOLE = "warning: waiting for the log on {}", "warning: the log on 
 LEFT_OUT = "warning: only the newest {} of {} tasks are shown"
 #: More than a time of the log changes as a float.
 ROUNDING_SECONDS = 1e-5
-#: Tells tasks apart.
-ID_CHARACTERS = 12
 #: Of the query's `places`: more than a thousand, and well within the head of a request.
 PLACES_CHARACTERS_MAX = 40_000
 
@@ -56,7 +55,7 @@ def read_unframed(pieces: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
 
 def source_name(task: str, companion: str) -> str:
     """What `places` calls the log of one container of a task."""
-    return task[:ID_CHARACTERS] + companion
+    return task[:SHORT_ID] + companion
 
 
 def write_places(seconds: Mapping[str, int]) -> str:

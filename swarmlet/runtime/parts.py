@@ -6,6 +6,7 @@ Pure. Sizes are bytes, times seconds unless a name says otherwise. `spec.py` put
 from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.users import split_user
 from swarmlet.runtime import defaults
 from swarmlet.runtime.values import field, named_value
 
@@ -30,7 +31,7 @@ class User:
     @classmethod
     def parse(cls, text: str) -> User:
         """Read Docker's form, `USER[:GROUP]`; empty text is root, further fields are ignored."""
-        user, group, *_ = f"{text}:".split(":")
+        user, group = split_user(text)
         return cls(user=user or "0", group=group)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.fields.users import split_user
 from swarmlet.ingress.routes import LABEL, read_routes
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, OUTSIDE
@@ -217,7 +218,7 @@ class Writer:
         own: Document,
         volumes: dict[str, Document],
     ) -> Document:
-        user, group, *_ = (container.get("User", "") + ":").split(":")
+        user, group = split_user(container.get("User", ""))
         privileges = container.get("Privileges") or {}
         seccomp = (privileges.get("Seccomp") or {}).get("Mode") == "unconfined"
         capabilities = {

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.rootfs import open_in
+from swarmlet.fields.users import split_user
 from swarmlet.numerals import is_number
 
 #: Of an /etc/passwd: it may be anything.
@@ -15,7 +16,7 @@ USERS_BYTES_MAX = 1 << 20
 
 def find_user(root: int, text: str) -> tuple[int, int]:
     """User and group that *text*, `name[:group]` or numbers, means in the container."""
-    user, group, *_ = f"{text}:".split(":")
+    user, group = split_user(text)
     uid, gid = _find_id(root, "/etc/passwd", user)
     return uid, _find_id(root, "/etc/group", group)[0] if group else gid
 

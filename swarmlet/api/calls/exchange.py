@@ -200,6 +200,10 @@ class Request:
         return (0, 0) < self.version < (major, minor)
 
     @property
+    def is_of_docker_cli(self) -> bool:
+        return self.headers.get("user-agent", "").startswith("Docker-Client/")
+
+    @property
     def wants_upgrade(self) -> bool:
         return "upgrade" in self.headers
 

@@ -170,7 +170,7 @@ def _asks_registry(call: Call, spec: ServiceSpec) -> bool:
     Docker's client asks it through /distribution and sends the digest. Without a digest the client
     was told not to ask, or got no answer.
     """
-    if call.request.headers.get("user-agent", "").startswith("Docker-Client/"):
+    if call.request.is_of_docker_cli:
         return False
     asks = call.request.query.flag("queryRegistry", default=True)
     return asks and spec.task.container.pull_policy != "never"

@@ -158,7 +158,7 @@ async def inspect_as_docker(call: Call) -> Answer:
         for target, names in _link_names(call.node).items():
             if f"/{name}" in names:
                 return await inspect_container(replace(call, params={"id": target}))
-    tries_each_kind = call.request.headers.get("user-agent", "").startswith("Docker-Client/")
+    tries_each_kind = call.request.is_of_docker_cli
     if tries_each_kind and TASK.fullmatch(reference):
         with suppress(NoSuch):
             if find_container(call.node, reference).standalone is not None:
