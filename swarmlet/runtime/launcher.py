@@ -305,9 +305,9 @@ class Launcher:
         if pid:
             # As execve leaves them: only root keeps any.
             be_init(pid, (0, 0, 0) if self.uid else self.capabilities, seccomp)
+        # In the init's group the command would get `kill 0` and a terminal's ^C twice.
+        self.kernel.setpgid(0, 0)
         if self.terminal >= 0:
-            # A terminal's ^C is for the command, which else would get it twice.
-            self.kernel.setpgid(0, 0)
             self.kernel.tcsetpgrp(self.terminal, self.kernel.getpid())
         self.kernel.pthread_sigmask(signal.SIG_SETMASK, ())
 

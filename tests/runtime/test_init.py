@@ -51,6 +51,12 @@ async def test_signals_are_forwarded(lab: Lab) -> None:
             await supervisor.remove(name)
 
 
+async def test_the_command_leads_its_own_process_group(lab: Lab) -> None:
+    async with lab.supervisor() as supervisor:
+        spec = lab.spec("sh", "-c", "cut -d' ' -f1,5 /proc/$$/stat", init=True)
+        assert await run(supervisor, spec) == (0, "2 2\n")
+
+
 async def test_orphans_are_reaped(lab: Lab) -> None:
     """A shell that does not know them leaves zombies; the init takes them."""
     async with lab.supervisor() as supervisor:
