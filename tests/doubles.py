@@ -93,7 +93,7 @@ class Runtime:
         self.starts.append(id_)
         self._change(id_, status=Status.RUNNING, pid=len(self.starts))
 
-    async def exec(self, id_: str, process: Process, stdin: bool = True) -> Session:
+    async def enter(self, id_: str, process: Process) -> Session:
         await trio.lowlevel.checkpoint()
         return Session()
 

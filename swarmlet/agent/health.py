@@ -189,7 +189,7 @@ async def run_inside(
     session = None
     with trio.move_on_after(patience + seconds) as scope:
         try:
-            session = await supervisor.exec(container, process, stdin=False)
+            session = await supervisor.enter(container, process)
         except (RuntimeFailure, SpecError, OSError) as exc:  # OSError: no pipe is left, say
             return 1, str(exc)
         scope.deadline = min(scope.deadline, trio.current_time() + seconds)

@@ -475,15 +475,20 @@ class Supervisor:
         logger.info("container updated id=%s", container_id)
 
     async def exec(
-        self, container_id: str, process: Process, *, exec_id: str | None = None, stdin: bool = True
+        self, container_id: str, process: Process, *, exec_id: str | None = None
+    ) -> Session:
+        """As `enter`, for a *process* that is to read the session's input."""
+        return await self.enter(container_id, changed(process, stdin=True), exec_id=exec_id)
+
+    async def enter(
+        self, container_id: str, process: Process, *, exec_id: str | None = None
     ) -> Session:
         """Run a further *process* in the container, under the same confinement.
 
         The session's streams are the caller's; the process lives on when they are closed. Raises
-        RuntimeFailure as `start` does when the command cannot be executed. Without *stdin* it reads
-        /dev/null, and not the session's input.
+        RuntimeFailure as `start` does when the command cannot be executed. Without `process.stdin`
+        it reads /dev/null, and not the session's input.
         """
-        process = changed(process, stdin=stdin)
         record = self.table.find(container_id)
         if record.state.status is not Status.RUNNING:
             text = f"the container is {record.state.status.value}, not running"

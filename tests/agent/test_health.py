@@ -157,11 +157,11 @@ async def test_the_end_of_a_container_fails_no_check(tmp_path: Path) -> None:
 
 
 async def test_a_check_that_cannot_be_made_has_failed_and_no_more() -> None:
-    async def exec_(container: str, process: Process, stdin: bool) -> Session:
+    async def exec_(container: str, process: Process) -> Session:
         raise OSError(errno.EMFILE, "Too many open files")
 
     spec = ContainerSpec(process=Process(args=("httpd",)), root=Root(layers=("/nowhere",)))
-    supervisor: Any = SimpleNamespace(exec=exec_, state_of=lambda _: None)
+    supervisor: Any = SimpleNamespace(enter=exec_, state_of=lambda _: None)
     check = Healthcheck(test=("CMD", "true"), interval=0.01, timeout=10, retries=1)
     async with aclosing(watch_health(supervisor, "c", spec, check)) as verdicts:
         found = await anext(verdicts)
@@ -188,11 +188,11 @@ async def test_the_first_process_gets_no_killed_child_of_a_check(
             check = Healthcheck(test=("CMD-SHELL", line), timeout=1000)
             shells: list[Session] = []
 
-            async def exec_(container: str, process: Process, stdin: bool) -> Session:
-                shells.append(await supervisor.exec(container, process, stdin=stdin))
+            async def exec_(container: str, process: Process) -> Session:
+                shells.append(await supervisor.enter(container, process))
                 return shells[0]
 
-            watched: Any = SimpleNamespace(exec=exec_)
+            watched: Any = SimpleNamespace(enter=exec_)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(health.ask, watched, "c", lab.spec("true"), check)
                 await eventually(lambda: any(children_of(shell.pid) for shell in shells))
@@ -376,12 +376,12 @@ async def test_output_is_kept_as_written_and_the_reason_is_short(
         async def wait(self) -> SimpleNamespace:
             return SimpleNamespace(code=1)
 
-    async def exec_(container: str, process: Process, stdin: bool) -> Ended:
+    async def exec_(container: str, process: Process) -> Ended:
         Ended.stdout.put_data(written)
         Ended.stdout.put_eof()
         return Ended()
 
-    supervisor: Any = SimpleNamespace(exec=exec_)
+    supervisor: Any = SimpleNamespace(enter=exec_)
     assert await health.run_inside(supervisor, "c", Process(args=("check",)), 60) == (1, kept)
     assert health.reason_of(1, kept) == reason
 
@@ -413,12 +413,12 @@ async def test_the_timeout_of_a_check_begins_when_its_process_is_there(
             self.stdout.put_eof()
             return SimpleNamespace(code=0)
 
-    async def exec_(container: str, process: Process, stdin: bool) -> Running:
+    async def exec_(container: str, process: Process) -> Running:
         await trio.sleep(making)
         return Running()
 
     monkeypatch.setattr(health, "_ended", lambda *_: nullcontext())  # there is no process to kill
-    supervisor: Any = SimpleNamespace(exec=exec_)
+    supervisor: Any = SimpleNamespace(enter=exec_)
     spec = ContainerSpec(process=Process(args=("web",)), root=Root(layers=("/nowhere",)))
     check = Healthcheck(test=("CMD", "true"), timeout=3)
     assert await health.ask(supervisor, "c", spec, check) == answer
@@ -436,13 +436,13 @@ async def test_a_hook_that_is_invalid_or_late_has_failed_and_no_more(
         stdout, stderr = trio.testing.MemoryReceiveStream(), None
         wait = staticmethod(trio.sleep_forever)
 
-    async def exec_(container: str, process: Process, stdin: bool) -> Hanging:
+    async def exec_(container: str, process: Process) -> Hanging:
         validate_process(process)
         return Hanging()
 
     monkeypatch.setattr(health, "_ended", lambda *_: nullcontext())  # there is no process to kill
     spec = ContainerSpec(process=Process(args=("web",)), root=Root(layers=("/nowhere",)))
     state = ContainerState(id="c", spec=spec, status=Status.RUNNING, created_at=0)
-    supervisor: Any = SimpleNamespace(exec=exec_, state_of=lambda _: state)
+    supervisor: Any = SimpleNamespace(enter=exec_, state_of=lambda _: state)
     hook = Hook(command=("seed",), directory=directory)
     assert await run_hooks(supervisor, "c", [hook], 3) == f"'seed' failed: {reason}"

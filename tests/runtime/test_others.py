@@ -296,6 +296,11 @@ async def test_exec_signals_limits_and_statistics(lab: Lab, program: str) -> Non
             await session.close_stdin()
             assert (await read_all(session.stdout)).startswith("hello\n")
             assert (await session.wait()).code == 5
+        show = ("sh", "-c", "stat -Lc '%t:%T %d' /dev/stdin && : </dev/stdin")
+        async with await supervisor.enter("c", Process(args=show, user=process.user)) as session:
+            device, file_system = (await read_all(session.stdout)).split()
+            assert device == "1:3"
+            assert int(file_system) != os.stat("/dev/null").st_dev
         with pytest.raises(RuntimeFailure, match='command "nope" not found'):
             await supervisor.exec("c", Process(args=("nope",)))
         await supervisor.update("c", Resources(memory_bytes=96 << 20, pids_max=3))

@@ -81,7 +81,7 @@ async def test_any_user_reads_dev_stdin_also_after_its_end(lab: Lab) -> None:
 async def test_without_input_a_process_reads_a_null_device_that_is_not_the_hosts(lab: Lab) -> None:
     async def said(script: str) -> str:
         process = Process(args=("sh", "-c", script))
-        async with await supervisor.exec("c", process, stdin=False) as session:
+        async with await supervisor.enter("c", process) as session:
             return await read_all(session.stdout)
 
     show = "stat -Lc '%t:%T %d'"

@@ -205,9 +205,7 @@ async def _begin(call: Call, exec_: Exec) -> Session:
     """Start the process. Raises RuntimeFailure, SpecError, OSError."""
     process = exec_.process
     try:
-        session = await call.node.supervisor.exec(
-            exec_.container, process, exec_id=exec_.id, stdin=process.stdin
-        )
+        session = await call.node.supervisor.enter(exec_.container, process, exec_id=exec_.id)
     except RuntimeFailure as failure:
         exec_.exit = ExitStatus(command_failure(failure)[1])
         raise

@@ -18,7 +18,7 @@ from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.cgroups import Driver
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounts import SAFE
-from swarmlet.runtime.nullsteps import ReplaceNull
+from swarmlet.runtime.nullsteps import OpenNull, ReplaceNull
 from swarmlet.runtime.others import users
 from swarmlet.runtime.others.document import check, config_of, process_of
 from swarmlet.runtime.plan import Clone, Plan, check_host, prepare
@@ -121,11 +121,11 @@ def exec_(
     """Return birth and launch of the call that runs *process* in the container of *pid*."""
     name = f"process-{exec_id}.json"
     document, root = process_of(process, host), f"/proc/{pid}/root"
-    birth: list[BirthStep] = [
-        NewSession(host.keyrings),
-        *_surroundings(host),
-        *_identity(f"{place.run}/{name}", document, root, process.user, spec.own_users),
-    ]
+    birth: list[BirthStep] = [NewSession(host.keyrings), *_surroundings(host)]
+    if not process.stdin and not process.terminal:
+        # A call is outside of the container, where /dev/null is the host's.
+        birth += [OpenNull(as_input=True), ReplaceNull()]
+    birth += _identity(f"{place.run}/{name}", document, root, process.user, spec.own_users)
     words = ["exec", "--detach", "--process", name, "--pid-file", f"pid-{exec_id}"]
     words += ["--console-socket", f"console-{exec_id}"] if process.terminal else []
     return birth, _launch(spec.runtime, place, [*words, place.id])
