@@ -73,6 +73,7 @@ class Verdict:
     code: int = field(default=0, compare=False)
     failures: int = field(default=0, compare=False)
     asked_at: float = field(default=0.0, compare=False)  # Unix time
+    pauses: int = field(default=0, compare=False)  # of the container so far
 
     @property
     def action(self) -> str:
@@ -97,16 +98,23 @@ class HealthLog:
     status: Health = Health.NONE
     failures: int = 0
     checks: deque[Check] = field(default_factory=lambda: deque(maxlen=CHECKS_MAX))
+    pauses: int = 0  # of the container when *status* was set
 
     def note(self, verdict: Verdict) -> bool:
-        """Add the result of a check; return whether the container's health has changed."""
+        """Add the result of a check; return whether the container's health has changed.
+
+        After a pause it has: it was shown as unhealthy, and a proxy that has seen that waits for
+        the event before it looks again.
+        """
         self.failures = verdict.failures
         self.checks.append(Check(verdict.asked_at, time.time(), verdict.code, verdict.output))
         # STARTING is not a result yet, and does not replace an earlier one.
-        if verdict.health in (self.status, Health.STARTING):
+        if verdict.health is Health.STARTING:
             return False
-        self.status = verdict.health
-        return True
+        is_back = verdict.health is Health.HEALTHY and verdict.pauses > self.pauses
+        has_changed = is_back or verdict.health is not self.status
+        self.status, self.pauses = verdict.health, verdict.pauses
+        return has_changed
 
 
 async def watch_health(
@@ -122,7 +130,7 @@ async def watch_health(
     while True:
         in_start_period = starting and trio.current_time() - started < check.start_period
         await trio.sleep(check.start_interval if in_start_period else check.interval)
-        asked_at = time.time()
+        asked_at, state = time.time(), supervisor.state_of(container)
         if (answer := await ask_unless_paused(supervisor, container, spec, check)) is None:
             continue
         code, output = answer
@@ -131,7 +139,7 @@ async def watch_health(
         elif not starting or trio.current_time() - started >= check.start_period:
             failures += 1
             health = Health.UNHEALTHY if failures >= check.retries else health
-        yield Verdict(health, output, code, failures, asked_at)
+        yield Verdict(health, output, code, failures, asked_at, state.pauses if state else 0)
 
 
 async def ask_unless_paused(

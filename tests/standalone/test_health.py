@@ -42,3 +42,14 @@ async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> Non
 async def health(b: Box) -> dict[str, Any]:
     found: dict[str, Any] = (await b.inspect("web"))["State"]["Health"]
     return found
+
+
+async def test_health_is_announced_again_after_a_pause() -> None:
+    async with box() as b:
+        check = ("--health-cmd", "true", "--health-interval", "50ms")
+        await b.docker("run", "-d", "--name", "web", *check, "busybox", "sleep", "999")
+        events = ("events", "--since", "0", "--until", "0s", "-f", "event=health_status")
+        await eventually(lambda: b.out(*events), until=lambda said: said.count(": healthy") == 1)
+        await b.docker("pause", "web")
+        await b.docker("unpause", "web")
+        await eventually(lambda: b.out(*events), until=lambda said: said.count(": healthy") == 2)
