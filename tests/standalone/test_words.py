@@ -77,6 +77,8 @@ async def test_fields_that_scripts_read_without_looking() -> None:
         stats = await get("/containers/db/stats?stream=0&one-shot=1")
         assert stats["blkio_stats"]["io_serviced_recursive"] is None
         assert (await get("/v1.38/images/busybox/json"))["ContainerConfig"]["Volumes"] is None
+        assert (await get("/v1.49/images/busybox/json"))["Config"]["Tty"] is False
+        assert "Tty" not in (await get("/v1.50/images/busybox/json"))["Config"]
         assert "ContainerConfig" not in await get("/images/busybox/json")
         socket = ("--unix-socket", str(b.host.run_dir / "swarmlet.sock"))
         as_compose = (

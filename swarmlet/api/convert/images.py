@@ -14,6 +14,13 @@ from swarmlet.images.manifest import Descriptor, describe
 from swarmlet.images.reference import Digest
 from swarmlet.images.summaries import ImageSummary
 
+#: Before API 1.50 an image's Config was a container's, with these fields that mean nothing in it.
+CONTAINER_FIELDS = {
+    **dict.fromkeys(("Hostname", "Domainname", "Image"), ""),
+    **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr"), False),
+    **dict.fromkeys(("Tty", "OpenStdin", "StdinOnce"), False),
+}
+
 
 def write_image_row(image: ImageSummary, containers: int) -> dict[str, Any]:
     names = list(image.references)

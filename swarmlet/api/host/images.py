@@ -25,6 +25,7 @@ from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, users_of_images
 from swarmlet.api.convert.images import (
+    CONTAINER_FIELDS,
     disk_usage_of,
     write_descriptor,
     write_image,
@@ -127,6 +128,8 @@ async def inspect_image(call: Call) -> Answer:
     if call.request.query.flag("manifests"):
         users = _ids_of(users_of_images(call.node))
         document["Manifests"] = write_manifests(image, store.summary, users)
+    if call.request.is_before(1, 50):
+        document["Config"] |= CONTAINER_FIELDS
     # Debian 12's docker-compose asks for the newest API, and recreates nothing without this.
     is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
     if is_old_compose or call.request.is_before(1, 45):
