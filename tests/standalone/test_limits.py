@@ -74,12 +74,14 @@ async def test_a_limit_is_lifted_and_none_is_more_than_there_is() -> None:
             body = json.dumps(whole | more).encode()
             assert (await b.host.api("POST", "/containers/web/update", body)).status == status
         assert await b.out(*limit) == "30"
-        for version, shown in (("1.39", "30"), ("1.40", "<nil>")):
+        for version, shown in (("1.39", "30"), ("1.40", "0")):
             await b.host.api("POST", f"/v{version}/containers/web/update", b'{"PidsLimit": 0}')
             assert await b.out(*limit) == shown
         await b.docker("update", "--pids-limit", "30", "web")
         await b.docker("update", "--pids-limit", "-1", "web")
-        assert await b.out(*limit) == "<nil>"
+        assert await b.out(*limit) == "0"
+        await b.docker("create", "--name", "free", "--pids-limit", "-1", "busybox", "true")
+        assert (await b.inspect("free"))["HostConfig"]["PidsLimit"] is None
         # With each update Docker's client has sent a restart policy whose name is empty.
         policy = ("inspect", "-f", "{{json .HostConfig.RestartPolicy}}", "web")
         assert json.loads(await b.out(*policy)) == {"Name": "on-failure", "MaximumRetryCount": 3}

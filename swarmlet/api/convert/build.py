@@ -12,10 +12,9 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.agent.standalone.records import Limits
 from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.api.convert.create import check_ulimits, read_extra_hosts, read_group
-from swarmlet.api.convert.limits import merge_limits, read_limits
+from swarmlet.api.convert.limits import read_first_limits
 from swarmlet.api.convert.options import ULIMITS
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
@@ -82,7 +81,7 @@ def read_build(document: Any, host: Platform) -> BuildRequest:
         hosts=read_extra_hosts(fields),
         shm_bytes=fields.integer("ShmSize", least=0),
         ulimits=ULIMITS.read(fields, "Ulimits"),
-        limits=merge_limits(Limits(), read_limits(fields)),
+        limits=read_first_limits(fields),
         cgroup_parent=read_group(fields),
         secrets={name: secrets.blob(name) for name in secrets.names()},
         agents=fields.text_map("SSH"),

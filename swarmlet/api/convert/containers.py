@@ -326,7 +326,7 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
         "MemorySwap": limits.memory_swap_bytes or 2 * max(limits.memory_bytes, 0),
         "MemorySwappiness": limits.swappiness,
         "OomKillDisable": False,
-        "PidsLimit": max(limits.pids, 0) or None,
+        "PidsLimit": max(limits.pids, 0) if limits.pids else None,  # 0: an update lifted it
         **dict.fromkeys(("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"), 0),
         "NetworkIn": max(limits.network_in, 0),
         "NetworkOut": max(limits.network_out, 0),

@@ -28,7 +28,6 @@ from swarmlet.agent.standalone.records import (
     OF_PATH,
     Attachment,
     ContainerConfig,
-    Limits,
     PortRequest,
     Restart,
     RestartPolicy,
@@ -38,7 +37,7 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.api.convert.containerspec import read_healthcheck
 from swarmlet.api.convert.devices import read_devices
 from swarmlet.api.convert.hostwording import host_wording
-from swarmlet.api.convert.limits import merge_limits, read_limits, read_storage
+from swarmlet.api.convert.limits import read_first_limits, read_storage
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
 from swarmlet.api.convert.network import read_driver_options
 from swarmlet.api.convert.options import read_options
@@ -193,7 +192,7 @@ def _read_host_config(config: ContainerConfig, host: Fields) -> ContainerConfig:
         masked_paths=_paths(host, "MaskedPaths"),
         readonly_paths=_paths(host, "ReadonlyPaths"),
         annotations=host.text_map("Annotations"),
-        limits=merge_limits(Limits(), read_limits(host)),
+        limits=read_first_limits(host),
         storage_bytes=read_storage(host),
         links=tuple(_read_links(host)),
         cgroup_parent=read_group(host),

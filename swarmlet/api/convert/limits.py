@@ -72,6 +72,12 @@ def read_limits(host: Fields, *, zero_lifts_pids: bool = False) -> Limits:
     return limits
 
 
+def read_first_limits(host: Fields) -> Limits:
+    """Those of a new container, which has none to lift. Raises SpecError."""
+    asked = read_limits(host)
+    return merge_limits(Limits(), replace(asked, pids=max(asked.pids, 0)))
+
+
 def read_swappiness(host: Fields) -> int | None:
     """None: as the host has it. Raises SpecError."""
     swappiness = host.integer("MemorySwappiness", -1)
