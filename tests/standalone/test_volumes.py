@@ -206,3 +206,12 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         assert await b.out("volume", "ls", "-q") == "fast"
         await b.swarmlet("leave", "--force")
         assert not [name for name in of_swarm if (state / name).exists()]
+
+
+async def test_a_new_volume_has_the_working_directory() -> None:
+    async with box() as b:
+        job = ("-w", "/var/www/job", "-v", "work:/var/www:ro", "busybox")
+        await b.docker("create", "--name", "job", *job, "stat", "-c", "%a", ".")
+        listed = await b.out("run", "--rm", "-v", "work:/work", "busybox", "ls", "/work")
+        assert listed.split() == ["index.html", "job"]
+        assert await b.out("start", "-a", "job") == "755"

@@ -220,6 +220,9 @@ class Starter:
         go_on: Callable[[], None],
     ) -> None:
         view = Stored(layers=layers, place=self._view_place(record))
+        if (directory := plain_path(record.config.directory)).startswith(f"{point.target}/"):
+            # `cp` needs it before the start, which could not make it in a read-only volume.
+            view = replace(view, directory=directory)
         is_mounted = self._volumes.is_mounted(point.source)
         with refusing_to_be_filled() if is_mounted else nullcontext():
             fill_volume(view, point.target, self._volumes.data(point.source), go_on, point.subpath)
