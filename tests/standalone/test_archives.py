@@ -23,7 +23,15 @@ from swarmlet.agent.standalone import archives
 from swarmlet.agent.standalone.changes import LayerOut
 from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError
 from swarmlet.agent.standalone.owners import HOST_OWNERS, NOBODY, Owners
-from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, READ_DIRECTORY, Live, Stored, Subject
+from swarmlet.agent.standalone.rootfs import (
+    PATH_DIRECTORY,
+    READ_DIRECTORY,
+    Bind,
+    Live,
+    Stored,
+    Subject,
+    look,
+)
 from swarmlet.agent.standalone.tarin import extract
 from swarmlet.agent.standalone.tarout import TarOut, capability_inside
 from swarmlet.images.tarstream import DEPTH_MAX
@@ -311,3 +319,12 @@ async def test_a_container_that_has_just_ended_is_looked_at_as_it_lies(tmp_path:
         assert tar.getnames() == ["file"]
     with pytest.raises(Conflict, match="just stopped"):
         await archives.receive_path(subject.view, "/", receive, keep_kinds=True)
+
+
+def test_a_mount_is_seen_at_a_link_to_what_is_not_there_yet(tmp_path: Path) -> None:
+    for name in ("layer", "place", "volume/kept"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "layer/data").symlink_to("/srv/data")
+    binds = (Bind(str(tmp_path / "volume"), "/data"),)
+    view = Stored(layers=(str(tmp_path / "layer"),), place=str(tmp_path / "place"), binds=binds)
+    assert look(view, lambda root: os.listdir(f"/proc/self/fd/{root}/srv/data")) == ["kept"]

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from posixpath import basename, dirname, join, normpath, relpath
+from posixpath import basename, normpath
 from typing import TypeVar
 
 import trio
@@ -33,6 +33,7 @@ from swarmlet.agent.standalone.rootfs import (
     look,
     open_in,
     parent_of,
+    real_path,
     stat_in,
 )
 from swarmlet.agent.standalone.tarin import extract, restore
@@ -49,8 +50,6 @@ T = TypeVar("T")
 #: Archives in the making at once; each has a thread, also while its client does not read.
 ARCHIVES_MAX = 64
 PIPE_BYTES = 256 * 1024
-#: Links that lead to one another; the kernel follows no more either (path_resolution(7)).
-LINKS_MAX = 40
 #: What the kernel says of a path that leads to no file.
 NOWHERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
 #: Go's os.FileMode: the kind of a file in the upper bits.
@@ -103,28 +102,12 @@ async def stat_path(subject: Subject, path: str, *, to_send: bool = False) -> Pa
             raise
         if to_send:
             _check_sendable(view, path, found)
-        target = _end_of(root, path) if link else ""
+        # Without a link on the way, as Docker's client takes ".." off by the text alone.
+        target = real_path(root, path) if link else ""
         shown = _shown(path)
         return PathStat(shown, found.st_size, go_mode(found.st_mode), found.st_mtime, target)
 
     return await _in_view(subject, path, work)
-
-
-def _end_of(root: int, path: str) -> str:
-    """Where the link *path* leads to in the end, be there something or not.
-
-    Without a link on the way, as Docker's client takes ".." off by the text alone.
-    """
-    top = os.readlink(f"/proc/self/fd/{root}")
-    for _ in range(LINKS_MAX):
-        try:
-            with parent_of(root, path) as (folder, name):
-                place = relpath(os.readlink(f"/proc/self/fd/{folder}"), top)
-                path = f"/{place}/{name}"
-                path = join(dirname(path), os.readlink(name, dir_fd=folder))
-        except OSError:
-            break  # it is not a link
-    return normpath(path)
 
 
 def _check_sendable(view: View, path: str, found: os.stat_result) -> None:

@@ -27,7 +27,7 @@ from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.overlayfs import VOLATILE_MARK, mount_options
 from swarmlet.runtime.rootfs import MOUNTS, MTAB
-from swarmlet.runtime.subpath import part_of
+from swarmlet.runtime.subpath import LINKS_MAX, part_of
 
 T = TypeVar("T")
 
@@ -204,7 +204,7 @@ def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:
     root = os.open(mount_root(view, writes), PATH_DIRECTORY)
     try:
         with suppress(OSError):  # a file is in its way: a start says so
-            make_folders(root, view.directory)
+            make_folders(root, real_path(root, view.directory))
         for bind in view.binds:
             with ExitStack() as stack:
                 try:
@@ -282,7 +282,7 @@ def _bind(root: int, bind: Bind) -> None:
     try:
         target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC)
     except FileNotFoundError:
-        _make_target(root, bind.target, is_folder)
+        _make_target(root, real_path(root, bind.target), is_folder)
         target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC)
     except NotADirectoryError:
         return
@@ -406,6 +406,24 @@ def stat_in(root: int, path: str, *, follow: bool = False) -> tuple[os.stat_resu
         found = os.fstat(fd)
         target = os.readlink("", dir_fd=fd) if stat.S_ISLNK(found.st_mode) else ""
         return found, target
+
+
+def real_path(root: int, path: str) -> str:
+    """Return where *path* leads below *root*, be there something or not.
+
+    No link is left in it, but one of a loop.
+    """
+    reached, left, links = "/", path.split("/")[::-1], 0
+    while left:
+        step, target = os.path.normpath(os.path.join(reached, left.pop())), ""
+        with suppress(OSError):
+            target = stat_in(root, step)[1]
+        if target and links < LINKS_MAX:
+            links += 1
+            left += reversed(target.split("/"))
+            step = "/" if target.startswith("/") else reached
+        reached = step
+    return reached
 
 
 def has_runtimes_mtab(upper: str) -> bool:
