@@ -28,7 +28,7 @@ from swarmlet.agent.standalone.rootfs import (
     open_in,
     opened_in,
     parent_of,
-    stat_in,
+    real_path,
 )
 from swarmlet.agent.standalone.tarin import extract_for_build
 from swarmlet.agent.standalone.users import find_user
@@ -50,8 +50,6 @@ COPY_BYTES = 1 << 20
 #: context (work.load_digests).
 digests: dict[tuple[int, int, int, int], str] = {}
 earlier: dict[tuple[int, int, int, int], str] = {}
-#: As the kernel: a chain of more links is a loop.
-LINKS_MAX = 40
 #: Where a tar says that it is one (POSIX.1-1988, ustar).
 USTAR = slice(257, 262)
 
@@ -349,14 +347,15 @@ class Copier:
                     self._unpack(folder, own, place)
                     continue
                 if not is_folder:
-                    place, name = posixpath.split(place)
+                    # As in Docker, a target that is a link stays one: `COPY zone /etc/localtime`.
+                    place, name = posixpath.split(real_path(self._root, place))
                 self._make_way(place)
                 with opened_in(self._root, place, READ_DIRECTORY) as into:
                     self._copy(folder, own, piece.found, into, name, posixpath.join(place, name))
 
     def _make_way(self, path: str) -> None:
         """Make the folder *path* and those above it that are missing."""
-        make_owned(self._root, path, self._owner or (0, 0))
+        make_owned(self._root, path, self._owner)
 
     def _copy_content(
         self, source: int, target: int, below: str, ignored: Ignored, place: str
@@ -472,8 +471,7 @@ class Copier:
             os.close(writer)
 
     def _dress(self, source: int, target: int, found: os.stat_result) -> None:
-        if (owner := self._owner_of(found)) != (0, 0) or stat.S_ISDIR(found.st_mode):
-            os.fchown(target, *owner)  # a new file is ours
+        os.fchown(target, *self._owner_of(found))  # a folder with setgid has given it its group
         os.fchmod(target, self._mode_of(found))
         # Last: a change of owner takes file capabilities away.
         for key in os.listxattr(source):
@@ -511,10 +509,13 @@ def owner_of(root: int, text: str) -> tuple[int, int]:
         raise BuildError(f"--chown={text}: {error}") from None
 
 
-def make_owned(root: int, path: str, owner: tuple[int, int]) -> list[str]:
-    """Make the folder *path*, and return what was made; only that gets *owner*."""
+def make_owned(root: int, path: str, owner: tuple[int, int] | None) -> list[str]:
+    """Make the folder *path*, and return what was made; only that gets *owner*.
+
+    A folder with setgid passes that on, and its group if there is no *owner*.
+    """
     missing = []
-    path = _landing(root, posixpath.normpath("/" + path.lstrip("/")))
+    path = real_path(root, posixpath.normpath("/" + path.lstrip("/")))
     while path != "/" and not _is_folder(root, path):
         missing.append(path)
         path = posixpath.dirname(path)
@@ -529,27 +530,13 @@ def make_owned(root: int, path: str, owner: tuple[int, int]) -> list[str]:
     for made in missing:
         try:
             with opened_in(root, made, READ_DIRECTORY) as folder:
-                os.fchown(folder, *owner)
-                os.fchmod(folder, 0o755)  # mkdir heeds the umask
+                found = os.fstat(folder)
+                setgid = found.st_mode & stat.S_ISGID
+                os.fchown(folder, *(owner or (0, found.st_gid if setgid else 0)))
+                os.fchmod(folder, 0o755 | setgid)  # mkdir heeds the umask
         except (FileNotFoundError, NotADirectoryError):
             raise BuildError(f"{made} cannot be a folder: a file is in the way") from None
     return missing
-
-
-def _landing(root: int, path: str, links: int = 0) -> str:
-    """Return *path*, with each link to what is not there replaced by where it leads."""
-    if path == "/" or _is_folder(root, path):
-        return path
-    above, name = posixpath.split(path)
-    above = _landing(root, above, links)
-    path = posixpath.join(above, name)
-    try:
-        target = stat_in(root, path)[1]
-    except OSError:
-        return path
-    if not target or links >= LINKS_MAX:
-        return path
-    return _landing(root, posixpath.normpath(posixpath.join(above, target)), links + 1)
 
 
 def _is_folder(root: int, path: str) -> bool:

@@ -69,6 +69,7 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "
     with suppress(FileNotFoundError):
         folder.rmdir()
     source.rename(folder)
+    folder.chmod(0o755)  # a step may mount it for any user
     shutil.rmtree(work, ignore_errors=True)
 
 

@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from swarmlet.build.caching import Offers
 
 #: Part of every key: raise it when steps come to mean something else.
-VERSION = 3
+VERSION = 4
 
 
 class Solver:

@@ -17,7 +17,15 @@ from pathlib import Path
 from swarmlet.agent.standalone.changes import RUNTIME_PLACES
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.layerfile import store_layer
-from swarmlet.agent.standalone.rootfs import Folder, Stored, look, open_in, opened_in, parent_of
+from swarmlet.agent.standalone.rootfs import (
+    Folder,
+    Stored,
+    look,
+    open_in,
+    opened_in,
+    parent_of,
+    real_path,
+)
 from swarmlet.agent.standalone.tarin import extract_for_build
 from swarmlet.build.copying import (
     USTAR,
@@ -190,7 +198,7 @@ def make_folder(disk: Stored, path: str, user: str, file: str, latest: int | Non
     """Make the folder *path* for *user*; None if it is there."""
 
     def make(root: int) -> list[str]:
-        return make_owned(root, path, owner_of(root, user) if user else (0, 0))
+        return make_owned(root, path, owner_of(root, user) if user else None)
 
     return pack(disk, file, latest) if look(disk, make, writes=True) else None
 
@@ -279,7 +287,13 @@ def lay_out(transfer: Transfer, folder: str) -> str:
     def bring_in(source: int) -> str:
         piece = find_pieces(source, transfer)[0]
         look(Folder(folder), lambda target: Copier(source, target, transfer).run())
-        return folder if piece.is_folder else f"{folder}/{os.path.basename(piece.path)}"
+        if not piece.is_folder:
+            return f"{folder}/{os.path.basename(piece.path)}"
+        # Unlike with COPY the folder itself is seen, also by a user who is not root.
+        if transfer.names_owners:
+            os.chown(folder, piece.found.st_uid, piece.found.st_gid)
+        os.chmod(folder, stat.S_IMODE(piece.found.st_mode))
+        return folder
 
     return look(transfer.origin, bring_in)
 
@@ -297,19 +311,22 @@ def open_cache(
     os.mkdir(new)
     if transfer is not None:
         lay_out(transfer, new)
-    os.chown(new, uid, gid)
-    os.chmod(new, CACHE_MODE if mode is None else mode)
+    if transfer is None or uid or gid or mode is not None:
+        os.chown(new, uid, gid)
+        os.chmod(new, CACHE_MODE if mode is None else mode)
     os.rename(new, folder)
 
 
 def pack_run(disk: Stored, places: Sequence[str], file: str, latest: int | None) -> Packed | None:
     """Pack what a command left, without the empty *places* that something was mounted at."""
     lower = [Path(layer) for layer in reversed(disk.layers)]
-    for place in (*places, *RUNTIME_PLACES):
-        path = os.path.normpath(place)
-        while path not in ("/", "."):
+    upper, places = os.path.realpath(disk.upper), (*places, *RUNTIME_PLACES)
+    for place in look(disk, lambda root: [real_path(root, one) for one in places]):
+        path = place
+        # A link that loops in the image may lead to a file of the host's from here.
+        while path != "/" and os.path.realpath(upper + path) == upper + path:
             parts = tuple(os.fsencode(path[1:]).split(b"/"))
-            _remove_stub(disk.upper + path, find_below(lower, parts))
+            _remove_stub(upper + path, find_below(lower, parts))
             path = os.path.dirname(path)
     return pack(disk, file, latest, RUNTIME_PLACES)
 

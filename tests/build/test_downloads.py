@@ -175,3 +175,8 @@ def test_half_of_a_file_is_not_taken(answer: bytes, tmp_path: Path) -> None:
         threading.Thread(target=serve, daemon=True).start()
         with pytest.raises(BuildError, match="the answer broke off"):
             bring(tmp_path, f"http://127.0.0.1:{server.getsockname()[1]}/tool")
+
+
+def test_a_repository_can_be_mounted_for_any_user(repositories: str, tmp_path: Path) -> None:
+    work.fetch_context(repositories, str(tmp_path / "context"))
+    assert (tmp_path / "context").stat().st_mode & 0o777 == 0o755

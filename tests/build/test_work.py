@@ -148,6 +148,40 @@ def test_places_of_the_runtime_are_copied_like_others(context: Path, disk: Store
         assert tar.getnames() == ["etc"]
 
 
+@pytest.mark.parametrize("kind", ["bind", "cache"])
+def test_a_mounted_folder_has_its_owner_and_mode(context: Path, tmp_path: Path, kind: str) -> None:
+    os.chown(context / "src", 5, 6)
+    (context / "src").chmod(0o751)
+    source = Transfer(origin=Folder(str(context)), sources=("src",), target="/", names_owners=True)
+    folder = tmp_path / kind
+    if kind == "bind":
+        folder.mkdir(0o700)
+        work.lay_out(source, str(folder))
+    else:
+        work.open_cache(str(folder), None, 0, 0, source)
+    found = folder.stat()
+    assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (5, 6, 0o751)
+
+
+def test_a_mount_behind_a_link_leaves_nothing(disk: Stored) -> None:
+    Path(disk.upper, "usr/lib").mkdir(parents=True)
+    Path(disk.upper, "usr/lib/token").touch()
+    assert work.pack_run(disk, ["/lib/token"], f"{disk.upper}.tar.gz", None) is None
+
+
+@pytest.mark.parametrize("loops", [False, True])
+def test_a_link_at_a_mounts_place_costs_the_host_nothing(
+    context: Path, disk: Stored, loops: bool
+) -> None:
+    (context / "empty").touch()
+    place = str(context) if loops else "/moved"
+    link = Path(disk.upper + place)
+    link.parent.mkdir(parents=True)
+    link.symlink_to(context)
+    work.pack_run(disk, [f"{place}/empty"], f"{disk.upper}.tar.gz", None)
+    assert (context / "empty").exists()
+
+
 def test_excluded_folder_comes_only_with_what_is_spared_in_it(context: Path, disk: Stored) -> None:
     (context / "src/other").mkdir()
     assert copy(context, disk, "src", target="/", exclude=("*", "!**/y.c")) == ["deep/y.c"]
@@ -231,6 +265,35 @@ def test_devices_of_an_archive_or_a_context_are_left_out(context: Path, disk: St
     assert copy(context, disk, "root.tar", target="/", unpack=True) == ["dev/plain"]
     work.open_archive(str(context / "root.tar"), str(context))
     assert os.listdir(context / "dev") == ["plain"]
+
+
+@pytest.mark.parametrize(
+    ("link", "target", "landed"),
+    [
+        ("/etc/zone", "/lib/a.txt", "etc/zone"),
+        ("//etc/zone", "/lib/a.txt", "etc/zone"),
+        ("../share/new", "/lib/a.txt", "usr/share/new"),
+        ("../share/new", "/lib/a.txt/", "usr/share/new/a.txt"),
+        ("../../../../new", "/lib/a.txt", "new"),
+        ("/etc/zone", "/lib/", "usr/lib/a.txt"),
+    ],
+)
+def test_file_goes_where_a_link_leads_that_is_named_as_target(
+    context: Path, disk: Stored, link: str, target: str, landed: str
+) -> None:
+    Path(disk.layers[0], "etc/zone").touch()
+    Path(disk.layers[0], "usr/lib/a.txt").symlink_to(link)
+    assert copy(context, disk, "a.txt", target=target) == [landed]
+
+
+def test_setgid_gives_its_group_to_new_folders_only(context: Path, disk: Stored) -> None:
+    shared = Path(disk.layers[0], "usr")
+    os.chown(shared, 0, 50)
+    shared.chmod(0o2775)
+    copy(context, disk, "a.txt", target="/usr/new/")
+    folder = Path(disk.upper, "usr/new").stat()
+    assert (folder.st_gid, stat.S_IMODE(folder.st_mode)) == (50, 0o2755)
+    assert Path(disk.upper, "usr/new/a.txt").stat().st_gid == 0
 
 
 def test_folder_is_made_where_a_link_leads(context: Path, disk: Stored) -> None:

@@ -20,11 +20,11 @@ from collections.abc import (
 )
 from typing import Any
 
-from swarmlet.build.copying import LINKS_MAX
 from swarmlet.build.errors import BuildError
 from swarmlet.build.kit.protocol import session
 from swarmlet.files.tarheads import encode_head
 from swarmlet.grpc.connection import Call, Connection
+from swarmlet.runtime.subpath import LINKS_MAX
 
 DIFF_COPY = "/moby.filesync.v1.FileSync/DiffCopy"
 STAT, REQUEST, DATA, FIN, ERROR = range(5)
