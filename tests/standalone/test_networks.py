@@ -14,6 +14,7 @@ import pytest
 import trio
 from dnslib import QTYPE, RR, A, DNSRecord
 
+from overlay.drafts import Drafts
 from overlay.sockets import has_sctp
 from overlay.sublinks import knows
 from overlay.topology import IPNetwork
@@ -84,6 +85,15 @@ def test_only_what_a_host_can_have_is_an_address_outside(text: str, is_taken: bo
     on = nets.attach(record(Attachment(network=YARD.id)), table, ())
     (network,) = nets.topology_of([on], table).networks
     assert list(map(str, network.sources)) == ([text] if is_taken else [])
+
+
+def test_one_network_more_outdates_nothing_of_the_others(monkeypatch) -> None:
+    table, drafts = {YARD.id: YARD}, Drafts()
+    on = nets.attach(record(Attachment(network=YARD.id)), table, ())
+    before = nets.topology_of([on], table, drafts)
+    for kind in "Network", "LocalSandbox", "Name":
+        monkeypatch.delattr(nets, kind)
+    assert nets.topology_of([on], {**table, "more": replace(YARD, id="more")}, drafts) == before
 
 
 def test_subnets_come_from_the_pools_that_the_daemon_was_given() -> None:

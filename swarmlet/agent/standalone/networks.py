@@ -121,34 +121,14 @@ def _topology_of(
     used = {a.network for r in attached for a in r.config.attachments if a.network in networks}
     return LocalTopology(
         networks=tuple(
-            Network(
-                id=NetworkId(network.id),
-                name=_in_dns(network),
-                vni=0,
-                subnet=ipaddress.ip_network(network.subnet),
-                mtu_bytes=network.mtu or None,
-                subnet_ipv6=ipaddress.IPv6Network(network.ipv6.subnet) if network.ipv6 else None,
-                apart=network.options.get(TOGETHER_OPTION, "true") in NO,
-                host_address=gateway_of(network) if not network.parent else None,
-                host_address_ipv6=ipaddress.IPv6Address(network.ipv6.gateway)
-                if network.ipv6 and not (network.internal or network.parent)
-                else None,
-                **(_lan_of(network) if network.parent else {}),
-                multicast=not network.parent,
-                open=tuple(version for version in (4, 6) if _is_open(network, version)),
-                internal=network.internal,
-                internal_addresses=tuple(_internal_addresses(network)),
-                sources=()
-                if network.parent
-                else tuple(routing.sources_of(network.options).values()),
-            )
+            drafts.make((network.id, "network"), network, partial(_network, network))
             for network in sorted(networks.values(), key=lambda network: network.id)
             if network.id in used
         ),
         sandboxes=tuple(
-            drafts.make(r.id, (r.config, networks, shared), partial(_sandbox, r, networks, shared))
+            drafts.make(r.id, (r.config, own, shared), partial(_sandbox, r, own, shared))
             for r in records
-            for shared in [r.id in managed]
+            for own, shared in [(_networks_of(r, networks), r.id in managed)]
         ),
         host_ports=tuple(
             port
@@ -158,6 +138,37 @@ def _topology_of(
         ),
         openings=tuple(one for record in attached for one in openings_of(record, networks)),
         names=tuple(_names(attached, networks, drafts)),
+    )
+
+
+def _networks_of(
+    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
+) -> dict[str, LocalNetwork]:
+    """Its drafts depend on these alone, so that another network more does not outdate them."""
+    return {
+        a.network: networks[a.network] for a in record.config.attachments if a.network in networks
+    }
+
+
+def _network(network: LocalNetwork) -> Network:
+    return Network(
+        id=NetworkId(network.id),
+        name=_in_dns(network),
+        vni=0,
+        subnet=ipaddress.ip_network(network.subnet),
+        mtu_bytes=network.mtu or None,
+        subnet_ipv6=ipaddress.IPv6Network(network.ipv6.subnet) if network.ipv6 else None,
+        apart=network.options.get(TOGETHER_OPTION, "true") in NO,
+        host_address=gateway_of(network) if not network.parent else None,
+        host_address_ipv6=ipaddress.IPv6Address(network.ipv6.gateway)
+        if network.ipv6 and not (network.internal or network.parent)
+        else None,
+        **(_lan_of(network) if network.parent else {}),
+        multicast=not network.parent,
+        open=tuple(version for version in (4, 6) if _is_open(network, version)),
+        internal=network.internal,
+        internal_addresses=tuple(_internal_addresses(network)),
+        sources=() if network.parent else tuple(routing.sources_of(network.options).values()),
     )
 
 
@@ -272,7 +283,8 @@ def _names(
     """A name that several containers have is there once, with the addresses of all."""
     found: dict[tuple[str, str], list[Name]] = {}
     for record in records:
-        basis, make = (record.name, record.config, networks), partial(_own_names, record, networks)
+        own = _networks_of(record, networks)
+        basis, make = (record.name, record.config, own), partial(_own_names, record, own)
         for one in drafts.make((record.id, "names"), basis, make):
             found.setdefault((one.network, one.name), []).append(one)
     for first, *others in found.values():
