@@ -246,6 +246,7 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
         "forward",
         (
             *guard,
+            f"iifname {gateway} {_CLAMP} rt mtu",
             # A flow of UDP outlives its port, and another sandbox may have the address by then.
             f"meta l4proto udp oifname {gateway} ct direction original ct status dnat goto inward",
             "ct state established,related accept",
@@ -253,9 +254,6 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
             f"oifname {gateway} goto inward",
         ),
         "type filter hook forward priority filter",
-    )
-    yield Chain(
-        "clamp", (f"iifname {gateway} {_CLAMP} rt mtu",), "type filter hook forward priority mangle"
     )
     yield Chain(
         "postrouting",
