@@ -31,6 +31,7 @@ LOOK_EVERY = 0.25
 #: Seconds for which a cluster is left alone, before and while its rest is measured.
 REST = 10.0
 NETWORK = {"Name": "shop", "Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.90.0.0/20"}]}}
+PINGS = "exec ping -q -i 10 $(hostname -i)"
 RECEIVE_BYTES = 256 * 1024
 
 
@@ -42,6 +43,7 @@ async def measure_scale(report: Report, side: str, *, quick: bool) -> None:
         (tasks, TASKS, 1),
         (tasks, TASKS, 3),
         (one_more_service, SERVICES, 1),
+        (one_more_among_tasks, SERVICES, 1),
         (services_on_a_network, SERVICES // 2, 3),
         (tasks_on_a_network, TASKS, 3),
         (a_log, LINES, 1),
@@ -158,6 +160,21 @@ async def one_more_service(costs: Costs, cluster: Side, count: int) -> None:
     async with costs.of(cluster, "one more service after {} were removed", count):
         await cluster.create("last", 1)
         await cluster.wait_running("last", 1)
+
+
+async def one_more_among_tasks(costs: Costs, cluster: Side, count: int) -> None:
+    """They have used their network: only then the kernel has connections to keep up to date."""
+    await cluster.init()
+    await cluster.call(cluster.first, "POST", "/networks/create", NETWORK)
+    await cluster.create("many", count, "shop", command=("sh", "-c", PINGS))
+    await _until_running(cluster, count)
+    await trio.sleep(REST)
+    async with costs.of(cluster, "a service comes and goes on a network of {} busy tasks", count):
+        await cluster.create("more", 1, "shop")
+        await cluster.wait_running("more", 1)
+        await trio.sleep(REST / 2)
+        await cluster.call(cluster.first, "DELETE", "/services/more")
+        await trio.sleep(REST / 2)
 
 
 async def a_log(costs: Costs, cluster: Side, count: int) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 from urllib.parse import quote
 
@@ -83,11 +83,13 @@ class Side:
         for number, host in enumerate(self.lab.hosts[1:], 2):
             await self.join(host, manager=number <= managers)
 
-    async def create(self, name: str, replicas: int, *networks: str) -> None:
+    async def create(
+        self, name: str, replicas: int, *networks: str, command: Sequence[str] = ("sleep", "100000")
+    ) -> None:
         template = {
             "ContainerSpec": {
                 "Image": IMAGE,
-                "Args": ["sleep", "100000"],
+                "Args": list(command),
                 "StopSignal": "SIGKILL",
             },
             "Networks": [{"Target": network} for network in networks],
