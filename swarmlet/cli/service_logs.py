@@ -11,7 +11,7 @@ from swarmlet.cli.declare import Option, add_options, argument, command, pass_ap
 from swarmlet.cli.following import print_log
 from swarmlet.cli.tasks import place_of
 from swarmlet.docker.loglines import CONTAINER, PREFIX, read_details
-from swarmlet.numerals import SHORT_ID as ID_CHARACTERS
+from swarmlet.numerals import SHORT_ID
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -164,7 +164,7 @@ class _Names:
     def _resolve(self, task: str, part: str, details: dict[str, str]) -> str:
         node = details.get(f"{PREFIX}node.id", "")
         service = details.get(f"{PREFIX}service.id", "")
-        short = task if self._options.get("no_trunc") else task[:ID_CHARACTERS]
+        short = task if self._options.get("no_trunc") else task[:SHORT_ID]
         slot = ""
         if not self._options.get("no_resolve"):
             try:
