@@ -45,6 +45,8 @@ LEGACY_TABLES = (
 )
 _NFGENMSG = bytes(4)
 _ADDED = re.compile(r"(flags dynamic[^{}]*?)\n\t\telements = \{[^{}]*\}")
+#: Newer versions of nft say how full a set is.
+_COUNT = re.compile(r"\t# count \d+")
 GENERATIONS = 1 << 32
 #: No generation: look.
 NEVER = -1
@@ -150,7 +152,7 @@ def read(nft: Nft, table: str) -> str | None:
     The chains are put in order: the kernel lists them by age. What rules added to sets is left out.
     """
     try:
-        listing = _ADDED.sub(r"\1", nft(f"list table {table}\n"))
+        listing = _ADDED.sub(r"\1", _COUNT.sub("", nft(f"list table {table}\n")))
         body = listing.partition("{")[2].rpartition("}")[0]
         return "\n".join(sorted(block.strip() for block in f"\n{body}".split("\n\tchain ")))
     except NftError as exc:

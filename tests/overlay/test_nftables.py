@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace as replace_with
 from pathlib import Path
 from typing import TypeVar
+from unittest.mock import Mock
 
 import pytest
 
@@ -193,3 +194,11 @@ def test_a_process_with_many_descriptors_changes_rules_and_lives() -> None:
     )
     assert done.returncode == 0, done.stderr
     assert "tcp dport 249 drop" in done.stdout
+
+
+def test_how_full_a_set_is_makes_no_other_table() -> None:
+    listing = "table ip swl {\n\tset a {\n\t\tsize 120%s\n\t\tflags dynamic%s\n\t}\n}\n"
+    empty, used = listing % ("", ""), listing % ("\t# count 1", "\n\t\telements = { 10.0.0.1 }")
+    assert nftables.read(Mock(return_value=used), "ip swl") == nftables.read(
+        Mock(return_value=empty), "ip swl"
+    )
