@@ -260,6 +260,7 @@ class _Builder:
         ingress = self._networks[topology.ingress.network] if topology.ingress else None
         mtu_bytes = self._ingress_mtu_bytes
         yield Sysctl(HOST, "ipv4/ip_forward", "1")
+        yield from wiring.tracking(HOST)
         yield Passage(HOST, names.links)
         tracks = self._tracks_vxlan
         yield Ruleset(
@@ -395,6 +396,8 @@ class _Builder:
         port = naming.sandbox_port(sandbox.id)
         yield Namespace(namespace)
         yield Sysctl(namespace, "ipv4/conf/all/rp_filter", "0")
+        if sandbox.attachments:
+            yield from wiring.tracking(namespace)
         yield LinkSettings(namespace=namespace, name="lo", mac="00:00:00:00:00:00", mtu_bytes=65536)
         for attachment in sandbox.attachments:
             network, interface = self._networks[attachment.network], attachment.interface

@@ -228,7 +228,8 @@ class Pass:
                     # The kernel has no such thing (no IPv6, no br_netfilter): nothing to set.
                     yield sysctl
                 continue
-            yield Sysctl(namespace, sysctl.name, value, sysctl.link)
+            is_chosen = sysctl.default and value != sysctl.default
+            yield sysctl if is_chosen else Sysctl(namespace, sysctl.name, value, sysctl.link)
 
     def _read_rulesets(
         self, namespace: str, wanted: Mapping[tuple[str, str], tuple[Chain, ...]]

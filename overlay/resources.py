@@ -40,12 +40,16 @@ class Namespace:
 
 @dataclass(frozen=True, slots=True)
 class Sysctl:
-    """net.*name* of one namespace. *link* names the interface that it is about, if it is."""
+    """net.*name* of one namespace. *link* names the interface that it is about, if it is.
+
+    With the kernel's *default*, any third value is somebody's choice, and stays.
+    """
 
     namespace: str
     name: str
     value: str
     link: str = ""
+    default: str = field(default="", repr=False)  # as Route.mtu_bytes
 
     @property
     def key(self) -> Key:

@@ -46,6 +46,18 @@ def bridge_in(namespace: str, mtu_bytes: int) -> Iterator[Resource]:
     yield settings(namespace, naming.BRIDGE, mtu_bytes)
 
 
+def tracking(namespace: str) -> Iterator[Resource]:
+    """For a namespace that translates connections.
+
+    A segment that conntrack disowns is not translated. It finds no socket then, and the reset that
+    answers it ends the real connection. That happens to one outside of the window, and to all after
+    a minute of silence on a connection that is half closed.
+    """
+    stem = "netfilter/nf_conntrack_tcp"
+    yield Sysctl(namespace, f"{stem}_be_liberal", "1")
+    yield Sysctl(namespace, f"{stem}_timeout_close_wait", "3600", default="60")
+
+
 def pair(
     bridge: str,
     port: str,

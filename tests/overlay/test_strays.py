@@ -1,0 +1,99 @@
+"""Translated connections outlive what they would outlive without NAT. Level 4."""
+
+from __future__ import annotations
+
+import socket
+import struct
+
+import pytest
+
+from overlay.conntrack import CT_GET
+from overlay.netns import run_in_netns
+from overlay.rtnetlink import NETFILTER, NetlinkSocket, attributes
+from overlay.topology import Protocol, PublishedPort, VirtualIp
+from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, run_in, socket_in
+from tests.overlay.shop import SHOP, VIP, WEB, place, wanted
+
+pytestmark = pytest.mark.level4
+
+# linux/tcp.h
+TCP_REPAIR, TCP_REPAIR_QUEUE, TCP_QUEUE_SEQ, RECEIVED, SENT, OFF_IN_SILENCE = 19, 20, 21, 1, 2, -1
+ACK = 0x10
+# linux/netfilter/nfnetlink_conntrack.h
+CTA_PROTOINFO, CTA_TIMEOUT = 4, 7
+PUBLISHED_PORT, TARGET_PORT = 8090, 90
+PORT = PublishedPort(
+    protocol=Protocol.TCP,
+    port=PUBLISHED_PORT,
+    target_port=TARGET_PORT,
+    backends=(WEB[0].address(INGRESS),),
+)
+VIRTUAL = VirtualIp(network=SHOP.id, address=VIP, backends=(WEB[0].address(SHOP),))
+
+
+def next_number(sock, queue):
+    sock.setsockopt(socket.SOL_TCP, TCP_REPAIR, 1)
+    sock.setsockopt(socket.SOL_TCP, TCP_REPAIR_QUEUE, queue)
+    number = sock.getsockopt(socket.SOL_TCP, TCP_QUEUE_SEQ)
+    sock.setsockopt(socket.SOL_TCP, TCP_REPAIR, OFF_IN_SILENCE)
+    return number % 2**32
+
+
+def send_stray(namespace, sock):
+    (own, own_port), (peer, peer_port) = sock.getsockname(), sock.getpeername()
+    numbers = (next_number(sock, SENT) + 2**30) % 2**32, next_number(sock, RECEIVED)
+    head = struct.pack("!HHIIBBH", own_port, peer_port, *numbers, 5 << 4, ACK, 500)
+    summed = socket.inet_aton(own) + socket.inet_aton(peer) + bytes([0, 6, 0, 20]) + head
+    with socket_in(namespace, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
+        raw.bind((own, 0))
+        raw.sendto(head + struct.pack("!H2x", -int.from_bytes(summed) % 0xFFFF), (peer, 0))
+
+
+@pytest.mark.parametrize("way", ["virtual IP", "published port", "way out"])
+async def test_a_connection_outlives_stray_segments_and_a_slow_answer(cluster, way):
+    for host in cluster.hosts:
+        await host.reconciler.converge(
+            wanted(cluster, host, published_ports=(PORT,), virtual_ips=(VIRTUAL,))
+        )
+    task, outside = place(cluster, WEB[0]), cluster.client
+    here, there, address = {
+        "virtual IP": (place(cluster, WEB[1]), task, (str(VIP), TARGET_PORT)),
+        "published port": (outside, task, (str(OUTSIDE[3]), PUBLISHED_PORT)),
+        "way out": (task, outside, (str(OUTSIDE[100]), TARGET_PORT)),
+    }[way]
+    with (
+        socket_in(there, socket.SOCK_STREAM) as server,
+        socket_in(here, socket.SOCK_STREAM) as client,
+    ):
+        server.bind(("", TARGET_PORT))
+        server.listen()
+        client.settimeout(PATIENCE)
+        client.connect(address)
+        with server.accept()[0] as served:
+            served.settimeout(PATIENCE)
+            for namespace, sender, receiver in (here, client, served), (there, served, client):
+                send_stray(namespace, sender)
+                sender.send(b"on")
+                assert receiver.recv(2) == b"on"
+            client.shutdown(socket.SHUT_WR)
+            assert served.recv(1) == b""
+            served.send(b"wait")
+            assert client.recv(4) == b"wait"
+            for namespace in {here, there, *(host.namespace for host in cluster.hosts)} - {outside}:
+                assert all(seconds > 3000 for seconds in lifetimes(namespace))
+            assert lifetimes(task)
+
+
+def lifetimes(namespace):
+    """Seconds for which it remembers each of its TCP connections."""
+    with run_in_netns(namespace, lambda: NetlinkSocket(NETFILTER)) as sock:
+        entries = [attributes(body[4:]) for body in sock.dump(CT_GET, bytes(4))]
+    return [int.from_bytes(one[CTA_TIMEOUT]) for one in entries if CTA_PROTOINFO in one]
+
+
+async def test_a_timeout_that_somebody_has_chosen_stays(cluster):
+    host, name = cluster.hosts[0], "net.netfilter.nf_conntrack_tcp_timeout_close_wait"
+    for namespace in host.namespace, place(cluster, WEB[0]):
+        run_in(namespace, "sysctl", "-w", f"{name}=10")
+        await host.reconciler.heal()
+        assert run_in(namespace, "sysctl", "-n", name) == "10\n"
