@@ -82,7 +82,7 @@ def host_ruleset(
     clamp = _clamp(overlay_mtu_bytes)
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
     closed = [port for port in ports if not port.backends]
-    local = "fib daddr type local"
+    local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
     return (
         _REFUSE,
@@ -162,6 +162,7 @@ def host_ruleset(
                 *vxlan["forward"],
                 f"{_SYN} jump clamp",
                 "ct state established,related accept",
+                f"{_UNKNOWN} ip saddr {hidden} oifname != {gateway} drop",
                 f"iifname {ingress} drop",
                 f"iifname {gateway} jump {senders.CHAIN}",
                 f"oifname {ours} ct status dnat accept",
@@ -186,7 +187,7 @@ def host_ruleset(
             (
                 *_chosen_sources(topology, 4, gateway),
                 # A gateway address means something on this host only.
-                f"ip saddr {_inside(topology, 4, hidden=True)} oifname != {gateway} masquerade",
+                f"ip saddr {hidden} oifname != {gateway} masquerade",
                 f"ip saddr {_inside(topology, 4)} oifname {gateway} ct status dnat masquerade",
                 f"ip saddr 127.0.0.0/8 oifname {ours} masquerade",
                 *detour["postrouting"],
@@ -250,6 +251,7 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
             # A flow of UDP outlives its port, and another sandbox may have the address by then.
             f"meta l4proto udp oifname {gateway} ct direction original ct status dnat goto inward",
             "ct state established,related accept",
+            f"{_UNKNOWN} ip6 saddr {hidden} oifname != {gateway} drop",
             f"iifname {gateway} jump {senders.CHAIN}",
             f"oifname {gateway} goto inward",
         ),
@@ -494,6 +496,9 @@ def _by_protocol(elements: Iterable[tuple[PortRange, str]]) -> list[tuple[str, s
 #: The kernel drops what comes from the wire for a loopback address, but only after translation.
 #: By loopback0, Windows reaches the loopback of its Linux (WSL).
 _NOT_LOOPBACK = 'ip daddr 127.0.0.0/8 iifname != "loopback0" return'
+#: Such as the end of a connection that is forgotten. It would leave untranslated, and some mobile
+#: carriers hang up on a packet from an address that they have not given.
+_UNKNOWN = "ct state invalid meta l4proto tcp"
 _SYN = "tcp flags & (syn | rst) == syn"
 _CLAMP = f"{_SYN} tcp option maxseg size set"
 _REFUSE = Chain(

@@ -7,9 +7,9 @@ import struct
 
 import pytest
 
-from overlay.conntrack import CT_GET
+from overlay.conntrack import CT_DELETE, CT_GET
 from overlay.netns import run_in_netns
-from overlay.rtnetlink import NETFILTER, NetlinkSocket, attributes
+from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes
 from overlay.topology import Protocol, PublishedPort, VirtualIp
 from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, run_in, socket_in
 from tests.overlay.shop import SHOP, VIP, WEB, place, wanted
@@ -97,3 +97,25 @@ async def test_a_timeout_that_somebody_has_chosen_stays(cluster):
         run_in(namespace, "sysctl", "-w", f"{name}=10")
         await host.reconciler.heal()
         assert run_in(namespace, "sysctl", "-n", name) == "10\n"
+
+
+async def test_the_end_of_a_forgotten_connection_does_not_leave_under_an_inner_address(cluster):
+    task, outside, address = place(cluster, WEB[0]), cluster.client, (str(OUTSIDE[100]), 90)
+    with (
+        socket_in(outside, socket.SOCK_STREAM) as server,
+        socket_in(task, socket.SOCK_STREAM) as client,
+        socket_in(task, socket.SOCK_STREAM) as later,
+    ):
+        server.bind(address)
+        server.listen()
+        client.connect(address)
+        with run_in_netns(cluster.hosts[0].namespace, lambda: NetlinkSocket(NETFILTER)) as sock:
+            sock.request(Message(CT_DELETE, 0, bytes(4)))
+        run_in(
+            outside, "sysctl", "-w", *(f"net.ipv4.conf.{n}.rp_filter=0" for n in ("all", "eth0"))
+        )
+        with socket_in(outside, socket.SOCK_RAW, socket.IPPROTO_TCP) as capture:
+            capture.settimeout(PATIENCE)
+            client.close()
+            later.connect(address)
+            assert capture.recvfrom(100)[1][0] == str(OUTSIDE[1])
