@@ -108,6 +108,7 @@ class Pass:
         self._naming = naming
         self._memory = memory
         self._visits = Visits(directory, host, naming)
+        self._tried: nftables.Tried = {}
         #: namespaces that the last read() could not read, and why
         self.unread: dict[str, str] = {}
         #: namespaces in which apply() found something that it did not expect
@@ -241,7 +242,9 @@ class Pass:
             key = (namespace, self._visits.inode(namespace), table)
             if is_unchanged and key not in memory and (namespace, table) not in wanted:
                 continue  # most sandboxes have none for IPv6
-            known = nftables.verify(nft, table, wanted.get((namespace, table)), memory.get(key))
+            known = nftables.verify(
+                nft, table, wanted.get((namespace, table)), memory.get(key), self._tried
+            )
             is_unchanged = known is not None and known is memory.get(key)
             if known is None:
                 memory.pop(key, None)

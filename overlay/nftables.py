@@ -22,7 +22,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from overlay import contacts, modules, netns, tables
 from overlay.apart import apart, own_descriptors
@@ -57,6 +57,9 @@ TRIM_BYTES_MIN = 64_000
 COMMAND_SECONDS_MAX = 30
 #: nft repeats the whole line that it refuses, which may be a map of a thousand elements.
 REASON_LENGTH_MAX = 300
+
+#: What the kernel lists for a table of these chains.
+Tried: TypeAlias = dict[tuple[str, tuple[Chain, ...]], str | None]
 
 
 class NftError(OSError):
@@ -163,11 +166,16 @@ def read(nft: Nft, table: str) -> str | None:
 
 @apart
 def verify(
-    nft: Nft, table: str, wanted: tuple[Chain, ...] | None, known: Known | None
+    nft: Nft,
+    table: str,
+    wanted: tuple[Chain, ...] | None,
+    known: Known | None,
+    tried: Tried | None = None,
 ) -> Known | None:
     """Return what the kernel has as *table* now, None if there is no such table.
 
-    *known* is the result of the call before, or of replace().
+    *known* is the result of the call before, or of replace(). *tried* is filled, for the tables of
+    other namespaces: most are alike.
     """
     now = generation()
     if known and known.generation == now:
@@ -177,15 +185,14 @@ def verify(
         return None
     if known and known.listing == listing:
         return Known(known.chains, now, listing)
+    tried = {} if tried is None else tried
     for chains in (known.chains if known and known.ours else None, wanted):
-        if chains is not None and _lists_as(nft, table, chains, listing):
-            return Known(chains, now, listing)
+        if chains is None:
+            continue
+        expected = tried[table, chains] = tried.get((table, chains)) or _try(nft, table, chains)
+        if expected == listing:
+            return Known(chains, now, expected)  # one text for all that are alike
     return Known((Chain("unknown", (listing,)),), now, listing, ours=False)
-
-
-def _lists_as(nft: Nft, table: str, chains: tuple[Chain, ...], listing: str) -> bool:
-    """Whether *listing* is what the kernel lists for *chains*."""
-    return _try(nft, table, chains) == listing
 
 
 def takes(nft: Nft, chains: tuple[Chain, ...]) -> bool:
