@@ -2,7 +2,8 @@
 
 One loop (run) owns the kernel. converge() hands it a topology and waits; the loop reads what is
 there, plans, applies, and reads again until nothing differs. Every 30 seconds, when poked, and
-when the kernel tells of another program's changes (notices.py), it reads and mends everything.
+when the kernel tells of another program's changes (notices.py), it reads and mends everything;
+after changes of rules alone, the host's own namespace.
 
 A change of topology costs that change. What the kernel has is known from the change before: what
 differs is done without a look, and only where that may have gone otherwise (plan.doubtful, or the
@@ -53,6 +54,8 @@ logger = logging.getLogger(__name__)
 
 #: Seconds from one look at the whole kernel to the next.
 HEAL_SECONDS = 30.0
+#: Changes put that look off, but only so many times as long: a task that keeps failing never rests.
+HEALS_PUT_OFF_MAX = 4
 #: Seconds from one look for which the kernel has given notice to the next: a firewall is loaded in
 #: many steps, and some program may change it for ever.
 NOTICE_SECONDS = 0.5
@@ -196,8 +199,10 @@ class Reconciler:
             await notices.wait()
             async with self._changing:
                 told = notices.read()
+                if told.rules:  # ports are dead meanwhile, and a thousand sandboxes take a second
+                    self._doubt_host()
             if told.rules or told.others:
-                self._next_wish().everything = True
+                self._next_wish().everything |= told.others
                 await trio.sleep(NOTICE_SECONDS)
 
     async def _expect_firewall(self) -> None:
@@ -217,11 +222,15 @@ class Reconciler:
                     self._next_wish().everything = True
 
     async def _keep(self) -> None:
+        looked_at = trio.current_time()
         while True:
             with trio.move_on_after(self._heal_seconds):
                 await self._wake.wait()
             self._wake = trio.Event()
             wish, self._wish = self._wish or _Wish(everything=True), None
+            now = trio.current_time()
+            if wish.everything or now - looked_at >= HEALS_PUT_OFF_MAX * self._heal_seconds:
+                wish.everything, looked_at = True, now
             if wish.topology is None and self._topology is None:
                 wish.error = None  # nothing was ever wanted
                 wish.done.set()
@@ -250,10 +259,13 @@ class Reconciler:
             self._memory.faults.reason_of(exc, "notices")  # anything may have been told
             if wish.error:
                 return
-        if self._unsure is not None:
-            self._unsure |= {HOST}
+        self._doubt_host()
         if self._wish is None:
             self._next_wish().again = True
+
+    def _doubt_host(self) -> None:
+        if self._unsure is not None:
+            self._unsure |= {HOST}
 
     async def converge(
         self, topology: Topology, gives_way: Callable[[], bool] = lambda: False

@@ -6,11 +6,12 @@ import errno
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 
-from overlay import NotConverged, netns
+from overlay import NotConverged, netlink, netns, nftables, resources
 from overlay.notices import Notices, Told
 from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS
 from overlay.topology import Topology
@@ -18,6 +19,7 @@ from tests.lab import eventually
 from tests.overlay.lab import (
     Host,
     Lab,
+    Task,
     laboratory,
     reconciling,
     refused_in,
@@ -171,6 +173,38 @@ async def test_damage_during_a_change_is_found_as_soon(
         monkeypatch.setattr(host.reconciler, "_forget", meddle)
         await host.reconciler.converge(wanted(lab, host))
         await eventually(lambda: picture(host), until=lambda now: now == before)
+
+
+async def test_the_hosts_rules_come_back_without_a_look_at_each_sandbox(lab, host, monkeypatch):
+    async with reconciling(host):
+        await host.reconciler.converge(wanted(lab, host))
+        await rest_until_told(host)
+        before = picture(host)
+        monkeypatch.setattr(netlink, "read", read := Mock(wraps=netlink.read))
+        run_in(host.namespace, "nft", "flush", "ruleset")
+        await eventually(lambda: picture(host), until=lambda now: now == before)
+        assert {call.args[1] for call in read.call_args_list} == {resources.HOST}
+
+
+async def test_changes_without_end_do_not_put_healing_off_for_ever(lab, host, monkeypatch):
+    async with reconciling(host):
+        await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
+        before = picture(host)
+        run_in(host.sandbox(SANDBOX), "nft", "flush", "ruleset")
+        monkeypatch.setattr("overlay.reconciler.HEALS_PUT_OFF_MAX", 0)
+        await host.reconciler.converge(wanted(lab, host))
+        assert picture(host) == before
+
+
+async def test_a_new_daemon_tries_out_tables_that_are_alike_once(lab, monkeypatch):
+    tasks = [Task(f"alike{number}", 1, (SHOP,), number) for number in (21, 22)]
+    for host in lab.hosts[1].restarted(), lab.hosts[1].restarted():
+        monkeypatch.setattr(nftables, "_try", tried := Mock(wraps=nftables._try))
+        async with reconciling(host):
+            await host.reconciler.converge(topology_of(lab, host, tasks))
+    tables = [call.args[1] for call in tried.call_args_list]
+    assert tables.count("ip swl") == 2, "the host's, and that of both of its tasks"
 
 
 async def test_a_daemon_that_starts_anew_finds_nothing_to_do(lab: Lab, host: Host) -> None:
