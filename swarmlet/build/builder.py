@@ -45,6 +45,7 @@ from swarmlet.images.builds import AGE_MAX
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import NoSpace
 from swarmlet.images.store import ImageStore
+from swarmlet.images.transfer import Turns
 from swarmlet.waiting import leaf_of, run_long
 
 if TYPE_CHECKING:
@@ -65,6 +66,7 @@ class Builder:
         self._images = images
         self._engine = engine
         self._folder = state_dir / FOLDER
+        self._step_turns = Turns()
         self._caches = Caches(folder_of(state_dir, CACHES))
         self.contexts = Contexts(folder_of(state_dir, CONTEXTS))
         self._numbers = itertools.count(1)
@@ -267,6 +269,7 @@ class Builder:
                     engine=self._engine,
                     bases=bases,
                     caches=self._caches,
+                    turns=self._step_turns,
                     offers=offers,
                     first=first,
                 )

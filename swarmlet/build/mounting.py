@@ -8,7 +8,8 @@ from __future__ import annotations
 import hashlib
 import json
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -34,6 +35,7 @@ from swarmlet.build.hands import Hands
 from swarmlet.build.instructions import Mount, MountKind, Run
 from swarmlet.build.plan import Stage
 from swarmlet.build.request import BuildRequest
+from swarmlet.files.trees import remove_tree
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.spec import File
 from swarmlet.waiting import Bell
@@ -95,17 +97,48 @@ class Caches:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._users: dict[str, int] = {}
+        self._claims: Counter[str] = Counter()
         self._changed = Bell()
         #: Held while a folder is made or removed: commands that share one may begin together.
         self.making = trio.Lock()
 
     @asynccontextmanager
-    async def use(self, mounts: Sequence[Mount]) -> AsyncIterator[dict[Mount, Path]]:
+    async def claim(self, runs: Sequence[tuple[Run, bool]]) -> AsyncIterator[None]:
+        """Hold the caches of a build's commands; each comes with whether to empty them first.
+
+        What another build holds stays: its next command may need what its last one left there.
+        """
+        caches = [
+            (_name_of(mount), is_anew)
+            for run, is_anew in runs
+            for mount in run.mounts
+            if mount.kind is MountKind.CACHE
+        ]
+        if stale := {name for name, is_anew in caches if is_anew}:
+            async with self.making:
+                for path in self.idle():
+                    name = path.stem.partition("-")[0]
+                    if name in stale and not self._claims[name]:
+                        await trio.to_thread.run_sync(remove_tree, path)
+        claims = Counter(name for name, _ in caches)
+        self._claims += claims
+        try:
+            yield
+        finally:
+            self._claims -= claims
+
+    @asynccontextmanager
+    async def use(
+        self, mounts: Sequence[Mount], seeds: Mapping[Mount, str] | None = None
+    ) -> AsyncIterator[dict[Mount, Path]]:
         """Give the folders of one command: a locked one when it is free, a private one to it alone.
 
         All are taken at once, or two commands could each hold what the other waits for.
+        *seeds* are digests of what caches begin with: with other files it is another cache.
         """
         names = {mount: _name_of(mount) for mount in mounts}
+        for mount, seed in (seeds or {}).items():
+            names[mount] += f"-{seed}"
         while any(m.sharing == "locked" and self._users.get(name) for m, name in names.items()):
             await self._changed.wait()
         for mount, name in names.items():
@@ -147,7 +180,7 @@ class Mounter:
         known = []
         for mount in run.mounts:
             content = ""
-            if mount.kind is MountKind.BIND and mount.origin:
+            if mount.kind in (MountKind.BIND, MountKind.CACHE) and mount.origin:
                 if not (content := await name(mount.origin)):
                     return ""
                 content += mount.source
@@ -172,7 +205,7 @@ class Mounter:
                     origin = await stack.enter_async_context(self._around.view(stage, mount.origin))
                     transfer = replace(transfer, origin=origin, names_owners=True)
             content = ""
-            if transfer is not None and mount.kind is MountKind.BIND:
+            if transfer is not None:
                 content = await self._around.digest((transfer,))
             items.append(Looked(mount, transfer))
             known.append([str(replace(mount, origin="", source="")), content])
@@ -191,7 +224,12 @@ class Mounter:
             points.append(_bind(Mount(target=SCRIPT, read_only=True), path))
         async with AsyncExitStack() as stack:
             wanted = [item.mount for item in mounts.items if item.mount.kind is MountKind.CACHE]
-            caches = await stack.enter_async_context(self._caches.use(wanted))
+            seeds = {
+                item.mount: await self._around.digest((item.transfer,))
+                for item in mounts.items
+                if item.mount in wanted and item.transfer is not None
+            }
+            caches = await stack.enter_async_context(self._caches.use(wanted, seeds))
             for item in mounts.items:
                 mount = item.mount
                 match mount.kind:
@@ -265,7 +303,7 @@ class Mounter:
 
 def _name_of(cache: Mount) -> str:
     """As with BuildKit, one id with another owner, mode or first content is another cache."""
-    name = cache.id or cache.target
+    name = cache.id or os.path.normpath(cache.target)
     mode = work.CACHE_MODE if cache.mode is None else cache.mode
     if cache.uid or cache.gid or mode != work.CACHE_MODE or cache.origin:
         name = json.dumps([name, cache.uid, cache.gid, mode, cache.origin, cache.source])

@@ -17,7 +17,7 @@ from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerConfig, DeviceRequest
 from swarmlet.agent.standalone.rootfs import Stored
-from swarmlet.build.errors import BuildError
+from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
 from swarmlet.build.evaluation import Step, environment
 from swarmlet.build.instructions import Run
 from swarmlet.build.mounting import SCRIPT
@@ -131,3 +131,14 @@ async def _listen(
         for stream in (session.stdout, session.stderr):
             if stream is not None:
                 nursery.start_soon(read, stream)
+
+
+def placed(error: Exception, step: Step) -> DockerfileError:
+    """Say where in the Dockerfile it happened."""
+    source = step.source
+    if isinstance(error, DockerfileError):
+        return error
+    if isinstance(error, CommandFailed):
+        shown = " ".join(step.argv)
+        return StepFailed(shown, error.code, error.output, source.line, source.last, source.file)
+    return source.fail(str(error))

@@ -23,6 +23,8 @@ class Snapshot:
     created: str = ""
     #: How many steps only said something before the first that did something; None after that one.
     said: int | None = 0
+    #: Stands for its commands, as layers cannot: `RUN echo 2`, or one that fills a cache, has none.
+    ran: str = ""
 
     @property
     def chain(self) -> Digest | None:

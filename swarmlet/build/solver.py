@@ -2,8 +2,8 @@
 
 A Trio shell around plan.py and evaluation.py. Files are the hands' matter (hands.py), commands the
 engine's (running.py), and layers the image store's. A step's key is made of all that it depends on:
-the layers below it, its own words, and the content of the files that it takes. A step with a known
-key is not run again.
+the layers and commands below it, its own words, and the content of the files that it takes. A step
+with a known key is not run again.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from swarmlet.build.cacheform import INLINE, write_inline
 from swarmlet.build.copying import Transfer
 from swarmlet.build.devices import with_devices
 from swarmlet.build.downloads import is_link
-from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
+from swarmlet.build.errors import BuildError
 from swarmlet.build.evaluation import Evaluated, Folder, Step, epoch_of, evaluate
 from swarmlet.build.events import Began, Ended, Planned, Said, Vertex
 from swarmlet.build.hands import Hands
@@ -41,7 +41,7 @@ from swarmlet.build.plan import SCRATCH, Plan, Stage
 from swarmlet.build.reading import Instruction
 from swarmlet.build.recipes import Recipes
 from swarmlet.build.request import EMPTY_WARNING, HOST_NETWORK, HOST_WARNING, INSECURE, BuildRequest
-from swarmlet.build.running import USUAL_HOSTNAME, CommandFailed, command, config_of
+from swarmlet.build.running import USUAL_HOSTNAME, command, config_of, placed
 from swarmlet.build.site import Site
 from swarmlet.build.snapshot import Snapshot, snapshot_of
 from swarmlet.images.builds import Done, chain_of
@@ -49,12 +49,13 @@ from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import ImageConfig, encode_config
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor, Platform, plain_platform
+from swarmlet.images.transfer import Turns
 
 if TYPE_CHECKING:
     from swarmlet.build.caching import Offers
 
 #: Part of every key: raise it when steps come to mean something else.
-VERSION = 4
+VERSION = 5
 
 
 class Solver:
@@ -68,6 +69,7 @@ class Solver:
         engine: Engine,
         bases: Bases,
         caches: Caches,
+        turns: Turns,
         offers: Offers | None,
         first: int,
     ) -> None:
@@ -89,6 +91,8 @@ class Solver:
         self._ended = {stage.number: trio.Event() for stage in plan.stages}
         self._vertices: dict[tuple[int, int], Vertex] = {}
         self._latest = epoch_of(plan)
+        self._turns = turns
+        self._caches = caches
         self._mounter = Mounter(self, caches)
         self._offers = offers
         self.recipes = Recipes(self, plan, self._evaluated)
@@ -106,7 +110,13 @@ class Solver:
         await self._show_plan()
         await self.recipes.write()
         await self.recipes.look(self._plan.target)
-        async with trio.open_nursery() as nursery:
+        runs = [
+            (step.work, self.is_anew(stage))
+            for stage in self._plan.needed
+            for step in self._evaluated[stage.number].steps
+            if isinstance(step.work, Run)
+        ]
+        async with self._caches.claim(runs), trio.open_nursery() as nursery:
             for stage in self._plan.needed:
                 if stage.number in self.recipes.known:
                     nursery.start_soon(self._build_stage, stage)
@@ -268,7 +278,7 @@ class Solver:
             number = self._vertices[stage.number, place + 1].number
             await self._tell(Began(number))
             await self._tell(Ended(number, error=str(error)))
-            raise _placed(error, step) from error
+            raise placed(error, step) from error
 
     async def _name(self, stage: Stage, step: Step, below: str) -> str:
         match step.work:
@@ -340,10 +350,15 @@ class Solver:
                     done, was_cached = await self._do(stage, step, snapshot, number)
             except (BuildError, ImageError) as error:
                 await self._tell(Ended(number, error=str(error)))
-                raise _placed(error, step) from error
+                raise placed(error, step) from error
             if done is not None and (recipe := self.recipes.of(stage, place - 1)):
                 self._images.builds.remember(recipe, done)
             snapshot = snapshot.after(step, done)
+            if done is not None and isinstance(step.work, Run):
+                ran = done.created
+                if self._latest is not None:  # then all have the same time
+                    ran = await self._name(stage, step, snapshot.ran)
+                snapshot = replace(snapshot, ran=ran)
             await self._tell(Ended(number, was_cached))
         self._built[stage.number] = snapshot
         self._ended[stage.number].set()
@@ -361,13 +376,14 @@ class Solver:
                 return await self._copy(stage, step, copy, snapshot)
             case Run() as run:
                 return await self._run(stage, step, run, snapshot, number)
-        if done := self._known(stage, key):
-            return done, True
-        async with self.disk(snapshot) as disk:
+        async with AsyncExitStack() as stack:
+            if done := await self._take_turn(stage, key, stack):
+                return done, True
+            disk = await stack.enter_async_context(self.disk(snapshot))
             file = self._site.new_layer()
             words = (disk, path, step.config.user, str(file), self._latest)
             packed = await self._hands.call(work.make_folder, *words)
-        return await self._keep(key, snapshot, packed), False
+            return await self._keep(key, snapshot, packed), False
 
     async def _copy(
         self, stage: Stage, step: Step, copy: Copy, snapshot: Snapshot
@@ -378,14 +394,14 @@ class Solver:
             if transfers is None:
                 transfers = await self._transfers(stage, copy, stack)
             key = self._copy_key(base.chain, await self.digest(transfers), copy)
-            if done := self._known(stage, key):
+            if done := await self._take_turn(stage, key, stack):
                 return done, True
             disk = await stack.enter_async_context(self.disk(base))
             file = self._site.new_layer()
             packed = await self._hands.call(work.copy, transfers, disk, str(file), self._latest)
-        if packed is not None and copy.link:
-            packed = replace(packed, tree="")  # where it is unpacked depends on what is below
-        return await self._keep(key, base, packed), False
+            if packed is not None and copy.link:
+                packed = replace(packed, tree="")  # where it is unpacked depends on what is below
+            return await self._keep(key, base, packed), False
 
     async def _transfers(
         self, stage: Stage, copy: Copy, stack: AsyncExitStack
@@ -430,8 +446,8 @@ class Solver:
         async with AsyncExitStack() as stack:
             mounts = await self._mounter.look(stage, run, stack)
             config = config_of(step, run, self._request, self._plan.arguments)
-            key = self._run_key(snapshot.chain, step, run, mounts.key)
-            if done := self._known(stage, key):
+            key = self._run_key(f"{snapshot.chain}{snapshot.ran}", step, run, mounts.key)
+            if done := await self._take_turn(stage, key, stack):
                 return done, True
             mounted = await stack.enter_async_context(self._mounter.mount(mounts))
             digest = stack.enter_context(
@@ -488,6 +504,15 @@ class Solver:
         if transfers not in self._digests:
             self._digests[transfers] = await self._hands.call(work.digest, transfers)
         return self._digests[transfers]
+
+    async def _take_turn(self, stage: Stage, key: str, stack: AsyncExitStack) -> Done | None:
+        """Wait for whoever does the same step, and return what is known of it then.
+
+        Of two results only one is kept: the other's image would get a new id with its next build.
+        """
+        if not self.is_anew(stage):
+            await stack.enter_async_context(self._turns.take(key))
+        return self._known(stage, key)
 
     def _known(self, stage: Stage, key: str) -> Done | None:
         if self.is_anew(stage):
@@ -563,14 +588,3 @@ class Solver:
             snapshot = snapshot_of(self._bases.image(name, stage.platform))
         async with self.disk(snapshot) as disk:
             yield replace(disk, upper="")
-
-
-def _placed(error: Exception, step: Step) -> DockerfileError:
-    """Say where in the Dockerfile it happened."""
-    source = step.source
-    if isinstance(error, DockerfileError):
-        return error
-    if isinstance(error, CommandFailed):
-        shown = " ".join(step.argv)
-        return StepFailed(shown, error.code, error.output, source.line, source.last, source.file)
-    return source.fail(str(error))

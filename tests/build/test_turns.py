@@ -61,3 +61,16 @@ async def test_others_have_their_turn_while_a_dockerfile_is_worked_out(yard, mon
     monkeypatch.setattr(solver, "evaluate", after_a_turn(solver.evaluate))
     await yard.builder.build(BuildRequest(), context(), tell)
     assert turns == ["read_dockerfile", "evaluate"]
+
+
+async def test_builds_at_the_same_time_share_their_steps(yard):
+    made = set()
+
+    async def build():
+        image = await yard.build("FROM busybox\nWORKDIR /a\nCOPY f .\nRUN echo ran\n", {"f": ""})
+        made.add(image.id)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(build)
+        nursery.start_soon(build)
+    assert (len(made), yard.said) == (1, "ran\n")
