@@ -427,3 +427,8 @@ async def test_steps_run_in_the_control_group_that_was_asked_for() -> None:
                 await eventually(groups, until=bool)
                 nursery.cancel_scope.cancel()
             await eventually(groups, until=lambda found: not found)
+
+
+def test_labels_have_one_order_however_they_come() -> None:
+    request = read_options({"label:b": "", "label:a": ""}, Platform("linux", "amd64"))
+    assert list(request.labels) == ["a", "b"]

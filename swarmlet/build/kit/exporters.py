@@ -42,7 +42,7 @@ def read_exporter(number: int, kind: str, attributes: Mapping[str, str]) -> Expo
     if pushes and (kind in TO_CLIENT or not names):
         raise Status(Code.INVALID_ARGUMENT, "only an image with a name is pushed; give --tag")
     annotations = {}
-    for key, value in attributes.items():
+    for key, value in sorted(attributes.items()):  # for the same digest each time
         if key.startswith("annotation"):
             level, _, name = key.partition(".")
             if level not in LEVELS:

@@ -36,7 +36,8 @@ def read_options(options: Mapping[str, str], platform: Platform) -> BuildRequest
         raise BuildError(str(error)) from None
     contexts = {}
     arguments, labels = {}, {}
-    for key, value in options.items():
+    # They come in another order each time, and that of labels is part of an image's id.
+    for key, value in sorted(options.items()):
         kind, _, name = key.partition(":")
         if key in IGNORED or (kind, name) == ("attest", "provenance") or kind in IGNORED_KINDS:
             continue
