@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarmlet.build.errors import BuildError
+from swarmlet.quickclass import dataclass
 
 #: Seconds without a byte after which a server is given up.
 PATIENCE = 30.0
@@ -18,6 +19,9 @@ PATIENCE = 30.0
 ONE_DEEP = "--depth=1"
 #: What Docker calls a file that neither its address nor its target gives a name.
 UNNAMED = "__unnamed__"
+_REFS = {"branch": "refs/heads/", "tag": "refs/tags/"}
+_OPTIONS = ("ref", *_REFS, "subdir", "checksum", "commit", "keep-git-dir", "submodules")
+_ON = ("", "1", "t", "true")
 _CHECKSUM = re.compile(r"sha256:[0-9a-f]{64}")
 
 
@@ -36,36 +40,77 @@ def is_repository(link: str) -> bool:
     return by_name or _path_of(link).endswith(".git")
 
 
+@dataclass(frozen=True, slots=True)
+class _Wanted:
+    """What the link to a repository says."""
+
+    address: str
+    ref: str
+    inner: str
+    checksum: str
+    keeps_git: bool
+    has_submodules: bool
+
+
+def _read_link(link: str) -> _Wanted:
+    from urllib.parse import parse_qsl
+
+    address, _, rest = link.partition("#")
+    address, _, query = address.partition("?")
+    said = dict(zip(("ref", "subdir"), rest.split(":", 1), strict=False))
+    for key, value in parse_qsl(query, keep_blank_values=True):
+        if key not in _OPTIONS:
+            raise BuildError(f"{link}: {key} is not one of {', '.join(_OPTIONS)}")
+        if key in _REFS:
+            key, value = "ref", _REFS[key] + value.removeprefix(_REFS[key])
+        key = "checksum" if key == "commit" else key
+        if said.get(key, "") not in ("", value):
+            raise BuildError(f"{link}: {said[key]} and {value} contradict each other")
+        said[key] = value
+    if address.startswith("github.com/"):
+        address = f"https://{address}"
+    ref = said.get("ref") or "HEAD"
+    if address.startswith("-") or ref.startswith("-"):
+        raise BuildError(f"{link}: this is not the address of a repository")
+    return _Wanted(
+        address,
+        ref,
+        said.get("subdir", "").lstrip("/"),
+        said.get("checksum", ""),
+        said.get("keep-git-dir", "0").lower() in _ON,
+        said.get("submodules", "1").lower() in _ON,
+    )
+
+
 def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "") -> None:
-    """Make *folder* of what a repository has: `URL`, `URL#REF` or `URL#REF:FOLDER`.
+    """Make *folder* of what a repository has: `URL`, `URL#REF`, `URL#REF:FOLDER` or `URL?tag=TAG`.
 
     *checksum* is what the hash of the commit begins with, or that of an annotated tag.
     Raises BuildError.
     """
-    address, _, rest = link.partition("#")
-    ref, _, inner = rest.partition(":")
-    if address.startswith("github.com/"):
-        address = f"https://{address}"
-    if (address + (ref or "HEAD")).startswith("-") or ref.startswith("-"):
-        raise BuildError(f"{link}: this is not the address of a repository")
+    wanted = _read_link(link)
     work = folder.with_name(f"{folder.name}.git")
     work.mkdir(mode=0o700)
     for words in (
         ("init", "--quiet"),
-        ("fetch", "--quiet", ONE_DEEP, "--", address, ref or "HEAD"),
+        ("remote", "add", "origin", wanted.address),  # addresses of submodules may begin there
+        ("fetch", "--quiet", "--no-tags", ONE_DEEP, "--", "origin", wanted.ref),
         ("checkout", "--quiet", "FETCH_HEAD"),
     ):
         _git(link, work, words)
-    if checksum:
+    for start in filter(None, (checksum, wanted.checksum)):
         hashes = _git(link, work, ("rev-parse", "HEAD", "FETCH_HEAD")).split()
-        if not any(one.startswith(checksum.lower()) for one in hashes):
-            raise BuildError(f"{link}: checksum mismatch: {checksum} was wanted, {hashes[0]} came")
-    _git(link, work, ("submodule", "--quiet", "update", "--init", "--recursive", ONE_DEEP))
-    if not keeps_git:
+        if not any(one.startswith(start.lower()) for one in hashes):
+            raise BuildError(f"{link}: checksum mismatch: {start} was wanted, {hashes[0]} came")
+    if wanted.has_submodules:
+        _git(link, work, ("submodule", "--quiet", "update", "--init", "--recursive", ONE_DEEP))
+    if keeps_git or wanted.keeps_git:
+        _tidy(link, work, wanted.address)
+    else:
         shutil.rmtree(work / ".git")
-    source = (work / inner).resolve()
+    source = (work / wanted.inner).resolve()
     if not source.is_dir() or not source.is_relative_to(work.resolve()):
-        raise BuildError(f"{link}: the repository has no folder {inner}")
+        raise BuildError(f"{link}: the repository has no folder {wanted.inner}")
     with suppress(FileNotFoundError):
         folder.rmdir()
     source.rename(folder)
@@ -73,14 +118,31 @@ def clone(link: str, folder: Path, *, keeps_git: bool = False, checksum: str = "
     shutil.rmtree(work, ignore_errors=True)
 
 
+def _tidy(link: str, folder: Path, address: str) -> None:
+    """Make .git fit for an image: with its tag, without a password, and the same each time."""
+    fetched = (folder / ".git/FETCH_HEAD").read_text(errors="replace")
+    if tag := re.match(r"(\w+)\t\ttag '(\S+)' of ", fetched):
+        _git(link, folder, ("update-ref", f"refs/tags/{tag[2]}", tag[1]))
+    for words in (
+        ("remote", "set-url", "origin", re.sub(r"^(https?://)[^/]*@", r"\1", address)),
+        ("submodule", "--quiet", "sync", "--recursive"),
+        # The index of a checkout has inodes and times: no step after it would be known again.
+        ("read-tree", "HEAD"),
+        ("submodule", "--quiet", "foreach", "--recursive", "git read-tree HEAD"),
+    ):
+        _git(link, folder, words)
+
+
 def _git(link: str, folder: Path, words: tuple[str, ...]) -> str:
     import subprocess  # most builds need no repository
 
     try:
         done = subprocess.run(  # noqa: TID251 (this process has no Trio)
-            ["git", *words],
+            ["git", "-c", "core.logAllRefUpdates=false", *words],
             cwd=folder,
-            env={"PATH": os.defpath, "HOME": str(folder), "GIT_TERMINAL_PROMPT": "0"},
+            umask=0o022,
+            # No HOME: a .gitconfig there can name commands, which would run on the host.
+            env={"PATH": os.defpath, "GIT_TERMINAL_PROMPT": "0"},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,

@@ -18,7 +18,9 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.build import work
+from swarmlet.build.copying import Transfer
 from swarmlet.build.downloads import is_link, is_repository
 from swarmlet.build.errors import BuildError
 from tests.build.yard import Yard, archive
@@ -180,3 +182,46 @@ def test_half_of_a_file_is_not_taken(answer: bytes, tmp_path: Path) -> None:
 def test_a_repository_can_be_mounted_for_any_user(repositories: str, tmp_path: Path) -> None:
     work.fetch_context(repositories, str(tmp_path / "context"))
     assert (tmp_path / "context").stat().st_mode & 0o777 == 0o755
+
+
+def git(folder: Path, *words: str) -> str:
+    settings = ("-c", "user.name=a", "-c", "user.email=a@b", "-c", "protocol.file.allow=always")
+    return subprocess.check_output(["git", *settings, *words], cwd=folder, text=True).strip()
+
+
+@pytest.fixture
+def nested(site: str, tmp_path: Path) -> str:
+    """A repository with a submodule beside it, and settings that would keep Git from that."""
+    for name in ("part", "whole"):
+        git(tmp_path, "init", "-q", f"site/{name}")
+        folder = tmp_path / "site" / name
+        (folder / ".gitconfig").write_text("[protocol]\nallow = never\n")
+        if name == "whole":
+            git(folder, "remote", "add", "origin", str(folder / ".git"))
+            git(folder, "submodule", "-q", "add", "../../part/.git", "part")
+        for line in ("add .", "commit -qm 1", "tag -am 1 v1", "update-server-info"):
+            git(folder, *line.split())
+    return f"{site}/whole/.git"
+
+
+def test_a_kept_repository_has_its_tag_and_submodule_and_nothing_of_this_fetch(
+    nested: str, tmp_path: Path
+) -> None:
+    digests = set()
+    for password in ("one", "two"):
+        folder, link = tmp_path / password, nested.replace("//", f"//me:{password}@")
+        work.fetch_context(f"{link}#v1", str(folder), keeps_git=True)
+        digests.add(work.digest([Transfer(origin=Folder(str(folder)), sources=(".",), target="/")]))
+        assert (folder / "part/.gitconfig").exists()
+        assert git(folder, "describe", "--dirty") == "v1"
+        assert git(folder, "remote", "get-url", "origin") == nested
+    assert len(digests) == 1
+
+
+def test_the_address_of_a_repository_takes_options(nested: str, tmp_path: Path) -> None:
+    work.fetch_context(f"{nested}?tag=v1&subdir=part&submodules=false", str(tmp_path / "part"))
+    assert not os.listdir(tmp_path / "part")
+    wrong = {"branch=v1": "heads", "commit=x": "mismatch", "ref=a#b": "contradict", "a": "not one"}
+    for query, complaint in wrong.items():
+        with pytest.raises(BuildError, match=complaint):
+            work.fetch_context(f"{nested}?{query}", str(tmp_path / complaint))
