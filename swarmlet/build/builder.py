@@ -248,6 +248,7 @@ class Builder:
                     platform=platform,
                     host=host,
                     contexts=bases.names,
+                    is_classic=request.is_classic,
                 )
                 for platform in platforms
             ]

@@ -151,21 +151,28 @@ class _Stage:
 
     def _words(self) -> Words:
         # No copy of the arguments: in `ARG A=1 B=$A` the second one sees the first.
-        return Words(ChainMap(variables_of(self.config), self.arguments), self._plan.escape)
+        return Words(ChainMap(self.arguments, variables_of(self.config)), self._plan.escape)
 
     def _add(self, work: Copy | Folder | None, source: Instruction, text: str) -> None:
         self.steps.append(Step(work=work, config=self.config, created_by=text, source=source))
 
     def _declare(self, instruction: Instruction) -> None:
         plan = self._plan
-        for name, default in read_arguments(instruction, self._words()):
+        for name, default in read_arguments(instruction, self._words(), plan.arguments):
             if name in plan.arguments:
                 self.arguments[name] = plan.arguments[name]
             elif default is not None:
                 self.arguments[name] = default
             elif name in plan.outer:
                 self.arguments[name] = plan.outer[name]
+            if plan.is_classic:
+                self._hide_arguments(self.config)
         self._add(None, instruction, instruction.text)
+
+    def _hide_arguments(self, config: ImageConfig) -> None:
+        for name, value in variables_of(config).items():
+            if name in self.arguments:
+                self.arguments[name] = value
 
     def _configure(self, instruction: Instruction) -> None:
         word, rest = instruction.word, instruction.rest
@@ -178,6 +185,9 @@ class _Stage:
             self.config = apply_change(self.config, word, rest, words)
             if words.used:  # the history says what was set, not how it was written
                 rest = " ".join(said_by(word, rest, words))
+            if word == "ENV" and self.arguments:  # of ARG and ENV the later one counts
+                bare = replace(self.config, env=())
+                self._hide_arguments(apply_change(bare, word, instruction.rest, words))
         except BadChange as error:
             raise instruction.fail(f"{word}: {error}") from None
         if word == "CMD":
@@ -216,11 +226,11 @@ def _run_text(step: Step) -> str:
 
 
 def environment(step: Step, given: Mapping[str, str]) -> tuple[str, ...]:
-    """Return the variables of a command: ENV before ARG, and the proxies among those *given*."""
+    """Return the variables of a command: ENV, ARG, and the proxies among those *given*."""
     proxies = {name: value for name, value in given.items() if name in PROXIES}
     # Programs disagree on the case of these names, so they get both, as with BuildKit.
     proxies = {name.swapcase(): value for name, value in proxies.items()} | proxies
-    found = proxies | dict(step.arguments) | variables_of(step.config)
+    found = proxies | variables_of(step.config) | dict(step.arguments)
     return tuple(f"{name}={value}" for name, value in found.items())
 
 

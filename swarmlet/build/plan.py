@@ -60,6 +60,7 @@ class Plan:
     outer: Mapping[str, str]  # ARGs before the first FROM, and those of the platform
     escape: str
     warnings: tuple[str, ...] = ()
+    is_classic: bool = False  # an ARG does not hide an ENV before it
 
     def find(self, name: str, before: int) -> Stage | None:
         """Return the stage that *name* means in the stage *before*; None if it is an image."""
@@ -93,6 +94,7 @@ def make_plan(
     platform: Platform,
     host: Platform | None = None,
     contexts: Collection[str] = (),
+    is_classic: bool = False,
 ) -> Plan:
     """Return the plan of an image for *platform*, built on *host*, which is the same if not given.
 
@@ -100,7 +102,9 @@ def make_plan(
     DockerfileError, BuildError.
     """
     host, file = host or platform, dockerfile.file
-    outer = platform_arguments(platform, host) | {"TARGETSTAGE": target or "default"}
+    heads = [one for one in dockerfile.instructions if one.word == "FROM"]
+    last = read_from(heads[-1]).name if heads else ""
+    outer = platform_arguments(platform, host) | {"TARGETSTAGE": target or last or "default"}
     asked: set[str] = set()
     stages: list[Stage] = []
     for head, *body in _stages(dockerfile, outer, arguments, asked):
@@ -131,6 +135,7 @@ def make_plan(
         outer=outer,
         escape=dockerfile.escape,
         warnings=tuple(warnings),
+        is_classic=is_classic,
     )
 
 
@@ -147,7 +152,8 @@ def _stages(
         elif stage:
             stage.append(instruction)
         elif instruction.word == "ARG":
-            for name, default in read_arguments(instruction, Words(outer, dockerfile.escape)):
+            words = Words(outer, dockerfile.escape)
+            for name, default in read_arguments(instruction, words, arguments):
                 asked.add(name)
                 if name in arguments:
                     outer[name] = arguments[name]
@@ -233,10 +239,12 @@ def _declared(stage: Stage) -> Iterator[str]:
             yield from (word.partition("=")[0] for word in instruction.rest.split())
 
 
-def read_arguments(instruction: Instruction, words: Words) -> Iterator[tuple[str, str | None]]:
+def read_arguments(
+    instruction: Instruction, words: Words, given: Collection[str] = ()
+) -> Iterator[tuple[str, str | None]]:
     """Yield what ARG declares, each with its default. Raises DockerfileError."""
     try:
-        for word in words.split(instruction.rest):
+        for word in words.split(instruction.rest, given):
             name, equals, default = word.partition("=")
             if not name:
                 raise instruction.fail("ARG names can not be blank")

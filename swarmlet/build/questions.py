@@ -198,7 +198,7 @@ def _behind(dockerfile: Dockerfile, plan: Plan, names: set[str]) -> set[str]:
     outer = takewhile(lambda one: one.word != "FROM", dockerfile.instructions)
     for instruction in reversed(list(outer)):
         words = Words(plan.outer, plan.escape)
-        if found & dict(read_arguments(instruction, words)).keys():
+        if found & dict(read_arguments(instruction, words, plan.arguments)).keys():
             found |= words.used
     return found
 
@@ -214,7 +214,7 @@ def _outer_arguments(dockerfile: Dockerfile, plan: Plan) -> Iterator[Parameter]:
 def _read_arguments(
     dockerfile: Dockerfile, instruction: Instruction, plan: Plan, words: Words
 ) -> Iterator[Parameter]:
-    for name, default in read_arguments(instruction, words):
+    for name, default in read_arguments(instruction, words, plan.arguments):
         value = plan.arguments.get(name)
         if value is None:
             value = plan.outer.get(name, "") if default is None else default

@@ -8,8 +8,8 @@ the replacements / and //.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Container, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from swarmlet.images.errors import BadChange
 
@@ -36,15 +36,21 @@ class Words:
     variables: Mapping[str, str]
     escape: str = "\\"
     used: set[str] = field(default_factory=set)
+    is_strict: bool = True  # whether ${NAME:?} fails
 
-    def split(self, text: str) -> Iterator[str]:
-        """Yield the words of *text* without their quotes. Raises BadChange."""
+    def split(self, text: str, given: Container[str] = ()) -> Iterator[str]:
+        """Yield the words of *text* without their quotes. Raises BadChange.
+
+        In NAME=DEFAULT with a name that is *given*, variables may be missing: nobody needs it.
+        """
         at = 0
         while at < len(text):
             if text[at].isspace():
                 at += 1
                 continue
-            word, at = self._read(text, at, stops=" \t\r\n\v\f")
+            name = _NAME.match(text, at)
+            reader = replace(self, is_strict=False) if name and name[0] in given else self
+            word, at = reader._read(text, at, stops=" \t\r\n\v\f")
             yield word
 
     def whole(self, text: str) -> str:
@@ -144,7 +150,7 @@ class Words:
             case "+":
                 found = word if is_set else ""
             case "?":
-                if not is_set:
+                if not is_set and self.is_strict:
                     raise BadChange(f"{name}: {word or 'is not set'}")
             case "#":
                 found = found[_prefix(pattern, found, longest=form == "##") :]

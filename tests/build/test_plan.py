@@ -106,7 +106,7 @@ def test_arguments_have_the_scope_of_their_stage() -> None:
     assert set(environment(run, made.arguments)) == {
         *("PATH=/bin", "A=", "B=2", "W=own", "V=2", "HTTP_PROXY=p", "http_proxy=p")
     }
-    assert run.created_by == "RUN |2 V=2 W=2 /bin/sh -c x"
+    assert run.created_by == "RUN |2 V=2 W=own /bin/sh -c x"
 
 
 def test_history_has_the_values_of_variables() -> None:

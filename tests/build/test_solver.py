@@ -370,3 +370,19 @@ async def test_what_a_step_wrote_is_not_unpacked_again(
     assert len(unpacked) == 2, unpacked
     assert "hello\ndrwxr-xr-x" in yard.said
     assert yard.said.endswith(".\n..\n")
+
+
+@pytest.mark.parametrize(("is_classic", "said"), [(False, "2 1 23 2"), (True, "1 1 13 1")])
+async def test_the_later_of_env_and_arg_counts(yard: Yard, is_classic: bool, said: str) -> None:
+    text = "FROM busybox AS a\nENV A=1 B=1 C=1\nARG A=2 B C=2\nENV C=${C}3 D=$A\n"
+    image = await yard.build(f"{text}FROM a\nRUN echo $A $B $C $D\n", is_classic=is_classic)
+    assert yard.said.strip() == said
+    assert "A=1" in image.config.env
+
+
+async def test_given_arguments_need_no_default_and_the_last_stage_is_the_target(yard: Yard) -> None:
+    text = "ARG A=${A:?}\nFROM busybox AS end\nARG A B=${C:?} TARGETSTAGE\nLABEL a=$A$B$TARGETSTAGE"
+    image = await yard.build(text, arguments={"A": "1", "B": "2"})
+    assert image.config.labels["a"] == "12end"
+    with pytest.raises(DockerfileError, match="C: is not set"):
+        await yard.build(text, arguments={"A": "1"})
