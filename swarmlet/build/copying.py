@@ -15,7 +15,7 @@ import re
 import stat
 from collections.abc import Iterator
 from functools import partial
-from itertools import takewhile
+from itertools import accumulate, takewhile
 from typing import TYPE_CHECKING
 
 from swarmlet.agent.standalone.errors import LocalError
@@ -38,7 +38,7 @@ from swarmlet.build.patterns import WILD, Excluded, Ignored, translate
 from swarmlet.images.compression import CHUNK_BYTES, Pushback, decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr
-from swarmlet.images.tarstream import DEPTH_MAX
+from swarmlet.images.tarstream import BLOCK, DEPTH_MAX, parse_header
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
@@ -91,6 +91,14 @@ class Piece:
     @property
     def is_folder(self) -> bool:
         return stat.S_ISDIR(self.found.st_mode)
+
+    def parents(self, root: int) -> Iterator[tuple[str, os.stat_result]]:
+        """Yield the folders of *below*, the outermost first, with what they are in *root*."""
+        inner = self.path if self.is_folder else posixpath.dirname(self.path)
+        start, parts = inner.removesuffix(self.below), self.below.split("/")
+        for below in accumulate(filter(None, parts), posixpath.join):
+            with opened_in(root, posixpath.join(start, below), PATH_DIRECTORY) as folder:
+                yield below, os.fstat(folder)
 
 
 def find_pieces(root: int, transfer: Transfer) -> list[Piece]:
@@ -181,6 +189,8 @@ def digest_of(root: int, transfer: Transfer) -> str:
     for piece in find_pieces(root, transfer):
         if _is_excluded(transfer, piece):
             continue
+        for path, found in piece.parents(root):
+            tell(path, found, "")
         name = f"{piece.below}/{posixpath.basename(piece.path)}"
         if piece.is_folder:
             # The name of the folder itself does not come along.
@@ -329,6 +339,7 @@ class Copier:
             if _is_excluded(transfer, piece):
                 continue
             self._links.clear()
+            self._make_parents(piece, target)
             place = posixpath.join(target, piece.below) if piece.below else target
             if piece.is_folder:
                 # A new folder is as any that COPY makes: only what is in the source comes along.
@@ -352,6 +363,13 @@ class Copier:
                 self._make_way(place)
                 with opened_in(self._root, place, READ_DIRECTORY) as into:
                     self._copy(folder, own, piece.found, into, name, posixpath.join(place, name))
+
+    def _make_parents(self, piece: Piece, target: str) -> None:
+        for below, found in piece.parents(self._source):
+            if made := make_owned(self._root, posixpath.join(target, below), self._owner):
+                with opened_in(self._root, made[0], READ_DIRECTORY) as folder:
+                    os.fchown(folder, *self._owner_of(found))
+                    os.fchmod(folder, stat.S_IMODE(found.st_mode))
 
     def _make_way(self, path: str) -> None:
         """Make the folder *path* and those above it that are missing."""
@@ -553,6 +571,10 @@ def _is_archive(folder: int, name: str) -> bool:
         first = file.read(CHUNK_BYTES)
         try:
             plain = next(decompress(Pushback(first, file.read).read), b"")
+            if len(plain) < BLOCK:
+                return False
+            if plain[USTAR] != b"ustar":  # Automake's old format has only its checksum
+                parse_header(bytes(plain[:BLOCK]), {}, None, None)
         except BadLayer:
             return False
-    return plain[USTAR] == b"ustar"
+    return True

@@ -288,6 +288,8 @@ def read_copy(instruction: Instruction, words: Words) -> Copy:
     mode = given.get("chmod", "")
     if mode and not is_mode(mode):
         raise instruction.fail(f"--chmod={mode} is not a mode such as 755 or u+x,go=r")
+    # As in Docker: --chmod turns --link off, and names of owners need the image below.
+    may_link = not mode and bool(re.fullmatch(r"[0-9:]*", given.get("chown", "")))
     return Copy(
         sources=tuple(path or "." for path in sources),
         has_empty_source="" in sources,
@@ -297,7 +299,7 @@ def read_copy(instruction: Instruction, words: Words) -> Copy:
         origin=flags.get("from", ""),
         owner=given.get("chown", ""),
         mode=mode,
-        link=_is_on(given, "link"),
+        link=may_link and _is_on(given, "link"),
         parents=_is_on(given, "parents"),
         exclude=exclude,
         checksum=given.get("checksum", ""),

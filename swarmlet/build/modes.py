@@ -6,14 +6,14 @@ import re
 
 from swarmlet.numerals import is_number
 
-_CLAUSE = re.compile(r"([ugoa]*)((?:[-+=][rwxXst]*)+)")
-_ACTION = re.compile(r"([-+=])([rwxXst]*)")
+_CLAUSE = re.compile(r"([ugoa]*)((?:[-+=](?:[ugo]|[rwxXst]*))+)")
+_ACTION = re.compile(r"([-+=])([ugo]|[rwxXst]*)")
 _SHIFTS = {"u": 6, "g": 3, "o": 0}
 _BITS = {"r": 4, "w": 2, "x": 1}
 
 
 def is_mode(text: str) -> bool:
-    if re.fullmatch(r"[0-7]{1,4}", text):
+    if re.fullmatch(r"0*[0-7]{1,4}", text):
         return True
     return all(_CLAUSE.fullmatch(clause) for clause in text.split(","))
 
@@ -35,6 +35,8 @@ def _act(mode: int, who: str, action: str, letters: str, *, is_folder: bool) -> 
     if "X" in letters and (is_folder or mode & 0o111):
         letters += "x"
     bits = sum(_BITS[letter] for letter in set(letters) & set(_BITS))
+    if letters in _SHIFTS:  # g=u
+        bits = mode >> _SHIFTS[letters] & 7
     given = sum(bits << _SHIFTS[one] for one in set(who))
     given |= 0o1000 if "t" in letters else 0
     if "s" in letters:

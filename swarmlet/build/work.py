@@ -5,12 +5,14 @@ Sync: see hands.py.
 
 from __future__ import annotations
 
+import glob
 import marshal
 import os
 import socket
 import stat
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -30,6 +32,7 @@ from swarmlet.agent.standalone.tarin import extract_for_build
 from swarmlet.build.copying import (
     USTAR,
     Copier,
+    Piece,
     Transfer,
     check_sums,
     digest_of,
@@ -248,7 +251,7 @@ def bring(
     checksum: str,
     keeps_git: bool,
 ) -> tuple[str, ...]:
-    """Put *texts* into *folder*, and what *links* lead to; return the names of it all."""
+    """Put *texts* into *folder*, and what *links* lead to; return sources that mean it all."""
     found = list(texts)
     for name, content in texts.items():
         path = Path(folder, name)
@@ -262,7 +265,7 @@ def bring(
             clone(link, Path(folder, found[-1]), keeps_git=keeps_git, checksum=checksum)
         else:
             found.append(download(link, Path(folder), checksum, target))
-    return tuple(found)
+    return tuple(map(glob.escape, found))
 
 
 def write_script(path: str, text: str) -> None:
@@ -270,11 +273,17 @@ def write_script(path: str, text: str) -> None:
     os.chmod(path, 0o555)
 
 
+def _mounted(root: int, transfer: Transfer) -> Piece:
+    if not (pieces := find_pieces(root, transfer)):
+        raise BuildError(f"--mount: source={transfer.sources[0]} matches no file")
+    return pieces[0]
+
+
 def path_of(transfer: Transfer) -> str:
     """Return where on the host the one file or folder is that *transfer* means."""
 
     def find(root: int) -> str:
-        path = find_pieces(root, transfer)[0].path
+        path = _mounted(root, transfer).path
         with opened_in(root, path, os.O_PATH | os.O_CLOEXEC) as file:
             return os.readlink(f"/proc/self/fd/{file}")
 
@@ -285,8 +294,10 @@ def lay_out(transfer: Transfer, folder: str) -> str:
     """Copy *transfer* into *folder*, and return the path of the one thing that it means."""
 
     def bring_in(source: int) -> str:
-        piece = find_pieces(source, transfer)[0]
-        look(Folder(folder), lambda target: Copier(source, target, transfer).run())
+        piece = _mounted(source, transfer)
+        # Another match could put a link in a file's place, which the host would follow.
+        one = transfer if piece.is_folder else replace(transfer, sources=(glob.escape(piece.path),))
+        look(Folder(folder), lambda target: Copier(source, target, one).run())
         if not piece.is_folder:
             return f"{folder}/{os.path.basename(piece.path)}"
         # Unlike with COPY the folder itself is seen, also by a user who is not root.

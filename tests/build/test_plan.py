@@ -165,7 +165,10 @@ def test_copy_with_all_its_flags() -> None:
     assert isinstance(copy, Copy)
     assert (copy.sources, copy.target) == (("a b", "dist"), "/srv/to/")
     assert (copy.origin, copy.owner, copy.mode) == ("b", "1:2", "u+x")
-    assert (copy.link, copy.parents, copy.exclude) == (True, True, ("*.o", "dist"))
+    assert (copy.link, copy.parents, copy.exclude) == (False, True, ("*.o", "dist"))
+    linked = last(text.replace("--chmod=u+x", "")).steps[-1].work
+    assert isinstance(linked, Copy)
+    assert linked.link
 
 
 def test_empty_target_is_the_working_folder() -> None:

@@ -7,6 +7,7 @@ import io
 import os
 import signal
 import stat
+import subprocess
 import tarfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -20,6 +21,9 @@ from swarmlet.build import copying, work
 from swarmlet.build.copying import Transfer
 from swarmlet.build.errors import BuildError
 from swarmlet.build.hands import Lender
+from swarmlet.build.kit import files
+from swarmlet.build.kit.protocol import session
+from tests.build.yard import Yard
 
 pytestmark = pytest.mark.level4
 
@@ -432,3 +436,55 @@ async def test_a_process_serves_the_next_build_unless_something_went_wrong(
         third = await build(lender)
         assert third != second
     assert not await is_there(third), "it waits no longer than that"
+
+
+def test_a_mount_of_a_pattern_is_its_first_match(context: Path, tmp_path: Path) -> None:
+    (context / "src/a.txt").symlink_to(context / "b.txt")
+    (tmp_path / "bind").mkdir()
+
+    def mount(pattern: str) -> Path:
+        source = Transfer(origin=Folder(str(context)), sources=(pattern,), target="/")
+        return Path(work.lay_out(source, str(tmp_path / "bind")))
+
+    assert mount("*").read_text() == "a.txt"
+    with pytest.raises(BuildError, match="matches no file"):
+        mount("none*")
+
+
+def test_parents_keep_their_owners_and_modes(context: Path, disk: Stored) -> None:
+    how: dict[str, Any] = {"target": "/to", "parents": True, "names_owners": True}
+    source = Transfer(origin=Folder(str(context)), sources=("src/deep/y.c",), **how)
+    before = work.digest([source])
+    os.chown(context / "src", 5, 6)
+    (context / "src").chmod(0o750)
+    assert work.digest([source]) != before
+    copy(context, disk, *source.sources, **how)
+    found = Path(disk.upper, "to/src").stat()
+    assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (5, 6, 0o750)
+
+
+def test_a_tar_of_the_oldest_format_is_unpacked(context: Path, disk: Stored) -> None:
+    subprocess.run(["tar", "--format=v7", "-czf", "old.tgz", "a.txt"], cwd=context, check=True)
+    (context / "zeros").write_bytes(bytes(2048))
+    assert copy(context, disk, "old.tgz", "zeros", target="/", unpack=True) == ["a.txt", "zeros"]
+
+
+def test_the_name_of_what_was_brought_is_no_pattern(context: Path, disk: Stored) -> None:
+    sources = work.bring(str(context), {"list[1]": ""}, [], "/", "", False)
+    assert copy(context, disk, *sources, target="/") == ["list[1]"]
+
+
+@pytest.mark.parametrize(
+    ("flag", "mode"), [("--chmod=00600", "600"), ("--chmod=g=u", "664"), ("--chown=root", "644")]
+)
+async def test_link_with_a_mode_or_a_name_sees_the_image(yard: Yard, flag: str, mode: str) -> None:
+    text = f"FROM busybox\nRUN ln -s tmp /to\nCOPY --link {flag} f /to/\nRUN stat -c %a /tmp/f"
+    await yard.build(text, {"f": ""})
+    assert yard.said.strip() == mode
+
+
+def test_a_device_that_buildx_lists_does_not_become_a_pipe(tmp_path: Path) -> None:
+    device = session["Stat"](path="null", mode=files.IS_DEVICE | 0o666)
+    (tmp_path / "tar").write_bytes(files._head(device) + bytes(1024))
+    work.open_archive(str(tmp_path / "tar"), str(tmp_path))
+    assert not os.listdir(tmp_path)

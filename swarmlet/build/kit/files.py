@@ -30,6 +30,7 @@ DIFF_COPY = "/moby.filesync.v1.FileSync/DiffCopy"
 STAT, REQUEST, DATA, FIN, ERROR = range(5)
 #: Go's os.FileMode: what is not a plain file, and its permissions.
 IS_FOLDER, IS_LINK, KINDS, PERMISSIONS = 1 << 31, 1 << 27, 0x8F280000, 0o777
+IS_DEVICE = 1 << 26
 SPECIAL_BITS = ((1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000))
 #: Files that are asked for before their turn, and bytes of one that may wait for it.
 AHEAD_MAX, SMALL_BYTES = 64, 32 * 1024
@@ -199,7 +200,7 @@ def _head(file: Any) -> bytes:
     elif file.mode & IS_LINK:
         entry.type, entry.linkname = tarfile.SYMTYPE, file.linkname
     elif file.mode & KINDS:
-        entry.type = tarfile.FIFOTYPE
+        entry.type = tarfile.CHRTYPE if file.mode & IS_DEVICE else tarfile.FIFOTYPE
     elif file.linkname:
         entry.type, entry.linkname = tarfile.LNKTYPE, file.linkname
     else:
