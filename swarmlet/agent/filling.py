@@ -22,7 +22,12 @@ from swarmlet.agent.standalone.mounting import (
     wait_for_servers,
 )
 from swarmlet.agent.standalone.rootfs import Stored
-from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled, settle
+from swarmlet.agent.standalone.volumefill import (
+    fill_volume,
+    refusing_to_be_filled,
+    settle,
+    with_directory,
+)
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import read_options
 from swarmlet.model import ACCESS, ALL, Mount, MountType
@@ -132,6 +137,7 @@ def _fill(
         view = volumes.folder / VIEW_FOLDER
         view.mkdir(mode=0o700, parents=True, exist_ok=True)
         stored = Stored(layers=spec.root.layers, place=str(view))
+        stored = with_directory(stored, spec.process.cwd, mount.target)
         is_mounted = volumes.is_mounted(data.parent.name)
         with refusing_to_be_filled() if is_mounted else nullcontext():
             fill_volume(stored, mount.target, data, go_on, wish.subpath)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 
@@ -73,3 +75,16 @@ async def test_a_task_is_inspected_committed_and_removed_by_hand() -> None:
                 one["Status"]["ContainerStatus"]["ContainerID"] != container for one in now
             ),
         )
+
+
+async def test_a_task_works_in_a_new_volume_and_is_healthy_again_after_a_pause() -> None:
+    async with swarm(1, 0) as s:
+        run = partial(s.first.run, "swarmlet")
+        place = ("--workdir", "/data/job", "--mount", "source=data,target=/data,readonly")
+        await s.create("web", *place, "--health-cmd", "true", "--health-interval", "50ms")
+        assert (await run("exec", "web", "pwd")).stdout == "/data/job\n"
+        events = partial(run, "events", "--since", "0", "--until", "0s")
+        await eventually(events, until=lambda said: said.stdout.count(": healthy") == 1)
+        await run("pause", "web.1")
+        await run("unpause", "web.1")
+        await eventually(events, until=lambda said: said.stdout.count(": healthy") == 2)

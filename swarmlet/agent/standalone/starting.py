@@ -74,7 +74,12 @@ from swarmlet.agent.standalone.rootfs import (
     Subject,
 )
 from swarmlet.agent.standalone.table import Table
-from swarmlet.agent.standalone.volumefill import fill_volume, refusing_to_be_filled, settle
+from swarmlet.agent.standalone.volumefill import (
+    fill_volume,
+    refusing_to_be_filled,
+    settle,
+    with_directory,
+)
 from swarmlet.agent.standalone.volumes import Volumes, check_name
 from swarmlet.fields.paths import plain_path
 from swarmlet.files.trees import remove_all
@@ -220,9 +225,7 @@ class Starter:
         go_on: Callable[[], None],
     ) -> None:
         view = Stored(layers=layers, place=self._view_place(record))
-        if (directory := plain_path(record.config.directory)).startswith(f"{point.target}/"):
-            # `cp` needs it before the start, which could not make it in a read-only volume.
-            view = replace(view, directory=directory)
+        view = with_directory(view, record.config.directory, point.target)
         is_mounted = self._volumes.is_mounted(point.source)
         with refusing_to_be_filled() if is_mounted else nullcontext():
             fill_volume(view, point.target, self._volumes.data(point.source), go_on, point.subpath)

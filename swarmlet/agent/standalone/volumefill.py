@@ -19,16 +19,19 @@ import threading
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from swarmlet.agent.standalone.rootfs import (
     PATH_DIRECTORY,
     READ_DIRECTORY,
+    Stored,
     View,
     look,
     open_in,
     set_mode,
 )
+from swarmlet.fields.paths import plain_path
 from swarmlet.files.trees import remove_all
 from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
@@ -56,6 +59,16 @@ def refusing_to_be_filled() -> Iterator[None]:
     except OSError as failure:
         if failure.errno not in (errno.EROFS, errno.EACCES, errno.EPERM, errno.EOPNOTSUPP):
             raise
+
+
+def with_directory(view: Stored, directory: str, target: str) -> Stored:
+    """Return *view* with the working *directory*, if that lies in the volume at *target*.
+
+    `cp` needs it before the start, which could not make it in a read-only volume.
+    """
+    directory = plain_path(directory)
+    is_inside = directory.startswith(f"{plain_path(target)}/")
+    return replace(view, directory=directory) if is_inside else view
 
 
 def fill_volume(
