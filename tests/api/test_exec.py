@@ -212,6 +212,7 @@ async def test_calls_refuse_what_cannot_be(api: Api) -> None:
     shown = (await api.call("GET", f"/exec/{id_}/json")).json
     assert (shown["Running"], shown["ExitCode"], shown["OpenStdin"]) == (False, None, True)
     assert shown["ProcessConfig"]["entrypoint"] == "true"
+    assert shown["ProcessConfig"]["user"] == ""
     assert shown["DetachKeys"] == ""
     other = (await api.call("POST", target, {"Cmd": ["true"], "DetachKeys": "ctrl-x,a"})).json["Id"]
     assert (

@@ -102,6 +102,8 @@ async def create_exec(call: Call) -> Answer:
         keys=keys,
         privileged=privileged,
     )
+    if user or own.user.group or own.user.user != User().user:
+        exec_.user = f"{named.user}:{named.group}".removesuffix(":")
     tell(call.node, found, f"exec_create: {' '.join(args)}", execID=exec_.id)
     return json_response({"Id": exec_.id}, 201)
 
@@ -297,7 +299,7 @@ async def inspect_exec(call: Call) -> Answer:
             "entrypoint": process.args[0],
             "arguments": list(process.args[1:]),
             "privileged": exec_.privileged,
-            "user": f"{process.user.user}:{process.user.group}".removesuffix(":"),
+            "user": exec_.user,
         },
         "OpenStdin": exec_.with_stdin,
         "OpenStdout": exec_.outputs[0],

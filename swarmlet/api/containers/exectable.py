@@ -37,6 +37,7 @@ class Exec:
     outputs: tuple[bool, bool] = (True, True)
     keys: bytes = b""  # that detach, if its client has named any
     privileged: bool = False
+    user: str = ""  # if it names one, or its container another than the default
     session: Session | None = None
     pid: int = 0  # stays after its end, as with Docker
     is_starting: bool = False  # its process is being made
