@@ -419,6 +419,7 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
         await b.docker(*third, "ping", "-c", "1", "two")
         said = await b.refused("network", "create", "--subnet", "198.51.100.0/24", "other")
         assert "Pool overlaps" in said
+        assert "198.51.100.0/25 of network lan" in said
         await _networks_share_a_lan_by_their_ranges(b)
         await b.docker("run", "-d", "--name", "both", "busybox", "sleep", "999")
         before = await b.out("exec", "both", "ip", "route")

@@ -217,7 +217,8 @@ class NetworkTable:
             beside = self._subnet_of_ipv6(ipv6.subnet, id_, taken) if ipv6 is not None else None
             subnets = [chosen]
             for one in more:
-                subnets.append(await self._subnet(one.subnet, [*taken, *subnets], is_lan=is_lan))
+                taken[subnets[-1]] = name
+                subnets.append(await self._subnet(one.subnet, taken, is_lan=is_lan))
             every = [*subnets, *([beside] if beside else ())]
             kept = {
                 name: address_in_one(every, address, f"auxiliary address {name}")
@@ -263,11 +264,15 @@ class NetworkTable:
                     f"{other.wire}: {network.wire} cannot be there at the same time"
                 )
 
-    async def _subnet(self, asked: str, beside: Iterable[IPNetwork], *, is_lan: bool) -> IPNetwork:
+    async def _subnet(
+        self, asked: str, beside: Mapping[IPNetwork, str], *, is_lan: bool
+    ) -> IPNetwork:
         """Of a LAN they are the addresses that the host and others have there."""
-        taken = [*beside, self._host.gateway]
+        taken = {**beside, self._host.gateway: DEFAULT_NETWORK}
         cluster = self._host.assignment.all(Kind.NETWORK, NetworkView)
-        taken += [ipaddress.ip_network(s) for v in cluster for s in (v.subnet, *v.more_subnets)]
+        taken |= {
+            ipaddress.ip_network(s): v.name for v in cluster for s in (v.subnet, *v.more_subnets)
+        }
         surroundings = self._host.surroundings
         await surroundings.look_at_networks()
         size = size_in(asked) if ":" not in asked else 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
@@ -32,8 +32,11 @@ def taken_by(networks: Iterable[LocalNetwork], lan_ranges: Iterable[str]) -> dic
     return taken
 
 
-def subnet_beside(asked: str, taken: Collection[IPNetwork]) -> IPNetwork:
-    """The subnet of IPv4 that was *asked* for. Raises Invalid; Forbidden if some is *taken*."""
+def subnet_beside(asked: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
+    """The subnet of IPv4 that was *asked* for; others are *taken* by networks of those names.
+
+    Raises Invalid, Forbidden.
+    """
     try:
         subnet = ipaddress.ip_network(asked)
     except ValueError as exc:
@@ -43,10 +46,11 @@ def subnet_beside(asked: str, taken: Collection[IPNetwork]) -> IPNetwork:
         raise Invalid(f"subnet {asked!r}: {exc}; write for example 172.20.0.0/16") from exc
     if subnet.version != 4:
         raise Invalid(f"subnet {asked} is of IPv6, which needs --ipv6")
-    for other in taken:
+    for other, name in taken.items():
         if other.version == subnet.version and subnet.overlaps(other):
             raise Forbidden(
-                f"Pool overlaps with other one on this address space: {asked} and {other}"
+                f"Pool overlaps with other one on this address space: {asked} and {other} "
+                f"of network {name}"
             )
     return subnet
 
