@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-#: The sysctls of interfaces, some of which the host would set back.
-OF_INTERFACES = "net.ipv4.conf.", "net.ipv6.conf."
+#: Sysctls that the host may set back.
+HEALED = "net.ipv4.conf.", "net.ipv6.conf.", "net.netfilter.nf_conntrack_tcp_be_liberal"
 
 
 class Rights(Protocol):
@@ -27,5 +27,5 @@ def manages_network(container: Rights) -> bool:
     return (
         container.privileged
         or not added.isdisjoint(("NET_ADMIN", "ALL"))
-        or any(name.replace("/", ".").startswith(OF_INTERFACES) for name in container.sysctls)
+        or any(name.replace("/", ".").startswith(HEALED) for name in container.sysctls)
     )

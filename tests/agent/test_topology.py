@@ -306,6 +306,7 @@ def test_an_older_task_without_the_port_is_asked_only_while_no_other_has_it(
         ({"capabilities_add": ("all",)}, True),
         ({"privileged": True}, True),
         ({"sysctls": {"net.ipv4.conf.all.rp_filter": "1"}}, True),
+        ({"sysctls": {"net.netfilter.nf_conntrack_tcp_be_liberal": "0"}}, True),
     ],
 )
 def test_a_task_that_may_change_its_network_is_left_to_it(
