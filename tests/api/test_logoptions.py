@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from swarmlet.api.calls.exchange import Query
-from swarmlet.api.containers.logoptions import _parse_count, parse_log_options, write_entries
+from swarmlet.api.containers.logoptions import (
+    _parse_count,
+    parse_log_options,
+    write_entries,
+    write_query,
+)
 from swarmlet.docker.multiplexing import FrameReader
 
 
@@ -27,3 +32,13 @@ def test_lines_share_a_frame_only_for_a_client_that_asks(asked, frames):
     options = parse_log_options(Query(f"stdout=1&stderr=1&{asked}"))
     entries = [("stdout", "T", [b"a\n", b"b\n"]), ("stderr", "U", [b"c"])]
     assert FrameReader().feed(write_entries(options, entries, {"k": "v"}, terminal=False)) == frames
+
+
+@pytest.mark.parametrize("form", ["1798700000.{}", "2026-12-31T06:53:20.{}Z"])
+@pytest.mark.parametrize("fraction", ["123456000", "123456789", "123456999", "999999999"])
+def test_the_time_of_a_line_means_its_own_microsecond_on_every_node(form, fraction):
+    at = form.format(fraction)
+    here = parse_log_options(Query(f"stdout=1&since={at}&until={at}"))
+    for options in (here, parse_log_options(Query(write_query(here)))):
+        assert f"{options.since_time:%S.%f}" == f"20.{fraction[:6]}"
+        assert options.until_time == options.since_time

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
@@ -49,7 +50,7 @@ def parse_log_options(query: Query) -> LogOptions:
     stdout, stderr = query.flag("stdout"), query.flag("stderr")
     if not (stdout or stderr):
         raise ApiError(400, "Bad parameters: you must choose at least one stream")
-    since, until = (min(max(query.moment(name), 0), LAST_MOMENT) for name in ("since", "until"))
+    since, until = (_parse_moment(query, name) for name in ("since", "until"))
     return LogOptions(
         follow=query.flag("follow"),
         stdout=stdout,
@@ -64,6 +65,14 @@ def parse_log_options(query: Query) -> LogOptions:
         container=query.text("container") if query.has("container") else None,
         piece_bytes=max(_parse_count(query.text("piece")) or READ_BYTES, PIECE_BYTES_MIN),
     )
+
+
+def _parse_moment(query: Query, name: str) -> float:
+    """Cut to the microsecond: rounded up, the time of a line would be later than that line."""
+    moment = query.moment(name)
+    if cut := re.fullmatch(r"(\d+\.\d{6})\d+", query.text(name)):
+        moment = float(cut[1])
+    return min(max(moment, 0), LAST_MOMENT)
 
 
 def _parse_count(text: str) -> int | None:
