@@ -89,6 +89,8 @@ class Loops:
                 if has_check(record):
                     container.health = HealthLog(Health.STARTING)
                 logger.info("local container adopted id=%s name=%s", record.id, record.name)
+            elif _rests_on(container):
+                container.stage = Stage.RESTING
         for id_, damage in damaged.items():
             await self._stand_in(id_, damage)
         for state in list(self._own.supervisor.containers.values()):
@@ -367,15 +369,7 @@ class Loops:
             await self._note_end(container)
             return
         code = end.code if end is not None else container.code
-        follows = after_boot(
-            record.config.restart,
-            code=code if record.wanted else container.code,
-            restarts=record.restarts,
-            was_running=record.wanted,
-            was_started=record.wanted or bool(record.started_at),
-            stopped=record.stopped,
-            auto_remove=record.config.auto_remove,
-        )
+        follows = _after_boot(record, code if record.wanted else container.code)
         if record.wanted:
             at = end.finished_at if end is not None else time.time()
             record = nets.detach(record).changed(
@@ -552,3 +546,23 @@ class Loops:
         container.move(Stage.GONE)
         logger.info("local container removed id=%s name=%s", record.id, record.name)
         self._own.tell(container, "destroy")
+
+
+def _after_boot(record: ContainerRecord, code: int) -> Follows:
+    return after_boot(
+        record.config.restart,
+        code=code,
+        restarts=record.restarts,
+        was_running=record.wanted,
+        was_started=record.wanted or bool(record.started_at),
+        stopped=record.stopped,
+        auto_remove=record.config.auto_remove,
+    )
+
+
+def _rests_on(container: Container) -> bool:
+    """Whether the daemon's start changes nothing for it, so that there is nothing to write."""
+    record, state = container.record, container.state
+    if record.wanted or record.removing or (state and state.status is not Status.EXITED):
+        return False
+    return isinstance(_after_boot(record, container.code), Rest)

@@ -1,0 +1,33 @@
+"""Containers that do not run cost little, however many they are."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarmlet.agent.standalone import recordfiles
+from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.agent.standalone.records import ContainerConfig
+from tests.images.test_cost import count
+from tests.standalone.engines import open_engine
+
+pytestmark = pytest.mark.level4
+
+CONFIG = ContainerConfig(image="busybox", command=("true",), network="none")
+
+
+async def test_what_rests_is_not_written_again_when_it_is_loaded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with open_engine(tmp_path) as (engine, _, _nursery):
+        await engine.create(CONFIG, name="created")
+        ended = await engine.create(CONFIG, name="ended")
+        await engine.start(ended)
+        await ended.wait_until(lambda: ended.rests)
+        written = count(monkeypatch, recordfiles, "keep")
+        await engine.load()
+        for container in engine.containers.values():
+            async with engine.loops.hold(container):
+                assert container.stage is Stage.RESTING
+        assert written.call_count == 0
