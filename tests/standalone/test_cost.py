@@ -31,3 +31,14 @@ async def test_what_rests_is_not_written_again_when_it_is_loaded(
             async with engine.loops.hold(container):
                 assert container.stage is Stage.RESTING
         assert written.call_count == 0
+
+
+async def test_an_image_is_measured_once_for_all_its_containers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with open_engine(tmp_path) as (engine, images, _nursery):
+        made = [await engine.create(CONFIG, name=name) for name in ("one", "two")]
+        measured = count(monkeypatch, images, "summary")
+        one, two = await engine.sizes_of([(container.record, None) for container in made])
+        assert one[1] == two[1] > 0
+        assert measured.call_count == 1

@@ -10,8 +10,10 @@ import logging
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
+
+import trio
 
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
@@ -187,19 +189,24 @@ class Holdings:
             for record, state in containers
         ]
         measured = zip(uppers, await measure_usage(uppers), containers, strict=True)
+        # Each look may wait for the disk.
+        linked = await trio.to_thread.run_sync(lambda: set(filter(has_runtimes_mtab, uppers)))
+        image_size = cache(self._image_size)
         return [
-            (*self._sizes(upper, own, record.image), inodes)
+            (
+                max(0, own - len(MOUNTS)) if upper in linked else own,
+                image_size(record.image),
+                inodes,
+            )
             for upper, (own, inodes), (record, _) in measured
         ]
 
-    def _sizes(self, upper: str, own: int, digest: str) -> tuple[int, int]:
-        if has_runtimes_mtab(upper):
-            own = max(0, own - len(MOUNTS))
+    def _image_size(self, digest: str) -> int:
         try:
             image = self.images.find(Digest(digest))
         except ImageError:
-            return own, 0
-        return own, self.images.summary(image).unpacked_size or image.size
+            return 0
+        return self.images.summary(image).unpacked_size or image.size
 
     def log_path(self, record: ContainerRecord) -> str:
         return str(self.starter.log_path(record))
