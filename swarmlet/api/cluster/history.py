@@ -69,6 +69,12 @@ def rows_of(view: View, tasks: Iterable[Task], *, masked: bool = False) -> Itera
             yield Row(listed, _seen(view, task, mine, masked=masked), task.id)
 
 
+def ids_of(view: View, task: Task) -> list[str]:
+    """The ids of the rows of *task*, which cost much less than the rows."""
+    known = view.observations.get(task.id)
+    return [task.id, *(row_id(end.container) for end in (known.ends if known else ()))]
+
+
 def recent(view: View, rows: Sequence[Row]) -> list[Row]:
     """*rows* without the oldest containers, where more have ended than the history may have."""
     ended = Counter((row.task.service, row.task.place) for row in rows if row.task.outcome)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from swarmlet.api.cluster.history import Row, rows_of
+from swarmlet.api.cluster.history import Row, ids_of, rows_of
 from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.payloads import P, listed
@@ -42,11 +42,14 @@ def find_payload(state: ClusterState, cls: type[P], reference: str) -> P:
 
 def find_row(view: View, reference: str, *, masked: bool = False) -> Row:
     """A task, or one of the containers that it had before."""
-    if (task := view.state.tasks.get(TaskId(reference))) is not None:
-        siblings = (other for other in view.state.tasks.values() if other.service == task.service)
-        tasks = [other for other in siblings if other.place == task.place]
+    every = view.state.tasks.values()
+    if (exact := view.state.tasks.get(TaskId(reference))) is not None:
+        meant = [exact]
     else:
-        tasks = list(view.state.tasks.values())
+        start = reference.rpartition(".")[2]  # a name ends with the id
+        meant = [task for task in every if any(id_.startswith(start) for id_ in ids_of(view, task))]
+    places = {(task.service, task.place) for task in meant}
+    tasks = [task for task in every if (task.service, task.place) in places]
     rows = {row.task.id: row for row in rows_of(view, tasks, masked=masked)}
     services = view.state.services
     return _find(

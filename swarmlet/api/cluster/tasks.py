@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any
 
 from swarmlet.api.calls.call import Call, Route
@@ -22,6 +23,7 @@ from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.masking import mask_template
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, state_name, task_name, write_task
+from swarmlet.api.host.turns import in_turns
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.hosts import faults_by_task
 from swarmlet.manager.view import View
@@ -47,8 +49,10 @@ async def list_tasks(call: Call) -> Answer:
         for task in (*view.state.tasks.values(), *view.unmade_tasks())
         if services is None or task.service in services
     ]
-    listed = recent(view, list(rows_of(view, candidates, masked=call.masked)))
-    rows = [row for row in listed if _matches(row.task, filters, view.state)]
+    made = rows_of(view, candidates, masked=call.masked)
+    listed = recent(view, await in_turns(lambda row: row, made))
+    wanted = await in_turns(lambda row: _matches(row.task, filters, view.state), listed)
+    rows = list(compress(listed, wanted))
     writer = _Writer(view, [row.task for row in rows], masked=call.masked)
     return await json_list_response(map(writer.write, rows))
 
