@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -35,6 +35,8 @@ from swarmlet.waiting import FairTurns
 logger = logging.getLogger(__name__)
 
 RESOLVER_ADDRESS = "127.0.0.11"
+#: Containers that are made at a time, and seconds after which a slow one lets the next begin.
+MAKING_AT_ONCE, MAKING_TURN = 8, 1.0
 
 
 class Making:
@@ -56,6 +58,7 @@ class Making:
         self._choosing = trio.Lock()
         # One thread: with many, the loop would wait for Python's lock behind each of them.
         self._templating = FairTurns(1)
+        self._turns = FairTurns(MAKING_AT_ONCE)
         self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
 
     async def fill_in(self, task: TaskAssignment) -> TaskAssignment:
@@ -129,6 +132,10 @@ class Making:
             filling.users_refused_by, wishes, mounts, self._volumes, self._supervisor.host
         )
         return replace(host, users_refused=await trio.to_thread.run_sync(look))
+
+    async def in_turn(self, task: TaskAssignment, work: Callable[[], Awaitable[None]]) -> None:
+        """Tasks that failed together come back together: no other start waits for them all."""
+        await self._turns.begin(task.service, work, MAKING_TURN)
 
     async def make(
         self, id_: str, task: TaskAssignment, image: UnpackedImage, host: containers.Host

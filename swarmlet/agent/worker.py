@@ -412,7 +412,7 @@ class Worker:
             entry.config = await self._making.make(container, task, image, host)
             entry.container = container
 
-        await self._interruptible(entry, make)
+        await self._interruptible(entry, partial(self._making.in_turn, task, make))
         if entry.container != container:
             return
         entry.progress = replace(entry.progress, phase=Phase.CREATED)

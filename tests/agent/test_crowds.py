@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -11,6 +11,7 @@ from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.endings import ENDING_AT_ONCE, PARTING_AT_ONCE, PARTING_TURN, STOPPING_TURN
 from swarmlet.agent.following import Following
+from swarmlet.agent.making import MAKING_AT_ONCE, MAKING_TURN, Making
 from swarmlet.agent.worker import Worker
 from swarmlet.model import Desired, TaskId
 from swarmlet.waiting import Bell, FairTurns
@@ -111,3 +112,22 @@ def test_an_index_is_applied_when_the_last_sandbox_has_it_though_changes_keep_co
         following.note(index, frozenset(behind))
         applied.append(following.applied)
     assert applied == [1, 1, 1, 2, 2, 4, 7]
+
+
+async def test_containers_are_made_a_few_at_a_time_and_none_waits_for_one_that_hangs(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    host, begun = Host(tmp_path), []
+    ids = [TaskId(f"t{number}") for number in range(3 * MAKING_AT_ONCE)]
+
+    async def make(*_):
+        begun.append(trio.current_time())
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(Making, "make", make)
+    # Its thread would let the clock jump.
+    monkeypatch.setattr(Making, "host_of", AsyncMock(return_value=Mock(users_refused="none")))
+    async with host.daemon(assigned(*ids)):
+        await until(lambda: len(begun) == len(ids))
+    turns = [round((at - begun[0]) / MAKING_TURN) for at in begun]
+    assert turns == sorted([0, 1, 2] * MAKING_AT_ONCE)
