@@ -415,6 +415,10 @@ class HostNetwork:
             topology = replace(topology, redirects=self._six_ports.update(topology, servers))
             crowded, now = self.turns.is_crowded, trio.current_time()
             topology = self._gathering.step(self.topology, topology, now, crowded=crowded)
+            if self.topology is None and self._needs.restarted:
+                # The first look at hundreds of sandboxes takes seconds, and their questions wait.
+                there = {path.name for path in (self._run_dir / NETNS_FOLDER).glob("*")}
+                await self._serve({id_: v for id_, v in views(topology).items() if id_ in there})
             self.topology = topology
             try:
                 await self._reconciler.converge(
@@ -491,11 +495,14 @@ class HostNetwork:
             self._waiting -= 1
 
     async def _serve_names(self, topology: Topology) -> None:
-        """A task must not start before its resolver answers, nor wait for another's that cannot."""
-        # A name is not told before the rules that lead to its virtual IP are there.
+        """A name is not told before the rules that lead to its virtual IP are there."""
         behind = self._reconciler.with_old_rules
-        self._views = views(topology) | {id_: v for id_, v in self._views.items() if id_ in behind}
-        self._resolver.update(self._views)
+        await self._serve(views(topology) | {i: v for i, v in self._views.items() if i in behind})
+
+    async def _serve(self, names: Mapping[SandboxId, NameView]) -> None:
+        """A task must not start before its resolver answers, nor wait for another's that cannot."""
+        self._views = names
+        self._resolver.update(names)
         with trio.move_on_after(RESOLVER_PATIENCE):
             await self._resolver.wait_looked()
 

@@ -200,3 +200,16 @@ async def test_a_sandbox_that_cannot_be_made_holds_up_no_drain_of_others(
         host.assign(Assignment(index=8))
         await trio.sleep(3 * SLOW)
         assert host.applied == 7
+
+
+async def test_a_new_daemon_answers_names_before_it_has_looked_at_the_kernel(
+    tmp_path, monkeypatch, autojump_clock
+):
+    (tmp_path / "netns").mkdir()
+    (tmp_path / "netns/old").touch()
+    told = []
+    monkeypatch.setattr(Names, "update", lambda _, names: told.append(set(names)))
+    monkeypatch.setattr(network, "views", lambda _: dict.fromkeys(("old", "new")))
+    async with slow_host(tmp_path, monkeypatch) as host:
+        await host.wait_attached("new")
+    assert told[:2] == [{"old"}, {"old", "new"}]
