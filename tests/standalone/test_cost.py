@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.api.containers import found
+from swarmlet.api.containers.queries import container_counts
 from tests.images.test_cost import count
 from tests.standalone.engines import open_engine
 
@@ -42,3 +45,13 @@ async def test_an_image_is_measured_once_for_all_its_containers(
         one, two = await engine.sizes_of([(container.record, None) for container in made])
         assert one[1] == two[1] > 0
         assert measured.call_count == 1
+
+
+async def test_ps_and_info_describe_no_stopped_container(tmp_path, monkeypatch):
+    async with open_engine(tmp_path) as (engine, _images, _nursery):
+        await engine.create(CONFIG, name="one")
+        node = Mock(standalone=engine, supervisor=Mock(containers={}), task_containers=dict)
+        described = count(monkeypatch, found, "_by_hand")
+        assert found.all_containers(node, stopped=False) == []
+        assert container_counts(node)["ContainersStopped"] == 1
+        assert described.call_count == 0

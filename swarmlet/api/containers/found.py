@@ -100,16 +100,29 @@ class Found:
         return self.state.seconds_up if self.state is not None else 0.0
 
 
-def all_containers(node: LocalNode) -> list[Found]:
-    """Newest first."""
+def all_containers(node: LocalNode, *, stopped: bool = True) -> list[Found]:
+    """Newest first. Without the *stopped*: those that run, or are about to start again."""
     known = {known.container: known for known in node.task_containers().values()}
-    found = [_by_hand(node, container) for container in node.standalone.containers.values()]
+    found = [
+        _by_hand(node, container)
+        for container in node.standalone.containers.values()
+        if stopped or container.runs or container.phase is Phase.RESTARTING
+    ]
     found += [
         _of_task(node, state, known.get(state.id))
-        for state in node.supervisor.containers.values()
-        if MARK not in state.spec.annotations
+        for state in _states_of_tasks(node)
+        if stopped or state.status.running
     ]
     return sorted(found, key=lambda container: container.created_at, reverse=True)
+
+
+def all_phases(node: LocalNode) -> list[Phase]:
+    by_hand = [container.phase for container in node.standalone.containers.values()]
+    return by_hand + [PHASES[state.status] for state in _states_of_tasks(node)]
+
+
+def _states_of_tasks(node: LocalNode) -> list[ContainerState]:
+    return [one for one in node.supervisor.containers.values() if MARK not in one.spec.annotations]
 
 
 def users_of_images(node: LocalNode) -> dict[Digest, list[Found]]:

@@ -36,7 +36,7 @@ from swarmlet.api.calls.filters import (
     with_pattern,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import Found, all_containers, find_container
+from swarmlet.api.containers.found import Found, all_containers, all_phases, find_container
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     parse_log_options,
@@ -105,11 +105,8 @@ async def list_containers(call: Call) -> Answer:
     edges, ancestors = _Edges(node, filters), _Ancestors(node, filters)
     containers = [
         found
-        for found in all_containers(node)
-        if (wants_all or found.runs or found.status == "restarting")
-        and edges.include(found)
-        and ancestors.include(found)
-        and _matches(node, found, filters)
+        for found in all_containers(node, stopped=wants_all)
+        if edges.include(found) and ancestors.include(found) and _matches(node, found, filters)
     ]
     containers = with_pattern(filters, "name", containers, lambda one: (one.name, f"/{one.name}"))
     around = around_of(node)
@@ -348,7 +345,7 @@ def _asked(options: LogOptions) -> dict[str, Any]:
 
 def container_counts(node: LocalNode) -> dict[str, Any]:
     """Docker's counts of `info`."""
-    states = [found.status for found in all_containers(node)]
+    states = list(map(str, all_phases(node)))
     running, paused = states.count("running"), states.count("paused")
     return {
         "Containers": len(states),
