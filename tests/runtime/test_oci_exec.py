@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 
@@ -97,3 +98,43 @@ def test_run_reads_a_console_that_nobody_had_open(bench: Bench) -> None:
     script = "exec <&- >&- 2>&-; sleep 0.2; echo again > /dev/console"
     folder = bench.bundle(document("sh", "-c", script, terminal=True))
     assert bench.call("run", "-b", str(folder), "c").stdout == "again\n"
+
+
+def test_flags_change_only_what_they_name(bench: Bench) -> None:
+    made = document("sleep", "1000", user={"additionalGids": [7]})
+    bench.call("run", "--detach", "-b", str(bench.bundle(made)), "c")
+    assert bench.call("exec", "-u", "5:6", "-g", "9", "c", "id", "-G").stdout == "6 7 9\n"
+    status = bench.call("exec", "--no-new-privs=false", "c", "cat", "/proc/self/status").stdout
+    assert "NoNewPrivs:\t0" in status
+    file = bench.base / "process.json"
+    file.write_text(json.dumps(document("id", "-u")["process"]))
+    assert bench.call("exec", "-p", str(file), "-u", "5", "c").stdout == "5\n"
+    assert bench.call("exec", "-p", str(file), "--cwd", "/bin", "c", "pwd").stdout == "/bin\n"
+
+
+def test_a_file_without_capabilities_has_the_containers(bench: Bench) -> None:
+    bench.call("run", "--detach", "-b", str(bench.bundle(document("sleep", "1000"))), "c")
+    file = bench.base / "process.json"
+    file.write_text(json.dumps(document("chown", "5", "/dev/shm", capabilities={})["process"]))
+    bench.call("exec", "-p", str(file), "c", code=1)
+    file.write_text(json.dumps({"args": ["/bin/chown", "5", "/dev/shm"], "cwd": "/"}))
+    bench.call("exec", "-p", str(file), "c")
+
+
+def test_no_process_stays_whose_pid_cannot_be_written(bench: Bench) -> None:
+    bench.call("run", "--detach", "-b", str(bench.bundle(document("sleep", "1000"))), "c")
+    bench.call("exec", "-d", "--pid-file", f"{bench.base}/no/pid", "c", "sleep", "1000", code=255)
+    assert json.loads(bench.call("ps", "-f", "json", "c").stdout) == [bench.state("c")["pid"]]
+
+
+def test_a_process_may_wait_for_the_end_of_a_pause(bench: Bench) -> None:
+    bench.call("create", "-b", str(bench.bundle(document("true"))), "c")
+    bench.call("pause", "c")
+    words = ("exec", "--ignore-paused")
+    tracing = bench.call(*words, "--cap", "CAP_SYS_PTRACE", "c", "true", code=255)
+    assert "start it first" in tracing.stderr
+    waiting = subprocess.Popen([*bench.argv, *words, "c", "true"])
+    while len(json.loads(bench.call("ps", "-f", "json", "c").stdout)) < 2:
+        assert waiting.poll() is None
+    bench.call("resume", "c")
+    assert waiting.wait(60) == 0

@@ -17,8 +17,8 @@ class UsageError(ValueError):
 class Options(dict[str, str]):
     """What was given, by the long name; a flag without a value is "true"."""
 
-    def flag(self, name: str) -> bool:
-        value = self.get(name, "false")
+    def flag(self, name: str, default: bool = False) -> bool:
+        value = self.get(name, "true" if default else "false")
         if value not in ("true", "false"):
             raise UsageError(f"--{name}: must be true or false, not {value!r}")
         return value == "true"

@@ -92,7 +92,7 @@ EXEC = {
     "ignore-paused": "ignore-paused",
 }
 #: Flags of exec that are refused where they say something.
-EXEC_UNSUPPORTED = ("process-label", "ignore-paused")
+EXEC_UNSUPPORTED = ("process-label",)
 #: Commands of runc's that are not here.
 UNSUPPORTED = {"checkpoint": "checkpoints", "restore": "checkpoints"}
 #: As Go writes durations.
@@ -377,6 +377,7 @@ def wishes_of(options: Options, on_master: Callable[[int], None] | None = None) 
         listening=listening if is_meant else 0,
         keyring=not options.flag("no-new-keyring"),
         pivot=not options.flag("no-pivot"),
+        ignore_paused=options.flag("ignore-paused"),
         on_master=on_master,
     )
 

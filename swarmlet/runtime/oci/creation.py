@@ -18,7 +18,7 @@ from swarmlet.runtime.child import MASTER, READY
 from swarmlet.runtime.cloning import Newborn, bear, make_namespace, unshare_time
 from swarmlet.runtime.controls import read_if_there, without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
-from swarmlet.runtime.light import suppress
+from swarmlet.runtime.light import signal, suppress
 from swarmlet.runtime.oci import bundleplan
 from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild
 from swarmlet.runtime.oci.config import Config, read_config
@@ -61,6 +61,8 @@ class Wishes:
     listening: int = 0
     keyring: bool = True
     pivot: bool = True
+    #: an exec in a paused container waits for `resume`
+    ignore_paused: bool = False
     #: takes a terminal's master when there is no console socket
     on_master: Callable[[int], None] | None = None
 
@@ -211,7 +213,7 @@ class Maker(Runtime):
         *subgroups* are groups below the container's for it, by controller; "" stands for all.
         """
         record = self.store.read(container_id)
-        status = self.store.status(record)
+        status = self.store.status(record, ignore_paused=wishes.ignore_paused)
         if status not in ("created", "running"):
             text = f"cannot exec in a container that is {status}"
             raise RuntimeFailure(container_id, text)
@@ -250,7 +252,13 @@ class Maker(Runtime):
                 case dict() as failed:
                     raise self._failure(record, failed, [*first, *launch])
         os.close(pidfd)
-        write_pid(wishes.pid_file, child.pid)
+        try:
+            write_pid(wishes.pid_file, child.pid)
+        except OSError:
+            # The caller learns of a failure, and could not find the process to end it.
+            syscalls.pidfd_send_signal(child.pidfd, signal.SIGKILL)
+            os.waitpid(child.pid, 0)
+            raise
         return child
 
 

@@ -1,4 +1,4 @@
-"""The process of an `exec`: a document of its own, or the container's with flags. Pure."""
+"""The process of an `exec`: a document of its own or the container's, with flags. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from swarmlet.fields.reader import Field
 from swarmlet.runtime import defaults
 from swarmlet.runtime.oci.arguments import Options, UsageError
 from swarmlet.runtime.oci.config import Config, read_process
-from swarmlet.runtime.parts import Process, User
+from swarmlet.runtime.parts import Process
 from swarmlet.runtime.validation import validate_process
 from swarmlet.runtime.values import changed
 
@@ -20,18 +20,12 @@ if TYPE_CHECKING:
 def process_of(
     options: Options, args: tuple[str, ...], config: Config, read: Callable[[str], Any]
 ) -> Process:
-    """Return what to run: *args* as the container's own process would, or what a file says."""
-    base = config.process
+    """Return what to run: the process of a file or the container's own, changed by the flags."""
     if "process" in options:
-        if args:
-            raise UsageError("exec: give a command or --process, not both")
-        node = Field(read(options["process"]), "process")
-        process = read_process(node)
-        if base is not None:  # as runc: to say nothing does not free it from these
-            apparmor = node["apparmorProfile"].text("") or base.apparmor
-            process = changed(process, apparmor=apparmor, rlimits=process.rlimits or base.rlimits)
-        return changed(process, terminal=process.terminal or options.flag("tty"))
-    if base is None or not args:
+        base = _of_file(Field(read(options["process"]), "process"), config.process)
+    elif config.process is not None and args:
+        base = changed(config.process, terminal=False)
+    else:
         raise UsageError("exec: give a command, or --process FILE")
     capabilities = base.capabilities
     for name in options.all("cap"):
@@ -43,22 +37,34 @@ def process_of(
     user = base.user
     if "user" in options:
         uid, _, gid = options["user"].partition(":")
-        user = User(user=uid, group=gid or user.group, umask=user.umask)
-    if "additional-gids" in options:
-        user = changed(user, additional_groups=tuple(options.all("additional-gids")))
+        user = changed(user, user=uid, group=gid or user.group)
+    groups = (*user.additional_groups, *options.all("additional-gids"))
     process = changed(
         base,
-        args=args,
+        args=args or base.args,
         env=(*base.env, *options.all("env")),
         cwd=options.get("cwd", base.cwd),
-        user=user,
+        user=changed(user, additional_groups=groups),
         capabilities=capabilities,
-        terminal=options.flag("tty"),
+        terminal=base.terminal or options.flag("tty"),
         apparmor=options.get("apparmor", "") or base.apparmor,
-        no_new_privileges=base.no_new_privileges or options.flag("no-new-privs"),
+        no_new_privileges=options.flag("no-new-privs", base.no_new_privileges),
     )
     validate_process(process)
     return process
+
+
+def _of_file(node: Field, first: Process | None) -> Process:
+    """As runc: what the file does not say of confinement is as for the *first* process."""
+    process = read_process(node)
+    if first is None:
+        return process
+    return changed(
+        process,
+        apparmor=node["apparmorProfile"].text("") or first.apparmor,
+        rlimits=process.rlimits or first.rlimits,
+        capabilities=(process if node["capabilities"].is_given else first).capabilities,
+    )
 
 
 def subgroups_of(options: Options) -> dict[str, str]:

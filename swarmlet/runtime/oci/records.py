@@ -136,7 +136,7 @@ class Store:
         except FileNotFoundError:
             return []
 
-    def status(self, record: Record) -> str:
+    def status(self, record: Record, *, ignore_paused: bool = False) -> str:
         """creating, created, running, paused or stopped (runtime.md, "State")."""
         if not record.pid:
             return "creating"
@@ -146,7 +146,7 @@ class Store:
             return "creating"
         # First: a process that is frozen before the start would never answer it.
         with suppress(OSError), open(f"{record.unified}/cgroup.events") as events:
-            if "frozen 1" in events.read():
+            if "frozen 1" in events.read() and not ignore_paused:
                 return "paused"
         return "created" if os.path.exists(f"{self.folder(record.id)}/{START}") else "running"
 
