@@ -138,3 +138,10 @@ def test_a_process_may_wait_for_the_end_of_a_pause(bench: Bench) -> None:
         assert waiting.poll() is None
     bench.call("resume", "c")
     assert waiting.wait(60) == 0
+
+
+def test_a_terminal_takes_much_input_while_its_output_waits(bench: Bench) -> None:
+    folder = bench.bundle(document("head", "-n", "5000", terminal=True))
+    typed = (b"x" * 99 + b"\n") * 5000
+    done = bench.call("run", "-b", str(folder), "c", stdin=None, input=typed)
+    assert done.stdout.count("x") >= typed.count(b"x")

@@ -49,32 +49,41 @@ def wait(pid: int, pidfd: int, master: int = -1) -> int:
 def relay(master: int, pidfd: int) -> None:
     """Copy between the caller's terminal and *master* until the process has ended."""
     keep_open(master)  # for as long as this process lives
-    poll = select.poll()
-    for fd in (0, master, pidfd):
-        poll.register(fd, select.POLLIN)
+    # A process that waits for its output to be read takes no input, so we must not wait to give it.
+    os.set_blocking(master, False)
+    typed, has_input = b"", True
     while True:
+        poll = select.poll()
+        poll.register(pidfd, select.POLLIN)
+        poll.register(master, select.POLLIN | (select.POLLOUT if typed else 0))
+        if has_input and not typed:
+            poll.register(0, select.POLLIN)
         ready = dict(poll.poll())
-        if master in ready and not _copy(master, 1):
-            return
-        if 0 in ready and not _copy(0, master):
-            poll.unregister(0)
-        # Asked again: its last words may have come between the looks at the two.
-        if pidfd in ready and master not in dict(poll.poll(0)):
-            return
+        try:
+            said = _read(master)
+        except BlockingIOError:
+            if pidfd in ready:  # it had ended before this read, so no more will come
+                return
+        else:
+            if not said:
+                return
+            while said:
+                said = said[os.write(1, said) :]
+        if 0 in ready:
+            typed = _read(0)
+            has_input = bool(typed)
+        if typed:
+            with suppress(BlockingIOError):
+                typed = typed[os.write(master, typed) :]
 
 
-def _copy(source: int, target: int) -> bool:
+def _read(source: int) -> bytes:
     try:
-        data = memoryview(os.read(source, RELAY_BYTES))
+        return os.read(source, RELAY_BYTES)
     except OSError as failure:
         if failure.errno == errno.EIO:  # the last user of a terminal has closed it
-            return False
+            return b""
         raise
-    if not data:
-        return False
-    while data:
-        data = data[os.write(target, data) :]
-    return True
 
 
 def copy_size(source: int, target: int) -> None:
