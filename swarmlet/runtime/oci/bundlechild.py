@@ -21,6 +21,7 @@ import select
 import stat
 import time
 
+from swarmlet.files.memory import memory_file
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import Channel
 from swarmlet.runtime.child import READY, Child
@@ -40,6 +41,8 @@ if TYPE_CHECKING:
 HOOKS = b"hooks"
 #: Bytes of a state that the runtime passes (annotations are the engine's, and may be long).
 STATE_BYTES_MAX = 1 << 18
+#: How much of the end of a hook's output its failure tells.
+OUTPUT_BYTES_MAX = 1024
 
 
 class HookFailure(OSError):
@@ -67,9 +70,9 @@ class BundleChild(Child):
         if not self.state:
             os._exit(EXIT_FAILED)
 
-    def call_hooks(self, kind: str, hooks: list[HookCall]) -> None:
+    def call_hooks(self, kind: str, hooks: list[HookCall], folder: str = ".") -> None:
         for hook in hooks:
-            call_hook(kind, hook, self.state)
+            call_quietly(kind, hook, self.state, folder)
 
     def call_start_hooks(self, hooks: list[HookCall], seccomp: bytes | None) -> None:
         def spawn(path: str, args: Sequence[str], variables: dict[str, str], stdin: int) -> int:
@@ -241,13 +244,36 @@ def copy_folder(source: str, target: str) -> None:
         shutil.copystat(old, new, follow_symlinks=False)
 
 
-def _spawn(path: str, args: Sequence[str], variables: dict[str, str], stdin: int) -> int:
-    actions = [(os.POSIX_SPAWN_DUP2, stdin, 0)]
-    # As runc and crun: a hook that names no variables has ours, and with them a PATH.
-    return os.posix_spawn(path, [*args], variables or os.environ, file_actions=actions)
+def call_quietly(kind: str, hook: HookCall, state: bytes, folder: str) -> None:
+    """Run a *hook* of the host's in *folder*; only its failure tells what it wrote.
+
+    Our own streams are the container's, and engines show their users nothing but the failure.
+    """
+
+    def spawn(path: str, args: Sequence[str], variables: dict[str, str], stdin: int) -> int:
+        actions = [(os.POSIX_SPAWN_DUP2, fd, n) for n, fd in enumerate((stdin, output, output))]
+        # As runc and crun: a hook that names no variables has ours, and with them a PATH.
+        return os.posix_spawn(path, [*args], variables or os.environ, file_actions=actions)
+
+    # No pipe: it could fill up, or break under a daemon that the hook has started.
+    output = memory_file("hook")
+    before = os.open(".", os.O_PATH | os.O_CLOEXEC)
+    try:
+        with suppress(FileNotFoundError):  # a bundle may be removed before its container
+            os.chdir(folder)
+        call_hook(kind, hook, state, spawn)
+    except HookFailure as failure:
+        start = max(0, os.fstat(output).st_size - OUTPUT_BYTES_MAX)
+        if words := os.pread(output, OUTPUT_BYTES_MAX, start).decode(errors="replace").split():
+            failure.strerror = f"{failure.strerror}: {' '.join(words)}"
+        raise
+    finally:
+        os.fchdir(before)
+        os.close(before)
+        os.close(output)
 
 
-def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int] = _spawn) -> None:
+def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int]) -> None:
     """Run *hook* with *state* on its standard input; raise HookFailure unless it exits with 0."""
     path, arguments, environment, seconds = hook
     reader, writer = os.pipe2(os.O_CLOEXEC)
@@ -288,4 +314,4 @@ def _await(kind: str, path: str, pid: int, seconds: float) -> None:
     code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
     if code:
         how = f"exit {code}" if code > 0 else f"killed by signal {-code}"
-        raise HookFailure(errno.EIO, f"{kind} hook {path}: {how}", path)
+        raise HookFailure(errno.ECANCELED, f"{kind} hook {path}: {how}", path)

@@ -230,7 +230,7 @@ def birth(
     steps.append(PlaceTree("root", root))
     steps.append(Synchronize())
     if config.hooks.get("createContainer"):
-        steps.append(CallHooks("createContainer", calls(config.hooks["createContainer"])))
+        steps.append(CallHooks("createContainer", calls(config.hooks["createContainer"]), root))
     if has_own(config):
         steps.append(PivotRoot(root) if pivot else MoveRoot(root))
     else:

@@ -173,7 +173,7 @@ class Maker(Runtime):
                     state = state_of(record, "creating", config.annotations)
                     data = dumps(state).encode()
                     for kind in ("prestart", "createRuntime"):
-                        self._call(record.id, kind, config, data)
+                        self._call(record, kind, config, data)
                     # Only the child's hooks need it, and annotations may be too long for a message.
                     inner = config.hooks.get("createContainer") or config.hooks["startContainer"]
                     child.channel.send(data if inner else b"{}")

@@ -68,22 +68,22 @@ class Runtime:
         if config is not None:
             state = dumps(state_of(record, status, config.annotations)).encode()
             with warning(record.id):
-                self._call(record.id, kind, config, state)
+                self._call(record, kind, config, state)
 
-    def _call(self, container_id: str, kind: str, config: Config, state: bytes) -> None:
+    def _call(self, record: Record, kind: str, config: Config, state: bytes) -> None:
         from swarmlet.runtime.oci import bundleplan
-        from swarmlet.runtime.oci.bundlechild import HookFailure, call_hook
+        from swarmlet.runtime.oci.bundlechild import HookFailure, call_quietly
 
         first: HookFailure | None = None
         for call in bundleplan.calls(config.hooks.get(kind, ())):
             try:
-                call_hook(kind, call, state)
+                call_quietly(kind, call, state, record.bundle)
             except HookFailure as failure:
                 first = first or failure
                 if kind not in ("poststart", "poststop"):  # runtime.md of VERSION, Lifecycle
                     break
         if first is not None:
-            raise RuntimeFailure(container_id, first.strerror or str(first))
+            raise RuntimeFailure(record.id, first.strerror or str(first))
 
     # Life.
 

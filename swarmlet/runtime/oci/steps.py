@@ -22,6 +22,7 @@ class CallHooks:
 
     kind: str
     hooks: tuple[HookCall, ...]
+    folder: str = "."  # their working directory
 
 
 @value

@@ -1,0 +1,48 @@
+"""Where the hooks of a bundle run and what becomes of their output, on the real kernel."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.runtime.bundles import IDS, Bench, document
+
+pytestmark = pytest.mark.level4
+
+
+def shell(script: str) -> list[dict[str, object]]:
+    return [{"path": "/bin/sh", "args": ["sh", "-c", script]}]
+
+
+@pytest.mark.parametrize("users", [False, True])
+def test_hooks_run_in_the_bundle_or_the_root_and_stay_out_of_the_log(
+    bench: Bench, users: bool
+) -> None:
+    (bench.rootfs / "mark").touch()
+    made = document("echo", "mine")
+    if users:
+        made["linux"]["namespaces"].append({"type": "user"})
+        made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+    made["hooks"] = dict.fromkeys(("prestart", "poststart", "poststop"), shell("ls config.json"))
+    made["hooks"]["createContainer"] = shell("ls mark >&2")
+    done = bench.call("run", "--pid-file=pid", "-b", str(bench.bundle(made)), "c", cwd=bench.base)
+    assert (done.stdout, done.stderr) == ("mine\n", "")
+    assert (bench.base / "pid").exists(), "the caller's paths count from the caller's folder"
+
+
+@pytest.mark.parametrize("kind", ["createRuntime", "createContainer"])
+def test_the_engine_learns_why_a_hook_failed(bench: Bench, kind: str) -> None:
+    made = document("true")
+    made["hooks"] = {kind: shell("seq 50000; echo no driver >&2; exit 3")}
+    log = bench.base / "log"
+    bench.call("--log", str(log), "run", "-b", str(bench.bundle(made)), "c", code=1)
+    assert log.read_text().endswith('50000 no driver"\n')
+
+
+def test_the_last_hook_runs_without_its_bundle(bench: Bench) -> None:
+    made = document("true")
+    made["hooks"] = {"poststop": shell(f"touch {bench.base}/ran")}
+    folder = bench.bundle(made)
+    bench.call("create", "-b", str(folder), "c")
+    folder.rename(bench.base / "gone")
+    bench.call("delete", "c")
+    assert (bench.base / "ran").exists()
