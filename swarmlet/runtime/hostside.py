@@ -140,8 +140,10 @@ def _hold_tree(step: HoldTree) -> int:
             propagation=step.propagation,
             recursive=step.recursive,
         )
-        if step.top_attributes:
-            syscalls.mount_setattr(fd, "", attr_set=step.top_attributes)
+        if step.top_attributes or step.top_cleared:
+            syscalls.mount_setattr(
+                fd, "", attr_set=step.top_attributes, attr_clear=step.top_cleared
+            )
     except BaseException:
         os.close(fd)
         raise

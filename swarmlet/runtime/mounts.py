@@ -90,6 +90,7 @@ class MountPoint:
     # Of bundles:
     path: str = ""  # where it stands in the document
     copy_up: bool = False
+    cleared: int = 0  # flags of the host's mount that a bind loses
     #: how it shows the owners of files; none are shown as they are
     uid_mappings: tuple[IdMapping, ...] = ()
     gid_mappings: tuple[IdMapping, ...] = ()
@@ -118,6 +119,7 @@ def hold(mount: MountPoint) -> HoldTree:
         mount.subpath,
         attributes_of(mount.all_cleared),
         attributes_of(mount.flags),
+        attributes_of(mount.cleared),
     )
 
 

@@ -64,7 +64,7 @@ class MakeHostNode:
 class HoldTree:
     """Keep a detached copy of the mount at *source*: it goes to the child under the name *slot*.
 
-    *attributes* and *cleared* are for all mounts in it, *top_attributes* for the uppermost alone.
+    *attributes* and *cleared* are for all mounts in it, those with *top_* for the uppermost alone.
 
     For a user namespace: only the host can shift the owners of what the child gets. So it is
     taken here, not by the child, and the zygote maps it.
@@ -78,6 +78,7 @@ class HoldTree:
     subpath: str = ""  # what to take of *source*; no link may lead out of it
     cleared: int = 0
     top_attributes: int = 0
+    top_cleared: int = 0
 
 
 @value

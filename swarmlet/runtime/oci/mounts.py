@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmlet.fields.reader import Field
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.mounts import ATTRIBUTES, PROPAGATION, SETS, MountPoint
+from swarmlet.runtime.mounts import ATTRIBUTES, PROPAGATION, SAFE, SETS, MountPoint
 from swarmlet.runtime.overlayfs import completed
 from swarmlet.runtime.parts import IdMapping
 from swarmlet.runtime.validation import MAPPINGS_MAX
@@ -134,6 +134,8 @@ def read_mount(
         all_cleared=below[1],
         propagation=propagation,
         copy_up=copy_up,
+        # Not `rw`: engines write it unasked, and it must not open what the host has read-only.
+        cleared=own[1] & SAFE & ~below[0],
         uid_mappings=own_uids,
         gid_mappings=own_gids,
         maps_below=maps_below,
