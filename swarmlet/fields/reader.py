@@ -159,7 +159,7 @@ class Field:
     def items(self, *, most: int = ENTRIES_MAX) -> list[Field]:
         value = [] if self.value is None else self.of_type(list)
         self._count(value, most)
-        return [Field(v, f"{self.path}[{i}]", self.error) for i, v in enumerate(value)]
+        return [type(self)(v, f"{self.path}[{i}]", self.error) for i, v in enumerate(value)]
 
     def members(self) -> dict[str, Field]:
         """Return the fields of an object whose names mean something, such as labels."""
@@ -178,11 +178,23 @@ class Field:
         return {name: field.text("") for name, field in self.members().items()}
 
     def _inner(self, value: Any, name: str) -> Field:
-        return Field(value, f"{self.path}.{name}" if self.path else name, self.error)
+        return type(self)(value, f"{self.path}.{name}" if self.path else name, self.error)
 
     def _count(self, value: list[Any] | dict[str, Any], most: int) -> None:
         if len(value) > most:
             self.refuse(f"has {len(value)} entries; {most} are allowed")
+
+
+class AnyCase(Field):
+    """A value whose fields, at any depth, may be spelt in any case, as Go reads them."""
+
+    __slots__ = ()
+
+    def __getitem__(self, name: str) -> Field:
+        given = {} if self.value is None else self.of_type(dict)
+        if name not in given:
+            name = next((spelt for spelt in given if spelt.lower() == name.lower()), name)
+        return super().__getitem__(name)
 
 
 class Fields:

@@ -270,3 +270,8 @@ def test_a_bind_may_allow_programs_but_no_writing_that_the_host_forbids(bench: B
     run = [*bench.argv, "run", "-b", str(bench.bundle(made)), "c"]
     said = subprocess.check_output(["unshare", "-m", "sh", "-c", script, source, *run], timeout=60)
     assert b" ro,nosuid,relatime" in said
+
+
+def test_the_state_names_the_root(bench: Bench) -> None:
+    bench.call("create", "-b", str(bench.bundle(document("true"))), "c")
+    assert bench.state("c")["rootfs"] == str(bench.rootfs)

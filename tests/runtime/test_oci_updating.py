@@ -12,6 +12,7 @@ from swarmlet.fields.reader import Field
 from swarmlet.runtime import cgroups
 from swarmlet.runtime.host import Hierarchy, Host
 from swarmlet.runtime.oci.updating import plan_update
+from tests.runtime.bundles import Bench, document
 
 M = 1 << 20
 #: 64 MiB of memory and 32 of swap, and half a CPU in periods of 50 ms.
@@ -96,3 +97,15 @@ def test_what_has_no_limit_gets_none(tmp_path: Path, asked: dict[str, Any], want
 def test_memory_and_swap_together_are_not_less_than_the_memory(tmp_path: Path) -> None:
     with pytest.raises(SpecError, match=r"resources\.memory\.swap: is memory and swap together"):
         changes(tmp_path, V2, {"memory": {"swap": 32 * M}})
+
+
+@pytest.mark.level4
+def test_limits_are_taken_as_they_are_written_for_runc(bench: Bench) -> None:
+    made = document("true")
+    made["linux"]["resources"]["Pids"] = {"Limit": 20}
+    bench.call("create", "-b", str(bench.bundle(made)), "c")
+    (limit,) = (file for group in bench.groups() for file in group.glob("pids.max"))
+    assert limit.read_text() == "20\n"
+    bench.call("update", "-r", "-", "c", stdin=None, input=b'{"PIDs": {"Limit": 30}}')
+    bench.call("update", "--kernel-memory=50M", "--blkio-weight=0", "--cpu-rt-period=0", "c")
+    assert limit.read_text() == "30\n"

@@ -102,9 +102,14 @@ UPDATE = {
     "memory": ("memory", "limit"),
     "memory-reservation": ("memory", "reservation"),
     "memory-swap": ("memory", "swap"),
+    "kernel-memory": ("memory", "kernel"),
+    "kernel-memory-tcp": ("memory", "kernelTCP"),
     "cpu-period": ("cpu", "period"),
     "cpu-quota": ("cpu", "quota"),
     "cpu-share": ("cpu", "shares"),
+    "cpu-rt-period": ("cpu", "realtimePeriod"),
+    "cpu-rt-runtime": ("cpu", "realtimeRuntime"),
+    "blkio-weight": ("blockIO", "weight"),
     "cpuset-cpus": ("cpu", "cpus"),
     "cpuset-mems": ("cpu", "mems"),
     "pids-limit": ("pids", "limit"),
@@ -250,7 +255,7 @@ class Command:
         return 0
 
     def do_update(self, words: list[str]) -> int:
-        from swarmlet.fields.reader import Field
+        from swarmlet.fields.reader import AnyCase
 
         flags = {name: f"{name}=" for name in UPDATE}
         options, container_id = self._one(
@@ -262,7 +267,7 @@ class Command:
         for name, (part, field) in UPDATE.items():
             if name in options:
                 document.setdefault(part, {})[field] = limit_of(options, name)
-        self.runtime.update(container_id, Field(document, "resources"))
+        self.runtime.update(container_id, AnyCase(document, "resources"))
         return 0
 
     def do_events(self, words: list[str]) -> int:
@@ -346,7 +351,7 @@ def limit_of(options: Options, name: str) -> int | str:
     """Return the value of a flag of update: a list of processors, a size, or a number."""
     if name.startswith("cpuset-"):
         return options[name]
-    if not name.startswith("memory") or options[name] in ("", "-1"):
+    if "memory" not in name or options[name] in ("", "-1"):
         return options.number(name, 0)
     from swarmlet.docker.sizes import parse_size
 

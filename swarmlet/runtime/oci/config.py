@@ -7,7 +7,7 @@ and never passed over.
 
 from __future__ import annotations
 
-from swarmlet.fields.reader import Field
+from swarmlet.fields.reader import AnyCase, Field
 from swarmlet.plainjson import dumps
 from swarmlet.runtime import defaults
 from swarmlet.runtime.mounts import PROPAGATION, MountPoint
@@ -133,7 +133,8 @@ def read_config(document: object, bundle: str) -> Config:
     word = propagation.removeprefix("r")
     if propagation and word not in PROPAGATION:
         linux["rootfsPropagation"].refuse(f"there is no {propagation!r}")
-    resources, control_files = read_resources(linux["resources"])
+    limits = AnyCase(linux["resources"].value, "linux.resources")
+    resources, control_files = read_resources(limits)
     check_resources(resources, "linux.resources")
     for name, kind in (("hostname", "uts"), ("domainname", "uts")):
         if top[name].text("") and getattr(namespaces, kind) == "host":
@@ -161,7 +162,7 @@ def read_config(document: object, bundle: str) -> Config:
         resources=resources,
         control_files=control_files,
         devices=tuple(_device(node) for node in linux["devices"].items()),
-        device_rules=tuple(read_rules(linux["resources"]["devices"])),
+        device_rules=tuple(read_rules(limits["devices"])),
         sysctls=sysctls,
         seccomp=_seccomp(linux["seccomp"]),
         masked_paths=_paths(linux["maskedPaths"]),

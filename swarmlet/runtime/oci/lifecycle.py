@@ -106,8 +106,9 @@ class Runtime:
 
     def state(self, container_id: str) -> dict[str, Any]:
         record = self.store.read(container_id)
-        annotations = self.store.document(record).get("annotations") or {}
-        return state_of(record, self.store.status(record), annotations)
+        document = self.store.document(record)
+        state = state_of(record, self.store.status(record), document.get("annotations") or {})
+        return state | {"rootfs": os.path.join(record.bundle, document["root"]["path"])}
 
     def kill(self, container_id: str, number: int, *, everything: bool = False) -> None:
         record = self.store.read(container_id)
