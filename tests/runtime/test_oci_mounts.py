@@ -260,13 +260,14 @@ def test_a_container_is_not_in_its_callers_unit_of_systemd(bench: Bench) -> None
     assert bench.groups() == []
 
 
-def test_a_bind_may_allow_programs_but_no_writing_that_the_host_forbids(bench: Bench) -> None:
+def test_a_bind_may_take_back_flags_of_the_host_but_not_ro(bench: Bench) -> None:
     source = bench.base / "strict"
     source.mkdir()
     made = document("grep", " /data ", "/proc/mounts")
-    options = ["rbind", "rw", "exec"]
+    options = ["rbind", "rw", "exec", "rnorelatime", "rrelatime"]
     made["mounts"].append({"destination": "/data", "source": str(source), "options": options})
-    script = 'mount -t tmpfs none "$0" && mount -o remount,bind,ro,nosuid,noexec "$0" && exec "$@"'
+    flags = "ro,nosuid,noexec,noatime"
+    script = f'mount -t tmpfs none "$0" && mount -o remount,bind,{flags} "$0" && exec "$@"'
     run = [*bench.argv, "run", "-b", str(bench.bundle(made)), "c"]
     said = subprocess.check_output(["unshare", "-m", "sh", "-c", script, source, *run], timeout=60)
     assert b" ro,nosuid,relatime" in said

@@ -29,7 +29,7 @@ CLEARS = {
 #: Options that are also for what is mounted below, as "rro" is for "ro".
 RECURSIVE = frozenset(
     f"r{word}" for words in (SETS, CLEARS) for word, flag in words.items() if flag in ATTRIBUTES
-)
+) | {"rrelatime", "rnorelatime"}
 #: Words that mean nothing here, and harm nothing.
 IGNORED = frozenset({"defaults", "remount", "norro"})
 #: File systems of which a user namespace gets a view of its own, made before the pivot.
@@ -54,6 +54,9 @@ def read_mappings(node: Field) -> tuple[IdMapping, ...]:
 def changed_by(word: str, flags: tuple[int, int]) -> tuple[int, int]:
     """Return the flags that are set and those that are cleared, after one more option."""
     given, cleared = flags
+    if word == "relatime":  # mount_setattr(2) has no bit for it: it is what is left without these
+        others = linux.MS_NOATIME | linux.MS_STRICTATIME
+        given, cleared = given & ~others, cleared | others
     if word in SETS:
         return given | SETS[word], cleared & ~SETS[word]
     return given & ~CLEARS[word], cleared | CLEARS[word]
