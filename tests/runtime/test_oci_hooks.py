@@ -46,3 +46,38 @@ def test_the_last_hook_runs_without_its_bundle(bench: Bench) -> None:
     folder.rename(bench.base / "gone")
     bench.call("delete", "c")
     assert (bench.base / "ran").exists()
+
+
+@pytest.mark.parametrize("how", ["plain", "users", "--no-pivot"])
+def test_hooks_of_the_creation_see_the_mounts_and_add_to_dev(bench: Bench, how: str) -> None:
+    (bench.base / "driver").write_text("535\n")
+    (bench.rootfs / "driver").touch()
+    made = document("cat", "/dev/inner", "/dev/outer")
+    made["mounts"].append(
+        {"destination": "/driver", "type": "bind", "source": f"{bench.base}/driver"}
+    )
+    enter = "nsenter -m -t $(grep -oP '\"pid\": *\\K\\d+')"
+    made["hooks"] = {
+        "prestart": shell(f"{enter} cp {bench.rootfs}/driver {bench.rootfs}/dev/outer"),
+        "createContainer": shell("test $(umask) != 0000 && cp driver dev/inner"),
+    }
+    if how == "users":
+        made["linux"]["namespaces"].append({"type": "user"})
+        made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+        made["hooks"] = {"createContainer": shell("tee dev/inner dev/outer < driver")}
+    flags = [how] if how.startswith("-") else []
+    assert bench.call("run", *flags, "-b", str(bench.bundle(made)), "c").stdout == "535\n535\n"
+
+
+@pytest.mark.parametrize(
+    "link", ["/", "../../../../../../../..", "/proc/self/root", "/proc/self/cwd"]
+)
+def test_with_hooks_no_link_of_the_image_takes_a_mount_to_the_host(bench: Bench, link: str) -> None:
+    (bench.rootfs / "way").symlink_to(link)
+    made = document("test", "-d", f"{bench.base}/made")
+    made["mounts"].append(
+        {"destination": f"/way{bench.base}/made", "type": "tmpfs", "source": "tmpfs"}
+    )
+    made["hooks"] = {"prestart": shell("true")}
+    bench.call("run", "-b", str(bench.bundle(made)), "c")
+    assert not (bench.base / "made").exists()

@@ -23,7 +23,7 @@ import time
 
 from swarmlet.files.memory import memory_file
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.channels import Channel
+from swarmlet.runtime.channels import Channel, pair, recv_fd, send_fds
 from swarmlet.runtime.child import READY, Child
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError
 from swarmlet.runtime.light import suppress
@@ -100,6 +100,27 @@ class BundleChild(Child):
         os.chroot(".")
         self.kernel.chdir("/")
         self.kernel.umask(0)
+
+    def visit_root(self, root: str) -> None:
+        # In a socket: an image's link to /proc/self/fd would lead out by an open descriptor.
+        sender, self._way_back = pair()
+        with sender:
+            for path in "/", ".":
+                fd = self.kernel.open(path, os.O_PATH | os.O_CLOEXEC)
+                send_fds(sender, [path.encode()], [fd])
+                self.kernel.close(fd)
+        self._umask = self.kernel.umask(0)
+        self.change_root(root)
+
+    def leave_root(self) -> None:
+        with self._way_back:
+            root, folder = (recv_fd(self._way_back, 1)[1] for _ in range(2))
+        os.fchdir(root)
+        os.chroot(".")
+        os.fchdir(folder)
+        for fd in root, folder:
+            self.kernel.close(fd)
+        self.kernel.umask(self._umask)
 
     def move_root(self, root: str) -> None:
         self.kernel.chdir(root)

@@ -4,9 +4,8 @@ Pure, as plan.py, whose launch it shares. The root is a folder that the engine m
 are the document's, in its order. They are attached after the pivot, so that no link of the image
 leads out of it: what comes from the host was taken hold of before, as detached trees.
 
-Where we differ from runc: its hooks of the second and third kind find the mounts of config.json
-under the root; here they find the root with what the engine mounted below it, and what they add to
-/dev, /proc or /sys is covered. Nothing that a hook mounts elsewhere is lost.
+Hooks of the creation need the host's files, and those of GPUs the mounts as well. So where there
+are any, the mounts are attached before the pivot, within a chroot.
 """
 
 from __future__ import annotations
@@ -31,11 +30,13 @@ from swarmlet.runtime.oci.steps import (
     EnterBeside,
     EnterMounts,
     HookCall,
+    LeaveRoot,
     MountCopy,
     MountTmpfs,
     MoveRoot,
     Synchronize,
     TellOfSockets,
+    VisitRoot,
 )
 from swarmlet.runtime.parts import DeviceRule, Process
 from swarmlet.runtime.plan import Clone
@@ -228,6 +229,11 @@ def birth(
     if config.mount_namespace.startswith("/"):
         steps.append(EnterMounts(config.mount_namespace))
     steps.append(PlaceTree("root", root))
+    mounts, sealed = _mounts(config, host, groups)
+    early = "prestart", "createRuntime", "createContainer"
+    if has_own(config) and any(config.hooks.get(kind) for kind in early):
+        steps += [VisitRoot(root), *mounts, LeaveRoot()]
+        mounts = []
     steps.append(Synchronize())
     if config.hooks.get("createContainer"):
         steps.append(CallHooks("createContainer", calls(config.hooks["createContainer"]), root))
@@ -236,6 +242,24 @@ def birth(
     else:
         # All that is mounted from now on is below the root's mount, and goes with it.
         steps += [ChangeRoot(root), SetPropagation(linux.MS_REC | linux.MS_PRIVATE)]
+    steps += mounts
+    steps.append(OpenNull())
+    steps += rootfs.terminal(process)
+    steps += rootfs.inner_settings(process, namespaces, config.hostname, config.domainname)
+    # Last, since each would refuse something above.
+    steps += sealed
+    steps += rootfs.hidden(config.masked_paths, config.readonly_paths)
+    if config.propagation and config.propagation != linux.MS_PRIVATE:
+        steps.append(SetPropagation(config.propagation))
+    if config.readonly:
+        steps.append(MakeRootReadonly())
+    steps.append(CheckCommand(process.args, process.env))
+    return steps
+
+
+def _mounts(config: Config, host: Host, groups: Groups) -> tuple[list[Any], list[Any]]:
+    """Return the steps for mounts and devices, and those that make some read-only in the end."""
+    steps: list[Any] = []
     sealed: list[Any] = []
     for mount in config.mounts:
         folder = f"{mount.target.rstrip('/')}/"
@@ -253,18 +277,7 @@ def birth(
     if not any(mount.bind and mount.target.rstrip("/") == "/dev" for mount in config.mounts):
         # Else the bundle brings a /dev of its own.
         steps += rootfs.devices(config.devices, own_users=own_users(config))
-    steps.append(OpenNull())
-    steps += rootfs.terminal(process)
-    steps += rootfs.inner_settings(process, namespaces, config.hostname, config.domainname)
-    # Last, since each would refuse something above.
-    steps += sealed
-    steps += rootfs.hidden(config.masked_paths, config.readonly_paths)
-    if config.propagation and config.propagation != linux.MS_PRIVATE:
-        steps.append(SetPropagation(config.propagation))
-    if config.readonly:
-        steps.append(MakeRootReadonly())
-    steps.append(CheckCommand(process.args, process.env))
-    return steps
+    return steps, sealed
 
 
 def put_in_place(mount: MountPoint, groups: Groups) -> list[Any]:

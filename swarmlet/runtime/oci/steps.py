@@ -92,6 +92,18 @@ class ChangeRoot:
 
 
 @value
+class VisitRoot:
+    """The same, until LeaveRoot."""
+
+    root: str
+
+
+@value
+class LeaveRoot:
+    """Have the root directory, working directory and umask of before VisitRoot again."""
+
+
+@value
 class EnterBeside:
     """Go into the container's namespaces, and to the root directory of the process *pid* there."""
 
