@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 import trio
 
+from swarmlet.api.cluster.services import service_status
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
-from swarmlet.model import NodeState, Outcome, Table, TaskState
+from swarmlet.manager.view import View
+from swarmlet.model import NodeState, Observation, Outcome, ReplicatedJob, Table, TaskState
 from swarmlet.model.validation import MTU_OPTION
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
@@ -131,6 +134,18 @@ async def test_names_ids_and_beginnings_find_a_service(api: Api) -> None:
     state = api.fake.cluster.state
     # The fake's ids differ in their first character only; the empty beginning is not a reference.
     assert len(state.services) == 2
+
+
+async def test_a_task_that_is_listed_as_complete_counts_before_its_end_is_stored(api: Api) -> None:
+    """Else `service ls` says 3/4 right after `create` has seen the job end."""
+    await create(api, Mode={"Replicated": {"Replicas": 1}})
+    state = api.fake.cluster.state
+    (task,) = state.tasks.values()
+    service = state.services[task.service]
+    job = replace(service, spec=replace(service.spec, mode=ReplicatedJob()))
+    seen = Observation(state=TaskState.COMPLETE, at=NOW)
+    view = View(state=state, now=NOW, observations={task.id: seen})
+    assert service_status(job, [task], view)["CompletedTasks"] == 1
 
 
 async def test_status_counts_what_is_wanted_and_up(api: Api) -> None:

@@ -195,7 +195,12 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
     """
     tasks = list(tasks)
     wanted = [t for t in tasks if t.desired <= Desired.RUNNING and t.outcome is None]
-    completed = {t.place for t in tasks if t.spec_version == service.spec_version and t.completed}
+    completed = {
+        task.place
+        for task in (tasks if service.spec.is_job else ())
+        if task.spec_version == service.spec_version
+        and state_of(task, view.status_of(task)) is TaskState.COMPLETE
+    }
     running = {
         (task.slot, task.node if not task.slot else "")
         for task in wanted
@@ -213,7 +218,7 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
     return {
         "RunningTasks": len(running),
         "DesiredTasks": desired,
-        "CompletedTasks": len(completed) if service.spec.is_job else 0,
+        "CompletedTasks": len(completed),
     }
 
 
