@@ -230,6 +230,6 @@ def _flow(found: dict[int, bytes]) -> Flow | None:
 def _asked_and_backend(found: dict[int, bytes]) -> tuple[bytes, bytes]:
     to = attributes(attributes(found[CTA_TUPLE_ORIG])[CTA_TUPLE_IP])
     sender = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_IP])
-    return to.get(CTA_IP_V4_DST) or to[CTA_IP_V6_DST], sender.get(CTA_IP_V4_SRC) or sender[
-        CTA_IP_V6_SRC
-    ]
+    asked = to.get(CTA_IP_V4_DST) or to[CTA_IP_V6_DST]
+    backend = sender.get(CTA_IP_V4_SRC) or sender[CTA_IP_V6_SRC]
+    return asked, backend
