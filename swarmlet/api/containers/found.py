@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import field, replace
 
@@ -102,17 +103,28 @@ class Found:
 
 def all_containers(node: LocalNode, *, stopped: bool = True) -> list[Found]:
     """Newest first. Without the *stopped*: those that run, or are about to start again."""
+    if stopped:
+        return _newest_first(node, node.standalone.containers.values(), _states_of_tasks(node))
+    return _running_and(node, lambda one: one.runs or one.phase is Phase.RESTARTING)
+
+
+def connected_containers(node: LocalNode) -> list[Found]:
+    """Those whose networks are made, newest first."""
+    return _running_and(node, lambda one: one.is_up)
+
+
+def _running_and(node: LocalNode, counts: Callable[[Container], bool]) -> list[Found]:
+    """The tasks' containers that run, and each one by hand that *counts*."""
+    running = (state for state in _states_of_tasks(node) if state.status.running)
+    return _newest_first(node, filter(counts, node.standalone.containers.values()), running)
+
+
+def _newest_first(
+    node: LocalNode, by_hand: Iterable[Container], of_tasks: Iterable[ContainerState]
+) -> list[Found]:
     known = {known.container: known for known in node.task_containers().values()}
-    found = [
-        _by_hand(node, container)
-        for container in node.standalone.containers.values()
-        if stopped or container.runs or container.phase is Phase.RESTARTING
-    ]
-    found += [
-        _of_task(node, state, known.get(state.id))
-        for state in _states_of_tasks(node)
-        if stopped or state.status.running
-    ]
+    found = [_by_hand(node, container) for container in by_hand]
+    found += [_of_task(node, state, known.get(state.id)) for state in of_tasks]
     return sorted(found, key=lambda container: container.created_at, reverse=True)
 
 
@@ -152,8 +164,7 @@ def find_container(node: LocalNode, reference: str) -> Found:
             return _task_of(node, state)
     if named and "." not in name:
         return named[0]  # the names that services give have dots
-    others = [s for id_, s in node.supervisor.containers.items() if id_ not in local]
-    tasks = [s for s in others if MARK not in s.spec.annotations]
+    tasks = _states_of_tasks(node)
     # web.1.ID: several containers of a task differ in the last part.
     alike = [s for s in tasks if _name_of(s).split(".")[:-1] == name.split(".")[:-1]]
     named += [found for s in alike if (found := _task_of(node, s)).name == name]

@@ -68,7 +68,8 @@ async def container_stats(call: Call) -> Answer:
 async def all_stats(call: Call) -> Answer:
     """One reading of each container that runs, with *all* of the others as well."""
     wants_all = call.request.query.flag("all")
-    containers = [found for found in all_containers(call.node) if wants_all or found.runs]
+    candidates = all_containers(call.node, stopped=wants_all)
+    containers = [found for found in candidates if wants_all or found.runs]
     readings = await _read_all(call, containers)
     return json_response(
         [

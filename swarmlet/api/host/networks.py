@@ -40,7 +40,7 @@ from swarmlet.api.calls.filters import (
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
-from swarmlet.api.containers.found import Found, all_containers, find_container
+from swarmlet.api.containers.found import Found, connected_containers, find_container
 from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint
 from swarmlet.api.convert.network import (
@@ -204,9 +204,9 @@ def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[str, An
         return f"{address}/{length_of(address, *subnets)}"
 
     found = {}
-    for container in all_containers(node):
+    for container in connected_containers(node):
         for attachment in container.config.attachments:
-            if attachment.network != network or not container.is_up:
+            if attachment.network != network:
                 continue
             address, mac = attachment.address, attachment.mac
             if network == DEFAULT_NETWORK and not address:
