@@ -9,9 +9,7 @@ from ipaddress import IPv6Address, IPv6Network
 
 from overlay.naming import derived_mac
 from overlay.topology import Attachment, IPAddress, IPNetwork
-
-#: A bridge of Linux has 1,023 ports, and up to three of them are not for containers.
-SANDBOXES_MAX = 1020
+from swarmlet.model.subnets import SANDBOXES_MAX
 
 
 @lru_cache(1)

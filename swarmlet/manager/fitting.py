@@ -31,6 +31,7 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.devices import count_of, has, own_counts
+from swarmlet.model.subnets import SANDBOXES_MAX
 from swarmlet.quickclass import dataclass
 from swarmlet.state import ClusterState
 
@@ -38,6 +39,8 @@ from swarmlet.state import ClusterState
 HostPort: TypeAlias = tuple[int, str]
 #: A service, and the number of its version.
 VersionId: TypeAlias = tuple[ServiceId, int]
+
+BRIDGE_FULL = "too many containers on networks"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +69,7 @@ class Version:
     host_ports: frozenset[HostPort]  # that its spec names
     any_ports: tuple[str, ...]  # protocols of the ports that may be any free one
     devices: Mapping[str, int]  # how many it has for itself, by kind
+    bridge_ports: int  # of its host's bridge: one, if it has a network of its own
 
 
 #: Not a Counter, which runs Python code for each key that it lacks: that is nearly each one here.
@@ -80,6 +84,7 @@ class Load:
     tasks: int = 0
     memory_bytes: int = 0
     nano_cpus: int = 0
+    bridge_ports: int = 0
     services: defaultdict[ServiceId, int] = field(default_factory=_counts)
     versions: defaultdict[VersionId, int] = field(default_factory=_counts)
     failures: defaultdict[VersionId, int] = field(default_factory=_counts)
@@ -92,6 +97,7 @@ class Load:
         reserved = version.template.reserved
         self.memory_bytes += reserved.memory_bytes
         self.nano_cpus += reserved.nano_cpus
+        self.bridge_ports += version.bridge_ports
         self.host_ports |= version.host_ports
         for kind, count in version.devices.items():
             self.devices[count_of(self.known_devices, kind)[0]] += count
@@ -110,6 +116,7 @@ class Load:
             self,
             memory_bytes=self.memory_bytes - version.template.reserved.memory_bytes,
             nano_cpus=self.nano_cpus - version.template.reserved.nano_cpus,
+            bridge_ports=self.bridge_ports - version.bridge_ports,
             services=services,
             host_ports=self.host_ports - version.host_ports,
             devices=devices,
@@ -133,13 +140,13 @@ def any_ports(ports: Iterable[PortConfig]) -> tuple[str, ...]:
     )
 
 
-def takes_nothing(service: Service) -> bool:
-    """Whether a task of its present version leaves all of a node to others: see Load.take()."""
+def is_plain(service: Service) -> bool:
+    """Whether a task of its present version takes only a port of the bridge: see Load.take()."""
     template = service.spec.task
     reserved = template.reserved
     if reserved.memory_bytes or reserved.nano_cpus or host_ports(service.ports):
         return False
-    return not any(container.devices for container in template.containers)
+    return not (template.network_mode or any(one.devices for one in template.containers))
 
 
 def read_version(state: ClusterState, task: Task) -> Version | None:
@@ -169,6 +176,7 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
         host_ports=host_ports(ports),
         any_ports=any_ports(ports),
         devices=own_counts(requests),
+        bridge_ports=0 if template.network_mode else 1,
     )
 
 
@@ -224,4 +232,6 @@ def why_full(load: Load, version: Version) -> str | None:
     most = version.template.placement.max_replicas_per_node
     if most and load.services[version.id[0]] >= most:
         return "max replicas per node"
+    if version.bridge_ports and load.bridge_ports >= SANDBOXES_MAX:
+        return BRIDGE_FULL
     return None

@@ -25,14 +25,15 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.fitting import (
+    BRIDGE_FULL,
     HostPort,
     Load,
     Needs,
     Version,
     VersionId,
     host_ports,
+    is_plain,
     read_version,
-    takes_nothing,
     why_away,
     why_full,
     why_unfit,
@@ -137,23 +138,24 @@ class _Places:
     def count(self, asked: Container[ServiceId]) -> Steps[None]:
         """Add to the nodes what their tasks have of them, before any is placed.
 
-        Only tasks of the services *asked* for can be placed then. Most tasks take nothing of their
+        Only tasks of the services *asked* for can be placed then. Most tasks take little of their
         node: those are just counted, which is several times as fast.
         """
         state, loads = self._view.state, self._loads
         plain = {
             id_: service.spec_version
             for id_, service in state.services.items()
-            if takes_nothing(service)
+            if is_plain(service)
         }
         siblings: list[tuple[ServiceId, NodeId]] = []
         for task, pause in paced(state.tasks.values()):
             yield from pause
-            is_plain = plain.get(task.service) == task.spec_version and not task.host_ports
-            if not (is_plain and is_wanted(task)):
+            is_like = plain.get(task.service) == task.spec_version and not task.host_ports
+            if not (is_like and is_wanted(task)):
                 self._count(task)
             elif (load := loads.get(task.node)) is not None:
                 load.tasks += 1
+                load.bridge_ports += 1
                 if task.service in asked:
                     siblings.append((task.service, task.node))
         for ((service, node), count), pause in paced(Counter(siblings).items()):
@@ -222,7 +224,8 @@ class _Places:
             if reason is None:
                 load.take(version)
                 return self.settle(task, load, version)
-            if last.outcome is not None or is_wanted(last):  # else its room is about to be free
+            is_soon_free = last.outcome is None and not is_wanted(last)
+            if not is_soon_free and reason != BRIDGE_FULL:  # any container's end makes room there
                 return None
         return f"waits for its node {load.node.facts.hostname} ({reason})"
 

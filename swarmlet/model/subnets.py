@@ -12,6 +12,10 @@ from swarmlet.numerals import is_number
 
 IPNetwork: TypeAlias = IPv4Network | IPv6Network
 
+#: Containers with a network on one host. A bridge of Linux has 1,023 ports, and up to three of them
+#: are not for containers.
+SANDBOXES_MAX = 1020
+
 
 def free_subnet(pool: IPNetwork, length: int, taken: Iterable[IPNetwork]) -> IPNetwork | None:
     """Return the first subnet of *pool* with the prefix *length* that overlaps none of *taken*.

@@ -13,6 +13,7 @@ from swarmlet.model import (
     EndpointSpec,
     NetworkAttachment,
     NodeId,
+    OfflinePolicy,
     Placement,
     PortConfig,
     Protocol,
@@ -20,6 +21,7 @@ from swarmlet.model import (
     ServiceId,
     UpdateConfig,
     UpdateOrder,
+    UpdatePhase,
 )
 from swarmlet.session import HostView
 from swarmlet.state import SCHEMA
@@ -174,3 +176,45 @@ def test_tasks_go_where_their_devices_are_and_share_none_of_their_own() -> None:
     assert text == (
         "no suitable node (insufficient nvidia.com/gpu on 2 nodes, no device gpu:1 on 1 node)"
     )
+
+
+@pytest.fixture
+def small_bridges(monkeypatch) -> None:
+    monkeypatch.setattr("swarmlet.manager.fitting.SANDBOXES_MAX", 3)
+
+
+@pytest.mark.usefixtures("small_bridges")
+def test_tasks_wait_while_the_bridges_of_all_hosts_are_full() -> None:
+    world = World(1)
+    on_host = with_task(service_spec("first"), networks=(NetworkAttachment(target=HOST_NETWORK),))
+    world.add_service(on_host)
+    world.tick(5)
+    web = world.add_service(service_spec(replicas=4))
+    world.tick(5)
+    world.add_service(dataclasses.replace(on_host, name="last"))
+    world.tick(5)
+    assert len(world.running()) == 9
+    text = "no suitable node (too many containers on networks on 1 node)"
+    assert list(world.explanations.values()) == [text]
+    world.update(web, service_spec(replicas=4, image="busybox:2"))
+    world.tick(60)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    assert world.images(web) == ["busybox:2"] * 3
+    world.add_node("n2")
+    world.tick(5)
+    assert world.nodes_of(web) == ["n1", "n1", "n1", "n2"]
+
+
+@pytest.mark.usefixtures("small_bridges")
+def test_a_pinned_task_does_not_leave_its_data_for_a_full_bridge() -> None:
+    world = World(1)
+    config = UpdateConfig(order=UpdateOrder.START_FIRST)
+    spec = dataclasses.replace(service_spec(), offline=OfflinePolicy.PIN, update=config)
+    web = world.add_service(spec)
+    world.tick(5)
+    world.add_node("n2")
+    world.update(web, with_task(spec, force_update=1))
+    world.tick(20)
+    assert world.nodes_of(web) == ["n1"] * 3
+    text = "waits for its node n1 (too many containers on networks)"
+    assert list(world.explanations.values()) == [text]
