@@ -17,7 +17,7 @@ The life of a task
     6. It ends. reaper.py puts how it ended into the log, once, and the orchestrator sees an empty
        slot. When the history is long enough, the reaper forgets the oldest.
     updater.py does the same a few places at a time when a service gets another version, and goes
-    back by itself if the new tasks fail.
+    back by itself if the new tasks fail, or take their hosts down (outages.py).
 
 The life of a node's death
     Its session breaks, or gossip suspects it: liveness.py asks for a confirmation. The leader and

@@ -23,12 +23,14 @@ from swarmlet.manager.decisions import (
     paced,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
+from swarmlet.manager.outages import NOTICED_WITHIN, taken_down
 from swarmlet.manager.placement import may_keep
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     HOST_NETWORK,
     Availability,
+    Connection,
     Desired,
     FailureAction,
     Global,
@@ -77,14 +79,17 @@ def advance(
     config = service.spec.rollback if rolling_back else service.spec.update
     order = order_of(service, config)
     away = yield from _slots_away(view, service, tasks)
-    places = yield from _places(view, service, [t for t in tasks if t.slot not in away], config)
+    by_place = yield from _places(view, service, [t for t in tasks if t.slot not in away], config)
+    places = [by_place[key] for key in sorted(by_place)]
+    failures = yield from taken_down(view, service, tasks, config.monitor, order)
+    count = len(places) + sum(key not in by_place for key in failures)
+    failures |= {key: place.failed for key, place in by_place.items() if place.failed}
+    too_many = len(failures) > config.max_failure_ratio * count
+    if too_many and config.failure_action is not FailureAction.CONTINUE:
+        return _on_failure(service, config, failures[min(failures)])
     if away and not places:
         return Decisions()  # the new version has not been tried anywhere
     decisions = Decisions()
-    failures = [place.failed for place in places if place.failed]
-    too_many = len(failures) > config.max_failure_ratio * len(places)
-    if too_many and config.failure_action is not FailureAction.CONTINUE:
-        return _on_failure(service, config, failures[0])
     for place, pause in paced(places):
         yield from pause
         if not place.new and _may_stay(view, service, place.old):
@@ -267,7 +272,7 @@ def _may_stay(view: View, service: Service, old: list[Task]) -> bool:
 
 def _places(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> Steps[list[_PlaceUnderUpdate]]:
+) -> Steps[dict[tuple[int, NodeId], _PlaceUnderUpdate]]:
     if isinstance(service.spec.mode, Global):
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
@@ -280,7 +285,7 @@ def _places(
             continue
         place = by_place.setdefault(task.place, _PlaceUnderUpdate([], []))
         (place.new if is_current(service, task) else place.old).append(task)
-    return [by_place[key] for key in sorted(by_place)]
+    return by_place
 
 
 def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[int]]:
@@ -310,9 +315,14 @@ def _takes_tasks(view: View, id_: NodeId) -> bool:
 
 
 def _good_at(view: View, new: list[Task], monitor: float) -> float | None:
-    """When one of *new* has been, or will have been, ready long enough; None if none is ready."""
+    """When one of *new* has been, or will have been, ready long enough; None if none is ready.
+
+    One whose node has fallen silent is watched for longer: the host may have crashed under it.
+    """
     times = [
-        view.ready_since[task.id] + monitor
+        view.ready_since[task.id]
+        + monitor
+        + (NOTICED_WITHIN if view.connections.get(task.node) is Connection.DISCONNECTED else 0.0)
         for task in new
         if task.id in view.ready_since and view.is_ready(task)
     ]

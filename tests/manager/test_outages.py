@@ -1,0 +1,118 @@
+"""Updates under which hosts go down and stay down: by the new version, or by chance."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Any
+
+import pytest
+
+from swarmlet.model import (
+    Desired,
+    FailureAction,
+    Global,
+    NodeId,
+    OfflinePolicy,
+    Replicated,
+    UpdateOrder,
+    UpdatePhase,
+)
+from tests.manager.test_update_places import started, update
+from tests.manager.test_updater import rolling
+from tests.manager.world import World
+
+
+def crash(
+    world: World,
+    seconds: int = 80,
+    *,
+    after: int = 3,
+    noticed: int = 4,
+    only: Container[str] | None = None,
+    elects: bool = False,
+) -> None:
+    """Hosts fall silent *after* so many seconds with version 2, and are *noticed* later."""
+    began: dict[NodeId, float] = {}
+    for _ in range(seconds):
+        world.tick()
+        for task in world.state.tasks.values():
+            is_new = task.spec_version == 2 and task.desired is Desired.RUNNING
+            if (
+                is_new
+                and task.node not in {"", *world.silent}
+                and (only is None or task.node in only)
+            ):
+                began.setdefault(task.node, world.now)
+        for node, at in began.items():
+            if world.now == at + after:
+                world.silent.add(node)
+                if elects:
+                    world.change_leader()
+            if world.now == at + after + noticed:
+                world.lose(node)
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+@pytest.mark.parametrize(
+    "how", [{"after": 0}, {"after": 2}, {"after": 2, "noticed": 30}, {"after": 2, "elects": True}]
+)
+@pytest.mark.parametrize(
+    "fields", [{"mode": Global()}, {"mode": Replicated(6), "offline": OfflinePolicy.PIN}]
+)
+def test_an_update_pauses_when_it_has_taken_two_hosts_down(order, how, fields) -> None:
+    world = World(6)
+    web = started(world, update=rolling(order=order), **fields)
+    update(world, web)
+    crash(world, **how)
+    assert world.phase(web) is UpdatePhase.PAUSED
+    assert len(world.silent) == 2
+    assert ", ".join(sorted(world.silent)) in str(world.state.services[web].update)
+    world.update(web, world.state.services[web].spec)
+    world.tick(40)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+@pytest.mark.parametrize("mode", [Global(), Replicated(3)])
+def test_hosts_that_are_back_after_the_rollback_get_the_old_version(mode: Any) -> None:
+    world = World(6)
+    web = started(world, mode=mode, update=rolling(failure_action=FailureAction.ROLLBACK))
+    before = world.images(web)
+    update(world, web)
+    crash(world, after=2)
+    assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
+    assert len(world.silent) <= 3
+    for node in sorted(world.silent):
+        world.find_again(node)
+    world.tick(20)
+    assert world.images(web) == before
+
+
+@pytest.mark.parametrize(
+    ("nodes", "config", "how"),
+    [
+        (3, {}, {"only": {"n1"}}),
+        (20, {"parallelism": 10}, {"only": {"n1", "n9"}, "after": 1}),
+        (6, {"max_failure_ratio": 0.4}, {"only": {"n1", "n2"}}),
+        (3, {"failure_action": FailureAction.CONTINUE}, {"only": {"n1", "n2"}}),
+        (4, {"delay": 100}, {"only": {"n1", "n2"}, "after": 140, "seconds": 450}),
+    ],
+    ids=["one", "few of many", "allowed", "continue", "much later"],
+)
+def test_an_update_goes_on_without_some_hosts(nodes, config, how) -> None:
+    world = World(nodes)
+    web = started(world, mode=Global(), update=rolling(**config))
+    update(world, web)
+    crash(world, **how)
+    assert world.silent == how["only"]
+    assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+def test_hosts_that_were_gone_before_their_turn_do_not_count() -> None:
+    world = World(4)
+    web = started(world, mode=Global(), update=rolling(parallelism=2))
+    update(world, web)
+    world.look()
+    world.lose("n1")
+    world.lose("n2")
+    world.tick(30)
+    assert world.phase(web) is UpdatePhase.COMPLETED
