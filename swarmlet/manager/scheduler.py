@@ -8,12 +8,12 @@ user reads in `service ps`.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import TypeAlias
 
-from swarmlet.manager.candidates import FAILURES_WINDOW, Candidates, Pool
+from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool
 from swarmlet.manager.decisions import (
     Attempt,
     Connect,
@@ -55,6 +55,11 @@ from swarmlet.model import (
 HOST_PORT_CHOICE = range(32_768, 61_000)
 #: Tasks that are placed in one step. The first with some needs costs a look at every node.
 PLACED_A_STEP = 10
+#: After so many failed tasks a slot shuns every node where a recent one failed. FAILURES_MAX alone
+#: may never be reached: the waits between tries grow, and the history is short.
+TRIES_BEFORE_MOVING = 3
+#: Seconds for which a task is recent after it was made.
+STREAK_WINDOW = 3600.0
 
 #: Decisions, and why the other tasks have no place.
 Placements: TypeAlias = tuple[Decisions, dict[TaskId, str]]
@@ -72,7 +77,7 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     waiting = [task for task in view.state.tasks.values() if not task.node and is_wanted(task)]
     if not waiting:
         return decisions, explanations
-    places = _Places(view)
+    places = _Places(view, waiting)
     services = view.state.services
     pinned: dict[tuple[ServiceId, int], list[Task]] = {
         (task.service, task.slot): [] for task in waiting if is_pinned(services.get(task.service))
@@ -120,8 +125,14 @@ def connect_nodes(view: View, _: Attempt = straight) -> Decisions:
 class _Places:
     """The nodes with what is on them, while tasks are placed one after the other."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, waiting: Iterable[Task] = ()) -> None:
         self._view = view
+        #: The slots that are to try other nodes.
+        self._failing = {
+            ((task.service, task.spec_version), task.slot)
+            for task in waiting
+            if task.attempt >= TRIES_BEFORE_MOVING
+        }
         self._versions: dict[VersionId, Version | None] = {}
         self._candidates: dict[ServiceId, Candidates] = {}
         self._pools: dict[Needs, Pool] = {}
@@ -177,11 +188,12 @@ class _Places:
                     self._used[task.service].add(task.node)
             if task.host_ports:
                 load.host_ports |= host_ports(self._view.state.ports_of(task))
-        elif (
-            task.outcome.state in (TaskState.FAILED, TaskState.REJECTED)
-            and self._view.now - task.updated_at < FAILURES_WINDOW
-        ):
-            load.failures[task.service, task.spec_version] += 1
+        elif task.outcome.state in (TaskState.FAILED, TaskState.REJECTED):
+            now, id_ = self._view.now, (task.service, task.spec_version)
+            if (id_, task.slot) in self._failing and now - task.created_at < STREAK_WINDOW:
+                load.failures[id_] += FAILURES_MAX
+            elif now - task.updated_at < FAILURES_WINDOW:
+                load.failures[id_] += 1
 
     def candidates_for(self, task: Task) -> Candidates | None:
         """The nodes for *task*; None if its service is gone."""

@@ -8,6 +8,7 @@ import pytest
 
 from swarmlet.model import (
     HOST_NETWORK,
+    ClusterSpec,
     Companion,
     ContainerTemplate,
     EndpointSpec,
@@ -19,6 +20,7 @@ from swarmlet.model import (
     Protocol,
     PublishMode,
     ServiceId,
+    TaskState,
     UpdateConfig,
     UpdateOrder,
     UpdatePhase,
@@ -218,3 +220,26 @@ def test_a_pinned_task_does_not_leave_its_data_for_a_full_bridge() -> None:
     assert world.nodes_of(web) == ["n1"] * 3
     text = "waits for its node n1 (too many containers on networks)"
     assert list(world.explanations.values()) == [text]
+
+
+@pytest.mark.parametrize(
+    ("faulty", "history", "lasts", "end"),
+    [
+        (3, 5, 0, TaskState.REJECTED),
+        (1, 1, 0, TaskState.REJECTED),
+        (2, 5, 100, TaskState.FAILED),
+    ],
+    ids=["several nodes", "short history", "slow failures"],
+)
+def test_a_task_that_fails_again_and_again_finds_the_sound_node(faulty, history, lasts, end):
+    world = World(faulty + 1)
+    assert world.state.cluster
+    world.write(dataclasses.replace(world.state.cluster, spec=ClusterSpec(task_history=history)))
+    sound = max(world.state.nodes)
+    web = world.add_service(service_spec(replicas=1))
+    for _ in range(900):
+        world.tick()
+        for task in world.tasks(web):
+            if task.node != sound and world.now >= task.created_at + lasts:
+                world.observe(task.id, end)
+    assert world.nodes_of(web) == [sound]
