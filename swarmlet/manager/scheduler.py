@@ -89,7 +89,15 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     homes = {slot: last for slot, tasks in pinned.items() if (last := last_at_home(tasks))}
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there.
-    waiting.sort(key=lambda t: ((t.service, t.slot) not in homes, t.created_at, t.service, t.id))
+    waiting.sort(
+        key=lambda t: (
+            (t.service, t.slot) not in homes,
+            not t.only_node,
+            t.created_at,
+            t.service,
+            t.id,
+        )
+    )
     for number, task in enumerate(waiting, 1):
         if number % PLACED_A_STEP == 0:
             yield

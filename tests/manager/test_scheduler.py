@@ -12,6 +12,7 @@ from swarmlet.model import (
     Companion,
     ContainerTemplate,
     EndpointSpec,
+    Global,
     NetworkAttachment,
     NodeId,
     OfflinePolicy,
@@ -19,6 +20,7 @@ from swarmlet.model import (
     PortConfig,
     Protocol,
     PublishMode,
+    Resources,
     ServiceId,
     TaskState,
     UpdateConfig,
@@ -243,3 +245,15 @@ def test_a_task_that_fails_again_and_again_finds_the_sound_node(faulty, history,
             if task.node != sound and world.now >= task.created_at + lasts:
                 world.observe(task.id, end)
     assert world.nodes_of(web) == [sound]
+
+
+def test_a_global_service_gets_its_room_on_a_new_node_before_replicas_that_wait() -> None:
+    world = World(1)
+    spec = with_task(service_spec(), reservations=Resources(memory_bytes=400 << 20))
+    watch = world.add_service(dataclasses.replace(spec, name="watch", mode=Global()))
+    world.tick(5)
+    web = world.add_service(spec)
+    world.tick(5)
+    world.add_node("n2")
+    world.tick(5)
+    assert world.nodes_of(watch) == world.nodes_of(web) == ["n1", "n2"]
