@@ -201,20 +201,26 @@ def _stays(nodes: Mapping[NodeId, Node], service: Service, task: Task) -> bool:
 
 
 def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[list[int]]:
-    """The slots to give up: first those that do not run, then the fullest nodes' highest."""
+    """The slots to give up: those without a node, those that do not serve, then the others.
+
+    Of each kind the highest on the fullest nodes go first.
+    """
     count = len(slots) - replicas
     if count <= 0:
         return []
+    unplaced: dict[NodeId, list[int]] = {}
     idle: dict[NodeId, list[int]] = {}
     serving: dict[NodeId, list[int]] = {}
+    load: dict[NodeId, int] = {}
     for slot, pause in paced(sorted(slots)):
         yield from pause
-        task = next(filter(is_wanted, slots[slot]), None)
-        group = serving if task is not None and view.is_ready(task) else idle
-        group.setdefault(task.node if task is not None else NodeId(""), []).append(slot)
-    load = {node: len(idle.get(node, ())) + len(serving.get(node, ())) for node in idle | serving}
+        wanted = ((view.is_ready(task), task.node) for task in slots[slot] if is_wanted(task))
+        serves, node = max(wanted, default=(False, NodeId("")))
+        group = serving if serves else idle if node else unplaced
+        group.setdefault(node, []).append(slot)
+        load[node] = load.get(node, 0) + 1
     victims: list[int] = []
-    for group in (idle, serving):
+    for group in (unplaced, idle, serving):
         heap = [(-load[node], -mine[-1], node) for node, mine in group.items()]
         heapify(heap)
         while heap and len(victims) < count:

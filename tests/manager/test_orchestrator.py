@@ -398,3 +398,28 @@ def test_a_service_that_is_passed_over_as_settled_needs_nothing(seed: int, monke
             thorough = orchestrator.reconcile(world.view)
         assert (quick, quick.wake_at) == (thorough, thorough.wake_at)
         world.tick(world.rng.randint(0, 6))
+
+
+def test_scaling_down_takes_a_task_without_a_node_before_one_that_starts() -> None:
+    world = World(1, start_ticks=30)
+    placement = Placement(max_replicas_per_node=2)
+    web = world.add_service(with_task(service_spec(replicas=3), placement=placement))
+    world.tick(5)
+    starting = [task for task in world.tasks(web) if task.node]
+    world.update(web, with_task(service_spec(replicas=2), placement=placement))
+    world.tick(5)
+    assert world.tasks(web) == starting
+
+
+def test_scaling_down_keeps_a_slot_that_serves_beside_a_task_that_does_not() -> None:
+    world = World(2)
+    web = world.add_service(service_spec(replicas=2))
+    world.tick(5)
+    first, second = sorted(world.tasks(web), key=lambda task: task.slot)
+    world.lose(second.node)
+    world.tick(3)
+    (successor,) = (task for task in world.running(web) if task.slot == second.slot)
+    world.observe(first.id, TaskState.RUNNING, ready=False)
+    world.update(web, service_spec(replicas=1))
+    world.look()
+    assert world.running(web) == [successor]
