@@ -425,7 +425,7 @@ def _start_again(
         return Decisions()
     attempt = last.attempt + 1
     held = last.updated_at - last.created_at
-    if policy.window and held > policy.window:
+    if policy.window and (held > policy.window or _outlasted_window(policy, ended)):
         attempt = 1  # it held long enough: the count begins again
     if policy.max_attempts and attempt > policy.max_attempts:
         return Decisions()
@@ -438,6 +438,18 @@ def _start_again(
         return decisions
     again = dataclasses.replace(new, desired=Desired.READY, not_before=not_before, attempt=attempt)
     return Decisions([again])
+
+
+def _outlasted_window(policy: RestartPolicy, ended: list[Task]) -> bool:
+    """Whether the restarts are used up, but took longer than the window in which they count.
+
+    Each has the delay that was asked for: by our longer waits a crash loop would never end. The
+    tasks that the history still has stand for all.
+    """
+    if not 0 < policy.max_attempts <= ended[-1].attempt:
+        return False
+    lives = [t.updated_at - max(t.created_at, t.not_before) for t in ended[-policy.max_attempts :]]
+    return (sum(lives) / len(lives) + policy.delay) * policy.max_attempts > policy.window
 
 
 def tried_again_at(view: View, task: Task, siblings: list[Task]) -> float | None:

@@ -423,3 +423,19 @@ def test_scaling_down_keeps_a_slot_that_serves_beside_a_task_that_does_not() -> 
     world.update(web, service_spec(replicas=1))
     world.look()
     assert world.running(web) == [successor]
+
+
+@pytest.mark.parametrize("most", [3, 5])
+@pytest.mark.parametrize(("lasts", "goes_on"), [(1, False), (40, True)])
+def test_only_the_restarts_within_the_window_count(most: int, lasts: int, goes_on: bool) -> None:
+    world = World(1)
+    policy = RestartPolicy(max_attempts=most, window=130.0)
+    web = world.add_service(with_task(service_spec(replicas=1), restart=policy))
+    failures = 0
+    for _ in range(600):
+        world.tick()
+        for task in world.running(web):
+            if world.now >= task.updated_at + lasts:
+                world.fail(task.id)
+                failures += 1
+    assert failures > most + 1 if goes_on else failures == most + 1
