@@ -17,6 +17,7 @@ from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import ClusterSpec, Network, Node, Role, ServiceSpec, TaskTemplate
 from swarmlet.model.attachments import SYSCTLS_OPTION
+from swarmlet.model.validation import VALUE_SIGNS
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 
 #: Levels that a node must have, each with what is said of one that has not.
@@ -66,6 +67,8 @@ IPVLAN_FLAGS = 23
 #: Since when the target of a secret or config may have '..': an older node would not start the
 #: task, and an older leader would refuse each update of the service.
 CLIMBING_TARGETS = 23
+#: Since when a constraint may have brackets and the like: an older leader could not read it.
+CONSTRAINT_SIGNS = 23
 
 
 def next_step(view: View) -> Step:
@@ -110,6 +113,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require(state, COMPANIONS, "tasks of several containers")
     if has_checks(spec.task):
         require(state, CHECKS, "start checks, ready checks, and checks by HTTPS or gRPC")
+    if any(sign in text for text in spec.task.placement.constraints for sign in VALUE_SIGNS):
+        require(state, CONSTRAINT_SIGNS, f"constraints with any of {VALUE_SIGNS}")
     if any(SYSCTLS_OPTION in network.options for network in spec.task.networks):
         require_of_nodes(state, INTERFACE_SYSCTLS, "sysctls of a task's interface")
     if any(":" in port.ip for port in spec.endpoint.ports):

@@ -42,7 +42,7 @@ def is_met(constraint: Constraint, node: Node) -> bool:
     names = [] if value is None else [value]
     if key == "node.platform.arch" and value in MACHINES:
         names.append(MACHINES[value])  # Docker's own example is x86_64
-    pattern = constraint.value.lower()
+    pattern = constraint.value.lower().replace("[", "[[]").replace("?", "[?]")  # only * is special
     matches = any(fnmatch.fnmatchcase(name.lower(), pattern) for name in names)
     return matches is constraint.wanted
 

@@ -83,11 +83,14 @@ IPV6_PREFIX_MAX_OF_SEVERAL = 96
 NAME = re.compile(r"[a-zA-Z0-9](?:(?!\.\.)[-a-zA-Z0-9_.])*(?<=[a-zA-Z0-9])\Z")
 #: An interface of a host (the kernel's dev_valid_name) that needs no quoting in a rule.
 INTERFACE = re.compile(r"(?!\.{1,2}\Z)[A-Za-z0-9_.-]{1,15}\Z")
+#: Signs in the value of a constraint that stand for themselves, though they look like a pattern.
+VALUE_SIGNS = "()[]?^$\\"
+_VALUE = r"\w:.\-+*/" + re.escape(VALUE_SIGNS)
 #: The value has no blanks around it, or is one blank. Each blank can be matched in one way only.
 CONSTRAINT = re.compile(
     r"\s*(node\.(?:id|hostname|role|platform\.os|platform\.arch|ip|labels\.[\w./-]+)"
     r"|engine\.labels\.[\w./-]+)\s*(==|!=)"
-    r"(?:\s*+|[^\S ]*+(?= \s*+\Z))([\w:.\-+*/ ]*[\w:.\-+*/]| )\s*+\Z"
+    rf"(?:\s*+|[^\S ]*+(?= \s*+\Z))([{_VALUE} ]*[{_VALUE}]| )\s*+\Z"
 )
 #: Between conditions of which one is enough.
 EITHER = "||"

@@ -27,6 +27,7 @@ from swarmlet.model import (
     NetworkSpec,
     NodeId,
     NodeSpec,
+    Placement,
     PortConfig,
     Role,
     Table,
@@ -225,3 +226,11 @@ def test_a_manager_that_was_downgraded_does_not_misread_the_state() -> None:
     with pytest.raises(BadMessage, match=f"level {SCHEMA + 1}, not {SCHEMA}"):
         store.apply(1, 0, 1, COMMAND_FORMAT + pack(draft.change()))
     assert store.state == ClusterState()
+
+
+def test_brackets_in_a_constraint_wait_for_the_last_manager() -> None:
+    spec = with_task(service_spec(), placement=Placement(constraints=("node.labels.a==(b)",)))
+    levels.check_service(world_of(SCHEMA, level=SCHEMA).state, spec)
+    older = levels.CONSTRAINT_SIGNS - 1
+    with pytest.raises(ControlError, match="upgrade n2 first"):
+        levels.check_service(world_of(SCHEMA, older, level=older).state, spec)

@@ -7,7 +7,8 @@ import dataclasses
 import pytest
 
 from swarmlet.api.convert.service import read_service_spec
-from swarmlet.model import NodeId
+from swarmlet.model import NodeId, Placement
+from swarmlet.model.validation import check_service
 from tests.manager.world import World, service_spec, with_task
 
 
@@ -43,3 +44,15 @@ def test_tasks_run_only_on_nodes_of_their_platforms(
 def test_tasks_for_a_platform_that_no_node_has_say_so() -> None:
     why = "no suitable node (constraint platform linux/riscv64 on 3 nodes)"
     assert placed({"OS": "linux", "Architecture": "riscv64"}) == (set(), {why})
+
+
+@pytest.mark.parametrize("value", ["Xeon(R) E5", "[ab]", "?", "^a$", "shop\\till"])
+def test_signs_in_the_value_of_a_constraint_stand_for_themselves(value: str) -> None:
+    world = World(2)
+    for node, label in zip(world.state.nodes.values(), ("a", value), strict=True):
+        world.edit_node(node.id, spec=dataclasses.replace(node.spec, labels={"x": label}))
+    spec = with_task(service_spec(), placement=Placement(constraints=(f"node.labels.x=={value}",)))
+    check_service(spec)
+    web = world.add_service(spec)
+    world.tick(5)
+    assert world.nodes_of(web) == ["n2"] * 3
