@@ -53,7 +53,8 @@ class Images:
         if word := _login(request.auth):
             headers = (("X-Registry-Auth", word),)  # type: ignore[assignment]
         name = request.image.image
-        options = {"fromImage": name}
+        # Without a tag or a digest the daemon would pull all tags.
+        options = {"fromImage": name if ":" in name.rpartition("/")[2] else f"{name}:latest"}
         async for line in self._daemon.lines("/images/create", "POST", headers, **options):
             if error := line.get("error"):
                 raise Status(Code.UNKNOWN, error)
@@ -108,7 +109,10 @@ def _login(auth: Any) -> str:
     """X-Registry-Auth of a kubelet's login; "" for none."""
     user, password = auth.username, auth.password
     if auth.auth:
-        user, _, password = base64.b64decode(auth.auth).decode(errors="replace").partition(":")
+        try:
+            user, _, password = base64.b64decode(auth.auth).decode(errors="replace").partition(":")
+        except ValueError:
+            raise Status(Code.INVALID_ARGUMENT, "auth: must be USER:PASSWORD in base64") from None
     words = {
         "username": user,
         "password": password,

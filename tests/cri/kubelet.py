@@ -340,6 +340,9 @@ def main(folder: str, step: str) -> None:
         client.ask("RemoveImage", image=name)
     assert not client.ask("ImageStatus", image=name).HasField("image")
     assert "shop:2" in client.refused("PullImage", image={"image": "localhost:5000/shop:2"})
+    assert "shop:latest" in client.refused("PullImage", image={"image": "localhost:5000/shop"})
+    assert not client.ask("ImageStatus", image=name).HasField("image")
+    assert "base64" in client.refused("PullImage", image=name, auth={"auth": "abc"})
 
 
 if __name__ == "__main__":
