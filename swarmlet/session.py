@@ -212,6 +212,7 @@ class HostView:
     disk_fault: str = ""  # why it takes nothing more: it is full, read-only …
     devices: tuple[str, ...] = ()  # that its vendors' files name, and how many: model/devices.py
     lacks: tuple[str, ...] = ()  # protocols that its kernel does not speak
+    bridge_ports: int = 0  # of SANDBOXES_MAX, those that tasks cannot have
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -39,6 +39,11 @@ def mac_of(address: IPAddress) -> str:
     return derived_mac(str(address))
 
 
+def ports_without_address(gateway: IPNetwork) -> int:
+    """How many ports of the bridge stay unused because *gateway* is small."""
+    return max(0, SANDBOXES_MAX - (gateway.num_addresses - 3))  # its two ends, and the host
+
+
 def give_gateways(
     gateway: IPNetwork, known: Mapping[str, int], wanted: Mapping[str, str]
 ) -> tuple[dict[str, int], dict[str, str]]:

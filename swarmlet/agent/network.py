@@ -304,6 +304,7 @@ class HostNetwork:
         if local != self._needs.local:
             self._needs.local = local
             self.surroundings.containers = local.host_ports
+            self.surroundings.sandboxes = len(local.sandboxes)
             self._wish.ring()
 
     def set_configs(self, configs: Mapping[str, str]) -> None:

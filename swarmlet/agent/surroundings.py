@@ -21,6 +21,7 @@ from overlay.sockets import read_listeners
 from overlay.surroundings import Surrounding, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.agent.disk import disk_fault
+from swarmlet.agent.gateways import ports_without_address
 from swarmlet.agent.listeners import Memory
 from swarmlet.agent.protocols import missing_protocols
 from swarmlet.agent.vendordevices import read_registry
@@ -63,6 +64,7 @@ class Surroundings:
         self._published: frozenset[tuple[str, int]] = frozenset()
         self._programs: dict[int, str] = {}
         self.containers: tuple[HostPort, ...] = ()  # of those run by hand: theirs like a program's
+        self.sandboxes = 0  # how many of those have a network
         self._present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
         self.networks: frozenset[Surrounding] = frozenset()
@@ -192,6 +194,7 @@ class Surroundings:
             disk_fault=self._disk_fault,
             devices=self._devices,
             lacks=self._lacks,
+            bridge_ports=self.sandboxes + ports_without_address(self._gateway),
         )
         if view != self.view:
             self.view = view

@@ -57,6 +57,7 @@ def usable_host(host: HostView) -> HostView:
         disk_fault=host.disk_fault[:TEXT_CHARACTERS_MAX],
         devices=tuple(one for one in host.devices[:DEVICES_MAX] if REQUEST.match(one)),
         lacks=tuple(protocol.value for protocol in Protocol if protocol.value in host.lacks),
+        bridge_ports=max(0, host.bridge_ports),
     )
 
 
@@ -170,6 +171,11 @@ def disk_fault(view: View, node: NodeId) -> str:
 def devices_of(view: View, node: NodeId) -> tuple[str, ...]:
     """What *node* has of vendors' devices."""
     return view.hosts.get(node, _UNTOLD).devices
+
+
+def bridge_ports_of(view: View, node: NodeId) -> int:
+    """The ports of its bridge that containers run by hand have, or that have no address."""
+    return view.hosts.get(node, _UNTOLD).bridge_ports
 
 
 def lacks_protocol(view: View, node: NodeId, protocols: Iterable[str]) -> str:

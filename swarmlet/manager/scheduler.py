@@ -39,7 +39,7 @@ from swarmlet.manager.fitting import (
     why_unfit,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
-from swarmlet.manager.hosts import devices_of, ports_in_use, swarm_ports
+from swarmlet.manager.hosts import bridge_ports_of, devices_of, ports_in_use, swarm_ports
 from swarmlet.manager.placement import may_keep
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
@@ -150,7 +150,11 @@ class _Places:
     @cached_property
     def _loads(self) -> dict[NodeId, Load]:
         return {
-            id_: Load(node, known_devices=devices_of(self._view, id_))
+            id_: Load(
+                node,
+                known_devices=devices_of(self._view, id_),
+                bridge_ports=bridge_ports_of(self._view, id_),
+            )
             for id_, node in sorted(self._view.state.nodes.items())
         }
 

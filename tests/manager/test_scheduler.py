@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
+from ipaddress import ip_network
 
 import pytest
 
+from swarmlet.agent.surroundings import Surroundings
+from swarmlet.manager.hosts import usable_host
 from swarmlet.model import (
     HOST_NETWORK,
     ClusterSpec,
@@ -257,3 +260,14 @@ def test_a_global_service_gets_its_room_on_a_new_node_before_replicas_that_wait(
     world.add_node("n2")
     world.tick(5)
     assert world.nodes_of(watch) == world.nodes_of(web) == ["n1", "n2"]
+
+
+@pytest.mark.parametrize(("subnet", "by_hand"), [("10.9.0.0/20", 1018), ("10.9.0.0/29", 3)])
+async def test_tasks_get_what_a_host_has_left_of_its_bridge(subnet, by_hand, tmp_path) -> None:
+    around = Surroundings(ip_network(subnet), tmp_path)
+    around.sandboxes = by_hand
+    world = World(2)
+    world.hosts[NodeId("n1")] = usable_host(await around.look())
+    web = world.add_service(service_spec(replicas=6))
+    world.tick(5)
+    assert world.nodes_of(web) == ["n1"] * 2 + ["n2"] * 4
