@@ -148,7 +148,8 @@ TABLE = {
         "selinux_options SELinuxOption, 5 run_as_user Int64Value, 12 run_as_group Int64Value, "
         "6 run_as_username string, 7 readonly_rootfs bool, 8 supplemental_groups int64*, 17 "
         "supplemental_groups_policy int32, 11 no_new_privs bool, 13 masked_paths string*, 14 "
-        "readonly_paths string*, 15 seccomp SecurityProfile, 16 apparmor SecurityProfile"
+        "readonly_paths string*, 15 seccomp SecurityProfile, 16 apparmor SecurityProfile, 9 "
+        "apparmor_profile string, 10 seccomp_profile_path string"
     ),
     "LinuxContainerConfig": (
         "1 resources LinuxContainerResources, 2 security_context LinuxContainerSecurityContext"
@@ -160,8 +161,9 @@ TABLE = {
         "1 metadata ContainerMetadata, 2 image ImageSpec, 3 command string*, 4 args string*, "
         "5 working_dir string, 6 envs KeyValue*, 7 mounts Mount*, 8 devices Device*, 9 labels "
         "map:string, 10 annotations map:string, 11 log_path string, 12 stdin bool, 13 "
-        "stdin_once bool, 14 tty bool, 15 linux LinuxContainerConfig"
+        "stdin_once bool, 14 tty bool, 15 linux LinuxContainerConfig, 17 CDI_devices CDIDevice*"
     ),
+    "CDIDevice": "1 name string",
     "CreateContainerRequest": (
         "1 pod_sandbox_id string, 2 config ContainerConfig, 3 sandbox_config PodSandboxConfig"
     ),

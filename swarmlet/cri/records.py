@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import posixpath
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -28,6 +27,7 @@ from swarmlet.cri.messages import (
 )
 from swarmlet.cri.pause import IMAGE
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.numerals import is_number
 
 #: What a container is: `sandbox` or `container`.
@@ -49,6 +49,8 @@ LIMITS = {
     "cpuset_cpus": "CpusetCpus",
     "cpuset_mems": "CpusetMems",
 }
+#: The fields in which older kubelets name a profile, as text.
+OLD_PROFILES = {"seccomp": "seccomp_profile_path", "apparmor": "apparmor_profile"}
 #: Where waits what a container writes faster than it is copied for the kubelet: 200 MB at most.
 LOG = {"Type": "local", "Config": {"max-size": "20m", "max-file": "10"}}
 #: The exit code of a container that could not be started, as containerd gives it.
@@ -71,7 +73,8 @@ def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
     bindings: dict[str, list[dict[str, str]]] = {}
     for port in config.port_mappings:
         if port.host_port and not on_host:
-            key = f"{port.container_port}/{PROTOCOLS[port.protocol]}"
+            protocol = _word_for("port_mappings.protocol", port.protocol, PROTOCOLS)
+            key = f"{port.container_port}/{protocol}"
             binding = {"HostIp": port.host_ip, "HostPort": str(port.host_port)}
             if binding not in bindings.setdefault(key, []):
                 bindings[key].append(binding)
@@ -126,8 +129,8 @@ def write_container(
     own = f"container:{pod}"
     spaces = security.namespace_options
     labels = {KIND: CONTAINER, POD: pod, CONFIG: _pack(config), LOGS: sandbox.log_directory}
-    # Kubernetes lets /data and /data/ both be mounted; the last one is seen.
-    mounts = {posixpath.normpath(mount.container_path): mount for mount in config.mounts}
+    # Kubernetes lets /data, /data/ and data all be mounted; the last one is seen.
+    mounts = {plain_path(f"/{mount.container_path}"): mount for mount in config.mounts}
     host: dict[str, Any] = {
         "NetworkMode": own,
         "LogConfig": LOG,
@@ -138,7 +141,7 @@ def write_container(
             Namespaced.NODE: "host",
             Namespaced.TARGET: f"container:{spaces.target_id}",
         }.get(spaces.pid, ""),
-        "Mounts": [_write_mount(mount) for mount in mounts.values()],
+        "Mounts": [_write_mount(target, mount) for target, mount in mounts.items()],
         "Devices": [
             {
                 "PathOnHost": device.host_path,
@@ -146,6 +149,9 @@ def write_container(
                 "CgroupPermissions": device.permissions,
             }
             for device in config.devices
+        ],
+        "DeviceRequests": [
+            {"Driver": "cdi", "DeviceIDs": [device.name]} for device in config.CDI_devices
         ],
         "Privileged": security.privileged,
         "ReadonlyRootfs": security.readonly_rootfs,
@@ -195,6 +201,8 @@ def write_resources(resources: Any) -> dict[str, Any]:
         limits["MemorySwap"] = -1
     elif memory > 0 and is_number(swap):
         limits["MemorySwap"] = memory + int(swap)
+    elif memory > 0:
+        limits.setdefault("MemorySwap", memory)  # no swap, as with containerd
     return limits
 
 
@@ -207,8 +215,10 @@ def _added(capabilities: Any) -> list[str]:
 
 def _users_of(spaces: Any) -> str:
     """Which ids they are on the host the daemon chooses, in place of the kubelet."""
-    own = spaces.HasField("userns_options") and spaces.userns_options.mode == Namespaced.POD
-    return "private" if own else ""
+    mode = spaces.userns_options.mode if spaces.HasField("userns_options") else Namespaced.NODE
+    if mode not in (Namespaced.POD, Namespaced.NODE):
+        raise SpecError("userns_options.mode", "must be POD or NODE")
+    return "private" if mode == Namespaced.POD else ""
 
 
 def _user_of(security: Any) -> str:
@@ -223,8 +233,18 @@ def _user_of(security: Any) -> str:
 def seccomp_file(config: Any) -> str | None:
     """Return the path of a container's own seccomp profile, if it has one."""
     security = config.linux.security_context
-    is_own = security.seccomp.profile_type == LOCALHOST and not security.privileged
-    return security.seccomp.localhost_ref if is_own else None
+    kind, path = _profile_of(security, "seccomp")
+    return path if kind == LOCALHOST and not security.privileged else None
+
+
+def _profile_of(security: Any, name: str) -> tuple[int, str]:
+    """Return the kind of the profile for seccomp or apparmor, and its name on the host."""
+    profile, text = getattr(security, name), getattr(security, OLD_PROFILES[name])
+    if security.HasField(name) or text in ("", "runtime/default", "docker/default"):
+        return profile.profile_type, profile.localhost_ref
+    return (
+        (UNCONFINED, "") if text == "unconfined" else (LOCALHOST, text.removeprefix("localhost/"))
+    )
 
 
 def _security_options(security: Any, seccomp: str) -> Iterable[str]:
@@ -232,28 +252,35 @@ def _security_options(security: Any, seccomp: str) -> Iterable[str]:
         yield "no-new-privileges"
     if security.privileged:
         return
-    for name, profile, own in (
-        ("seccomp", security.seccomp, seccomp),
-        ("apparmor", security.apparmor, security.apparmor.localhost_ref),
-    ):
-        if profile.profile_type == UNCONFINED:
+    for name in ("seccomp", "apparmor"):
+        kind, own = _profile_of(security, name)
+        if kind == UNCONFINED:
             yield f"{name}=unconfined"
-        elif profile.profile_type == LOCALHOST:
-            yield f"{name}={own}"
+        elif kind == LOCALHOST:
+            yield f"{name}={seccomp if name == 'seccomp' else own}"
 
 
-def _write_mount(mount: Any) -> dict[str, Any]:
+def _word_for(field: str, number: int, words: Sequence[str]) -> str:
+    if not 0 <= number < len(words):
+        raise SpecError(field, f"must be from 0 to {len(words) - 1}, not {number}")
+    return words[number]
+
+
+def _write_mount(target: str, mount: Any) -> dict[str, Any]:
     if mount.image.image:
         raise SpecError(
             "volumes.image", "images as volumes are not supported; copy its files instead"
         )
+    if mount.recursive_read_only and (mount.propagation or not mount.readonly):
+        # What the host mounts later would be writable.
+        raise SpecError("mounts.recursive_read_only", "needs readonly and private propagation")
     return {
         "Type": "bind",
         "Source": mount.host_path,
-        "Target": mount.container_path,
+        "Target": target,
         "ReadOnly": mount.readonly,
         "BindOptions": {
-            "Propagation": PROPAGATIONS[mount.propagation],
+            "Propagation": _word_for("mounts.propagation", mount.propagation, PROPAGATIONS),
             "CreateMountpoint": True,
             "ReadOnlyNonRecursive": mount.readonly and not mount.recursive_read_only,
         },

@@ -219,6 +219,7 @@ async def test_dropping_a_capability_wins_over_adding_it(node: Node) -> None:
         (1 << 28, "0", 1 << 28),
         (1 << 28, "4096", (1 << 28) + 4096),
         (1 << 28, "max", -1),
+        (1 << 28, "", 1 << 28),
         (0, "0", 0),
     ],
 )
@@ -266,3 +267,39 @@ async def test_disks_below_a_mount_are_read_only_if_asked(node: Node, recursive:
     mounts = [mount | {"recursive_read_only": recursive}]
     _, made = node.made[await node.container(await node.pod(), mounts=mounts)]
     assert [point.writable_below for point in read_create(made).mounts] == [not recursive]
+
+
+async def test_a_relative_mount_path_counts_from_the_root(node: Node) -> None:
+    mounts = [{"host_path": "/a", "container_path": "data"}]
+    _, made = node.made[await node.container(await node.pod(), mounts=mounts)]
+    assert [point.target for point in read_create(made).mounts] == ["/data"]
+
+
+async def test_devices_of_vendors_reach_the_daemon(node: Node) -> None:
+    devices = [{"name": "example.com/gpu=0"}]
+    _, made = node.made[await node.container(await node.pod(), CDI_devices=devices)]
+    assert [device.source for device in read_create(made).devices] == ["example.com/gpu=0"]
+
+
+async def test_profiles_may_be_named_in_the_older_fields(node: Node) -> None:
+    old = {"apparmor_profile": "localhost/strict", "seccomp_profile_path": "unconfined"}
+    config = await node.config_for(security_context=old)
+    assert (config.apparmor, config.seccomp) == ("strict", "unconfined")
+    config = await node.config_for(security_context={**old, "seccomp": {}})
+    assert not config.seccomp
+
+
+async def test_what_cannot_be_kept_is_refused(node: Node) -> None:
+    pod = await node.pod()
+    for mount in (
+        {"recursive_read_only": True},
+        {"recursive_read_only": True, "readonly": True, "propagation": 1},
+        {"propagation": -1},
+    ):
+        with pytest.raises(SpecError, match="mounts"):
+            await node.container(pod, mounts=[mount])
+    with pytest.raises(SpecError, match="protocol: must be from 0 to 2"):
+        await node.pod(port_mappings=[{"host_port": 80, "protocol": 6}])
+    spaces = {"userns_options": {"mode": Namespaced.CONTAINER}}
+    with pytest.raises(SpecError, match="must be POD or NODE"):
+        await node.pod(linux={"security_context": {"namespace_options": spaces}})
