@@ -70,10 +70,10 @@ class Logs:
         if copy := self._copies.get(container):
             copy.open()
 
-    async def finish(self, container: str) -> None:
+    async def finish(self, container: str, seconds: float = REST_SECONDS) -> None:
         """Return when the log of a container that has ended is copied, or is stuck."""
         if (copy := self._copies.get(container)) and not copy.is_stuck:
-            with trio.move_on_after(REST_SECONDS):
+            with trio.move_on_after(seconds):
                 await copy.ended.wait()
 
     async def _copy(self, container: str, copy: _Copy) -> None:

@@ -32,8 +32,10 @@ from swarmlet.waiting import for_each
 STOP_SECONDS = 30.0
 #: Of one pod's containers.
 STOPS_AT_ONCE = 16
-#: Of ExecSync's answer: the rest is thrown away, as the interface demands.
-OUTPUT_BYTES_MAX = 16 << 20
+#: Of both streams of ExecSync; the rest is thrown away. A kubelet takes messages of 16 MiB.
+OUTPUT_BYTES_MAX = (16 << 20) - 1024
+#: The longest wait for a log's last lines before an exit is told. `crictl` gives a call 2 seconds.
+LAST_LINES_SECONDS = 1.5
 #: Of a file with a seccomp profile. Docker's default one has 20 KB.
 PROFILE_BYTES_MAX = 1 << 20
 
@@ -41,6 +43,8 @@ PROFILE_BYTES_MAX = 1 << 20
 OOM_SCORE_MIN = -1000
 #: cgroups(7): a line for each controller, which ends with whether it is enabled.
 CONTROLLERS = Path("/proc/cgroups")
+#: What errors call each kind.
+WORDS = {SANDBOX: "pod", CONTAINER: "container"}
 
 logger = logging.getLogger(__name__)
 
@@ -168,12 +172,12 @@ class Runtime:
 
     async def _pod_status(self, request: Any) -> Any:
         now = time.time_ns()  # what changes from now on is not missed by who follows events
-        id_ = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
-        pod, containers = await self._state_of_pod(id_)
+        found = await self._inspect(request.pod_sandbox_id, SANDBOX)
+        pod, containers = await self._state_of_pod(found["Id"])
         if pod is None:
             raise _missing("pod", request.pod_sandbox_id)
         return MESSAGES["PodSandboxStatusResponse"](
-            status=pod, containers_statuses=containers, timestamp=now
+            status=pod, containers_statuses=containers, timestamp=now, info=_info(request, found)
         )
 
     async def _list_pods(self, request: Any) -> Any:
@@ -185,7 +189,7 @@ class Runtime:
     # Containers.
 
     async def _create(self, request: Any) -> Any:
-        pod = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
+        pod = await self._find_running(request.pod_sandbox_id, SANDBOX)
         config, sandbox = request.config, request.sandbox_config
         await self._name_user(config)
         file = records.seccomp_file(config)
@@ -254,9 +258,14 @@ class Runtime:
 
     async def _container_status(self, request: Any) -> Any:
         found = await self._inspect(request.container_id, CONTAINER)
-        return MESSAGES["ContainerStatusResponse"](status=await self._read_status(found))
+        return MESSAGES["ContainerStatusResponse"](
+            status=await self._read_status(found), info=_info(request, found)
+        )
 
     async def _read_status(self, found: Mapping[str, Any]) -> Any:
+        if records.state_of(found["State"]["Status"]) == Running.EXITED:
+            # Clients stop reading the log when they learn of the exit.
+            await self._logs.finish(found["Id"], LAST_LINES_SECONDS)
         image: dict[str, Any] = {}
         with suppress_missing():  # it may have been removed by force
             image = await self._daemon.ask("GET", f"/images/{found['Image']}/json")
@@ -270,10 +279,7 @@ class Runtime:
         return MESSAGES["UpdateContainerResourcesResponse"]()
 
     async def _reopen_log(self, request: Any) -> Any:
-        found = await self._inspect(request.container_id, CONTAINER)
-        if records.state_of(found["State"]["Status"]) != Running.RUNNING:
-            raise Status(Code.UNKNOWN, f"container {request.container_id} is not running")
-        self._logs.reopen(found["Id"])
+        self._logs.reopen(await self._find_running(request.container_id, CONTAINER))
         return MESSAGES["ReopenContainerLogResponse"]()
 
     # Commands.
@@ -282,12 +288,12 @@ class Runtime:
         output = {1: bytearray(), 2: bytearray()}
 
         async def take(stream: int, data: bytes) -> None:
-            room = OUTPUT_BYTES_MAX - len(output[stream])
+            room = OUTPUT_BYTES_MAX - sum(map(len, output.values()))
             output[stream] += data[: max(0, room)]
 
-        id_ = (await self._inspect(request.container_id, CONTAINER))["Id"]
+        id_ = await self._find_running(request.container_id, CONTAINER)
         command = Command(id_, tuple(request.cmd))
-        with trio.move_on_after(request.timeout or float("inf")):
+        with trio.move_on_after(request.timeout if request.timeout > 0 else float("inf")):
             code = await run_command(self._daemon, command, take)
             return MESSAGES["ExecSyncResponse"](
                 stdout=bytes(output[1]), stderr=bytes(output[2]), exit_code=code
@@ -298,10 +304,8 @@ class Runtime:
     def _streamed(self, kind: str, answer: str) -> Handler:
         async def handle(request: Any) -> Any:
             id_ = request.pod_sandbox_id if kind == "portforward" else request.container_id
-            found = await self._inspect(id_, SANDBOX if kind == "portforward" else CONTAINER)
-            if not found["State"]["Running"]:
-                raise Status(Code.UNKNOWN, f"container {id_} is not running")
-            return MESSAGES[answer](url=self._streaming.offer(kind, found["Id"], request))
+            id_ = await self._find_running(id_, SANDBOX if kind == "portforward" else CONTAINER)
+            return MESSAGES[answer](url=self._streaming.offer(kind, id_, request))
 
         return handle
 
@@ -331,7 +335,9 @@ class Runtime:
     async def _ask_stats(self, row: Mapping[str, Any]) -> dict[str, Any]:
         query: dict[str, Any] = {"stream": False, "one-shot": True}
         path = f"/containers/{row['Id']}/stats"
-        stats: dict[str, Any] = await self._daemon.ask("GET", path, **query)
+        stats: dict[str, Any] = {"cpu_stats": {}, "memory_stats": {}, "pids_stats": {}}
+        with suppress_missing():  # removed since it was listed: it uses nothing
+            stats = await self._daemon.ask("GET", path, **query)
         return stats
 
     async def _pod_stats(self, request: Any) -> Any:
@@ -382,7 +388,7 @@ class Runtime:
 
     async def _inspect(self, id_: str, kind: str) -> dict[str, Any]:
         """Raises Status if it is not there, or not one of ours."""
-        word = "pod" if kind == SANDBOX else "container"
+        word = WORDS[kind]
         if not id_:
             raise Status(Code.INVALID_ARGUMENT, f"the id of the {word} is missing")
         try:
@@ -395,6 +401,13 @@ class Runtime:
         if labels.get(KIND) != kind or not records.is_whole(labels):
             raise _missing(word, id_)
         return found
+
+    async def _find_running(self, id_: str, kind: str) -> str:
+        """Return the whole id. Raises Status."""
+        found = await self._inspect(id_, kind)
+        if records.state_of(found["State"]["Status"]) != Running.RUNNING:
+            raise Status(Code.FAILED_PRECONDITION, f"{WORDS[kind]} {id_} is not running")
+        return str(found["Id"])
 
     async def _find(self, id_: str, kind: str) -> str | None:
         """Return the whole id; None if it is not there, or not one of ours."""
@@ -471,6 +484,11 @@ def _read_profile(path: str) -> str:
     except ValueError as exc:
         reason = f"is not JSON of at most {PROFILE_BYTES_MAX} bytes: {exc}"
     raise SpecError("seccomp.localhost_ref", f"{path} {reason}")
+
+
+def _info(request: Any, found: Mapping[str, Any]) -> dict[str, str]:
+    """Tools look for a container's process at `.info.pid` of `crictl inspect`."""
+    return {"info": json.dumps({"pid": found["State"]["Pid"]})} if request.verbose else {}
 
 
 def _missing(word: str, id_: str) -> Status:

@@ -6,6 +6,7 @@ of ours is on both sides. Only the streams of exec, attach and port-forward are 
 
 from __future__ import annotations
 
+import json
 import os
 import socket
 import sys
@@ -223,6 +224,11 @@ def main(folder: str, step: str) -> None:
         sandbox_config=pod,
     )
     assert missing.startswith("NOT_FOUND")
+
+    info = client.ask("PodSandboxStatus", pod_sandbox_id=id_, verbose=True).info
+    assert Path(f"/proc/{json.loads(info['info'])['pid']}/comm").read_text() == "pause\n"
+    info = client.ask("ContainerStatus", container_id=reader, verbose=True).info
+    assert Path(f"/proc/{json.loads(info['info'])['pid']}/comm").read_text() == "cat\n"
 
     # Commands, and the streams of `kubectl exec`, `attach` and `port-forward`.
     done = client.ask("ExecSync", container_id=web, cmd=["sh", "-c", "echo a; echo b >&2; exit 3"])

@@ -32,11 +32,14 @@ class Node:
         #: of every container
         self.state = {"Status": "running", "Error": ""}
         daemon: Any = self
-        self.runtime = runtime.Runtime(daemon, AsyncMock(), AsyncMock())
+        self.logs = AsyncMock()
+        self.runtime = runtime.Runtime(daemon, self.logs, AsyncMock())
 
     async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
         if path.startswith("/images/"):
             return {"Config": {"User": "app:app"}}
+        if path == "/info":
+            return {"MemTotal": 1 << 30, "DockerRootDir": "/state"}
         word, *verb = path.split("/")[2:]
         if word == "create":
             id_ = f"{len(self.made) + 1:x}" * 64
@@ -54,7 +57,7 @@ class Node:
             raise Refused(404, "No such container")
         if method != "GET":
             self.done.append((method, found[0], *verb))
-        return {"Id": found[0], "Config": self.made[found[0]][1], "State": self.state}
+        return {"Id": found[0], "Image": "x", "Config": self.made[found[0]][1], "State": self.state}
 
     async def call(self, name: str, **fields: Any) -> Any:
         return await self.runtime.handlers[name](MESSAGES[f"{name}Request"](**fields))
@@ -303,3 +306,54 @@ async def test_what_cannot_be_kept_is_refused(node: Node) -> None:
     spaces = {"userns_options": {"mode": Namespaced.CONTAINER}}
     with pytest.raises(SpecError, match="must be POD or NODE"):
         await node.pod(linux={"security_context": {"namespace_options": spaces}})
+
+
+async def test_nothing_begins_in_what_has_stopped(node: Node) -> None:
+    pod = await node.pod()
+    main = await node.container(pod)
+    node.state["Status"] = "exited"
+    with pytest.raises(Status, match=f"pod {pod} is not running"):
+        await node.container(pod)
+    with pytest.raises(Status, match=f"container {main} is not running"):
+        await node.call("ExecSync", container_id=main)
+
+
+@pytest.mark.parametrize("name", ["ListContainerStats", "ListPodSandboxStats"])
+async def test_a_removal_meanwhile_fails_no_list_of_statistics(
+    node: Node, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await node.container(await node.pod())
+    ask = node.ask
+
+    async def too_late(method: str, path: str, **query: Any) -> Any:
+        if path.endswith("/stats"):
+            node.made.clear()
+        return await ask(method, path, **query)
+
+    monkeypatch.setattr(node, "ask", too_late)
+    assert (await node.call(name)).stats
+
+
+async def test_much_output_of_a_probe_fits_a_kubelets_message(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def flood(daemon: Any, command: Any, take: Any) -> int:
+        for stream in (1, 2):
+            await take(stream, bytes(9 << 20))
+        return 3
+
+    monkeypatch.setattr(runtime, "run_command", flood)
+    main = await node.container(await node.pod())
+    answer = await node.call("ExecSync", container_id=main, timeout=-1)
+    assert 15 << 20 < answer.ByteSize() <= 16 << 20
+
+
+@pytest.mark.parametrize(("status", "waits"), [("running", 0), ("exited", 1)])
+async def test_an_exit_is_told_after_the_last_lines(
+    node: Node, status: str, waits: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    main = await node.container(await node.pod())
+    node.state["Status"] = status
+    monkeypatch.setattr("swarmlet.cri.records.read_container_status", lambda *_: {})
+    await node.call("ContainerStatus", container_id=main)
+    assert node.logs.finish.await_count == waits
