@@ -109,21 +109,36 @@ class WebSocketChannels:
     NAMES = ("stdin", "stdout", "stderr", "error", "resize")
     CLOSE = 255
 
-    def __init__(self, raw: RawStream) -> None:
+    def __init__(self, raw: RawStream, *, terminal: bool) -> None:
         self._stream = WebSocketStream(raw)
+        self._terminal = terminal
+        self._serving = trio.CancelScope()
+        self._has_gone = False
 
     async def run(self, serve: Callable[[], Awaitable[None]]) -> None:
         await self.send("stdout", b"")  # so that the client knows that it is connected
-        await serve()
+        with self._serving:
+            await serve()
+        if self._has_gone:
+            return
         await self._stream.send_eof()
         with trio.move_on_after(LEAVE_SECONDS):
             while await self._stream.receive_some():
                 pass
 
     async def receive(self) -> Piece:
-        message = await self._stream.receive_some()
-        if not message:
+        if self._has_gone:
             raise trio.ClosedResourceError("the client has gone")
+        message = b""
+        with suppress(*GONE):
+            message = await self._stream.receive_some()
+        if not message:
+            # Before v5 a client can end its input only by leaving, and the command is to finish.
+            # A terminal's input has no end.
+            self._has_gone = True
+            if self._terminal:
+                self._serving.cancel()
+            return "stdin", b"", True
         if message[0] == self.CLOSE:
             return self._name_of(message[1:]), b"", True
         return self._name_of(message), message[1:], False

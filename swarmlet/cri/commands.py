@@ -59,7 +59,7 @@ async def run_command(
             found = await daemon.ask("GET", f"{path}/json")
             if found["Running"] and found["Pid"] > 1:
                 with suppress(ProcessLookupError):
-                    os.kill(found["Pid"], signal.SIGKILL)
+                    os.killpg(found["Pid"], signal.SIGKILL)  # it leads a session of its own
         raise
     finally:
         await trio.aclose_forcefully(stream)

@@ -105,7 +105,7 @@ class Streaming:
         if offer.kind == "portforward":
             await forward_by_websocket(raw, self._daemon, offer.container, offer.request.port)
         else:
-            channels = WebSocketChannels(raw)
+            channels = WebSocketChannels(raw, terminal=offer.request.tty)
             await channels.run(partial(self._serve, offer, channels))
 
     async def _serve(self, offer: Offer, channels: Channels) -> None:

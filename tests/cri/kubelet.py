@@ -114,6 +114,10 @@ class WebSocket:
         data = self._file.read(size)
         return b"" if first & 0x0F == 8 else data
 
+    def close(self) -> None:
+        self._file.close()
+        self._socket.close()
+
 
 def wait(found: Callable[[], bool]) -> None:
     deadline = time.monotonic() + SECONDS
@@ -233,7 +237,9 @@ def main(folder: str, step: str) -> None:
     # Commands, and the streams of `kubectl exec`, `attach` and `port-forward`.
     done = client.ask("ExecSync", container_id=web, cmd=["sh", "-c", "echo a; echo b >&2; exit 3"])
     assert (done.stdout, done.stderr, done.exit_code) == (b"a\n", b"b\n", 3)
-    slow = client.refused("ExecSync", container_id=web, cmd=["sleep", "1234"], timeout=1)
+    slow = client.refused(
+        "ExecSync", container_id=web, cmd=["sh", "-c", "sleep 1234; :"], timeout=1
+    )
     assert slow.startswith("DEADLINE_EXCEEDED")
     wait(lambda: b"sleep 1234" not in client.ask("ExecSync", container_id=web, cmd=["ps"]).stdout)
     streams = Streams(
@@ -325,6 +331,15 @@ def main(folder: str, step: str) -> None:
     said = list(iter(messages.read, b""))
     assert b"".join(piece[1:] for piece in said if piece[0] == 1).endswith(b"got it\r\n")
     assert b'"Success"' in said[-1]
+    # A client that leaves ends the input, or hangs the terminal up.
+    for tty in (False, True):
+        asked |= {"cmd": ["sh", "-c", "echo; cat >/dev/null; echo end >>/left"], "tty": tty}
+        messages = WebSocket(client.ask("Exec", container_id=web, **asked).url)
+        while not messages.read().endswith(b"\n"):
+            pass
+        messages.close()
+        wait(lambda: b"/left" not in client.ask("ExecSync", container_id=web, cmd=["ps"]).stdout)
+        assert b"end" in client.ask("ExecSync", container_id=web, cmd=["cat", "/left"]).stdout
     talker = create("talker", "printf", "one\\ntwo", tty=True)
     stopped = next(
         event
