@@ -61,6 +61,12 @@ def document(*args: str, **process: Any) -> dict[str, Any]:
     return made
 
 
+def with_users(made: dict[str, Any]) -> dict[str, Any]:
+    made["linux"]["namespaces"].append({"type": "user"})
+    made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
+    return made
+
+
 class Bench:
     """A folder for bundles and states, and the command."""
 

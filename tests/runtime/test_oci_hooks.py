@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
-from tests.runtime.bundles import IDS, Bench, document
+from tests.runtime.bundles import IDS, Bench, document, with_users
 
 pytestmark = pytest.mark.level4
 
@@ -64,7 +66,10 @@ def test_hooks_of_the_creation_see_the_mounts_and_add_to_dev(bench: Bench, how: 
     if how == "users":
         made["linux"]["namespaces"].append({"type": "user"})
         made["linux"] |= {"uidMappings": IDS, "gidMappings": IDS}
-        made["hooks"] = {"createContainer": shell("tee dev/inner dev/outer < driver")}
+        # Only a user of the namespace can write to its /dev.
+        bind = f"mount --bind {bench.rootfs}/driver {bench.rootfs}/dev/full"
+        made["hooks"]["prestart"] = shell(f"{enter} {bind}")
+        made["process"]["args"] = ["head", "-qc4", "/dev/inner", "/dev/full"]
     flags = [how] if how.startswith("-") else []
     assert bench.call("run", *flags, "-b", str(bench.bundle(made)), "c").stdout == "535\n535\n"
 
@@ -81,3 +86,13 @@ def test_with_hooks_no_link_of_the_image_takes_a_mount_to_the_host(bench: Bench,
     made["hooks"] = {"prestart": shell("true")}
     bench.call("run", "-b", str(bench.bundle(made)), "c")
     assert not (bench.base / "made").exists()
+
+
+def test_a_root_may_be_in_a_folder_that_is_closed_to_its_user_namespace(bench: Bench) -> None:
+    home = bench.base / "home"
+    home.mkdir(0o700)
+    os.chown(home, 7, 7)
+    made = with_users(document("true"))
+    made["root"]["path"] = str(bench.rootfs.rename(home / "rootfs"))
+    made["hooks"] = {"createContainer": shell("test -c dev/null")}
+    bench.call("run", "-b", str(bench.bundle(made)), "c")

@@ -62,6 +62,7 @@ class BundleChild(Child):
         self.listener = listener
         self.kept_above = kept_above
         self.state = b"{}"
+        self._root_folder = -1
         self.of_sockets: dict[str, str] = {}
 
     def synchronize(self) -> None:
@@ -121,6 +122,20 @@ class BundleChild(Child):
         for fd in root, folder:
             self.kernel.close(fd)
         self.kernel.umask(self._umask)
+
+    def find_root(self, path: str) -> None:
+        with suppress(PermissionError):  # below a folder of a user who has no id here
+            self._root_folder = self.kernel.open(path, os.O_PATH | os.O_CLOEXEC)
+
+    def enter_root(self, spare: str) -> None:
+        tree, target = self.trees.pop("root"), spare
+        if self._root_folder >= 0:
+            os.fchdir(self._root_folder)
+            self.kernel.close(self._root_folder)
+            target = "."
+        self.kernel.move_mount(tree, target)
+        os.fchdir(tree)
+        self.kernel.close(tree)
 
     def move_root(self, root: str) -> None:
         self.kernel.chdir(root)

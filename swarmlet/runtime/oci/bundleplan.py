@@ -29,6 +29,8 @@ from swarmlet.runtime.oci.steps import (
     CheckCommand,
     EnterBeside,
     EnterMounts,
+    EnterRoot,
+    FindRoot,
     HookCall,
     LeaveRoot,
     MountCopy,
@@ -68,8 +70,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from typing import Any
 
-#: The root is mounted on this folder of the container's state when it has users of its own, who
-#: cannot enter the engine's.
+#: A folder of the container's state to mount on, which also users of its own can enter.
 WORKSHOP = "root"
 
 
@@ -218,17 +219,17 @@ def birth(
             for mount in config.mounts
             if mount.fstype in VIEWS and not mount.bind
         ]
-        root = workshop = WORKSHOP
-        steps += [EnterFolder(state), BecomeRoot()]
+        root, workshop = ".", WORKSHOP
+        steps += [FindRoot(config.root), EnterFolder(state), BecomeRoot()]
     steps += [SetSysctl(name, value) for name, value in config.sysctls.items()]
     for mount in config.mounts:
         if mount.of_host:
-            # Each over the one before, and the root over them all: only the copies can be reached.
+            # Each over the one before: the container gets only the copies.
             steps.append(Mount(mount.source, workshop, mount.fstype, mount.flags, mount.data))
             steps.append(CloneTree(mount.slot, workshop, False))
     if config.mount_namespace.startswith("/"):
         steps.append(EnterMounts(config.mount_namespace))
-    steps.append(PlaceTree("root", root))
+    steps.append(EnterRoot(workshop) if own_users(config) else PlaceTree("root", root))
     mounts, sealed = _mounts(config, host, groups)
     early = "prestart", "createRuntime", "createContainer"
     if has_own(config) and any(config.hooks.get(kind) for kind in early):

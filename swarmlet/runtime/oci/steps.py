@@ -34,6 +34,20 @@ class CallStartHooks:
 
 
 @value
+class FindRoot:
+    """Open the root's folder at *path*, which the root of a user namespace may not reach."""
+
+    path: str
+
+
+@value
+class EnterRoot:
+    """Mount the root on that folder, or on *spare* if it was out of reach, and go into it."""
+
+    spare: str
+
+
+@value
 class MoveRoot:
     """Put *root* over the host's root: pivot_root(2) refuses to leave an initramfs."""
 
