@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarmlet.runtime.host import SYSTEMD, probe
-from tests.runtime.bundles import IDS, Bench, document
+from tests.runtime.bundles import IDS, Bench, document, with_users
 
 pytestmark = pytest.mark.level4
 
@@ -276,3 +276,21 @@ def test_a_bind_may_take_back_flags_of_the_host_but_not_ro(bench: Bench) -> None
 def test_the_state_names_the_root(bench: Bench) -> None:
     bench.call("create", "-b", str(bench.bundle(document("true"))), "c")
     assert bench.state("c")["rootfs"] == str(bench.rootfs)
+
+
+@pytest.mark.parametrize("users", [False, True])
+def test_remount_changes_an_earlier_mount(bench: Bench, users: bool) -> None:
+    (bench.base / "file").write_text("kept\n")
+    made = document("sh", "-c", "cat /tmp/file; grep ' /tmp' /proc/mounts")
+    made["mounts"] += [
+        {"destination": "/tmp", "type": "tmpfs", "source": "tmpfs"},
+        {"destination": "/tmp/file", "source": "../file", "options": ["bind", "nodev"]},
+        {"destination": "/tmp/", "type": "tmpfs", "options": ["remount", "ro", "size=8k"]},
+        {"destination": "/tmp/file", "options": ["bind", "remount", "ro"]},
+    ]
+    folder = bench.bundle(with_users(made) if users else made)
+    text, *lines = bench.call("run", "-b", str(folder), "c").stdout.splitlines()
+    found = {line.split()[1]: set(line.split()[3].split(",")) for line in lines}
+    assert (text, len(lines)) == ("kept", 2)
+    assert found["/tmp"] >= {"ro", "size=8k"}
+    assert found["/tmp/file"] >= {"ro", "nodev"}

@@ -203,6 +203,11 @@ class BundleChild(Child):
         if flags != flags_of_tmpfs:
             self.mount("", target, "", flags | syscalls.MS_REMOUNT, data)
 
+    def change_mount(self, target: str, attributes: int, cleared: int, below: int) -> None:
+        here = syscalls.AT_FDCWD
+        self.kernel.mount_setattr(here, target, attr_set=attributes, attr_clear=cleared)
+        self.kernel.mount_setattr(here, target, attr_set=below, recursive=True)
+
     def open_terminal(self, rows: int, columns: int, console: bool) -> None:
         super().open_terminal(rows, columns, console)
         # An engine reads the output of `create` until EOF, and this process would keep it open.

@@ -25,6 +25,7 @@ from swarmlet.runtime.oci.resources import ControlFile
 from swarmlet.runtime.oci.steps import (
     CallHooks,
     CallStartHooks,
+    ChangeMount,
     ChangeRoot,
     CheckCommand,
     EnterBeside,
@@ -263,8 +264,11 @@ def _mounts(config: Config, host: Host, groups: Groups) -> tuple[list[Any], list
     steps: list[Any] = []
     sealed: list[Any] = []
     for mount in config.mounts:
+        if mount.flags & linux.MS_REMOUNT:
+            sealed += _remounted(mount)
+            continue
         folder = f"{mount.target.rstrip('/')}/"
-        sealed = [step for step in sealed if not step.target.startswith(folder)]  # it covers them
+        sealed = [one for one in sealed if not f"{one.target}/".startswith(folder)]  # now covered
         if mount.flags & linux.MS_RDONLY and not mount.bind:
             again = mount.flags | linux.MS_REMOUNT | linux.MS_BIND
             if folder == "/dev/":
@@ -279,6 +283,12 @@ def _mounts(config: Config, host: Host, groups: Groups) -> tuple[list[Any], list
         # Else the bundle brings a /dev of its own.
         steps += rootfs.devices(config.devices, own_users=own_users(config))
     return steps, sealed
+
+
+def _remounted(mount: MountPoint) -> list[Any]:
+    steps = [Mount("", mount.target, "", mount.flags, mount.data)] if mount.fstype else []
+    flags = mount.flags, mount.cleared, mount.all_flags
+    return [*steps, ChangeMount(mount.target, *map(attributes_of, flags))]
 
 
 def put_in_place(mount: MountPoint, groups: Groups) -> list[Any]:

@@ -139,10 +139,10 @@ def read_config(document: object, bundle: str) -> Config:
     for name, kind in (("hostname", "uts"), ("domainname", "uts")):
         if top[name].text("") and getattr(namespaces, kind) == "host":
             top[name].refuse("needs a UTS namespace of the container's own")
-    mounts = tuple(
-        read_mount(node, bundle, uids, gids, own_users=namespaces.user != "host")
-        for node in top["mounts"].items()
-    )
+    own_users = namespaces.user != "host"
+    mounts: tuple[MountPoint, ...] = ()
+    for node in top["mounts"].items():
+        mounts += (read_mount(node, bundle, uids, gids, own_users=own_users, earlier=mounts),)
     if mount_namespace != "private":
         _check_shared(linux["namespaces"], namespaces, mounts)
     return Config(

@@ -31,7 +31,7 @@ RECURSIVE = frozenset(
     f"r{word}" for words in (SETS, CLEARS) for word, flag in words.items() if flag in ATTRIBUTES
 ) | {"rrelatime", "rnorelatime"}
 #: Words that mean nothing here, and harm nothing.
-IGNORED = frozenset({"defaults", "remount", "norro"})
+IGNORED = frozenset({"defaults", "norro"})
 #: File systems of which a user namespace gets a view of its own, made before the pivot.
 VIEWS = frozenset({"proc", "sysfs"})
 
@@ -69,10 +69,12 @@ def read_mount(
     gids: tuple[IdMapping, ...] = (),
     *,
     own_users: bool = False,
+    earlier: tuple[MountPoint, ...] = (),
 ) -> MountPoint:
     """Return the mount at *node*; a relative source counts from *bundle*.
 
     *uids* and *gids* are the container's, for a mapped mount that has none of its own.
+    `remount` changes the last of the *earlier* mounts at its place; without one it is passed over.
     """
     # A relative destination is one from the root, as engines of old wrote it.
     target = node["destination"].filled_text()
@@ -85,6 +87,7 @@ def read_mount(
     own = below = (0, 0)
     data: list[str] = []
     bind = recursive = copy_up = False
+    covered: list[MountPoint] = []
     for option in node["options"].items():
         word = option.text()
         depth = word[:1] == "r" and word[1:] in (*PROPAGATION, "bind")
@@ -101,9 +104,25 @@ def read_mount(
             mapped, maps_below = True, word == "ridmap"
         elif word == "tmpcopyup":
             copy_up = True
+        elif word == "remount":
+            covered = [one for one in earlier if one.target.rstrip("/") == target.rstrip("/")]
         elif word not in IGNORED:
             data.append(word)
     bind = bind or fstype == "bind"
+    if covered:
+        # Any other file system may be the host's as well.
+        is_tmpfs = covered[-1].fstype == "tmpfs" and not (bind or covered[-1].bind)
+        if data and not is_tmpfs:
+            node["options"].refuse(f"only a tmpfs can be remounted with {data[0]!r}")
+        return MountPoint(
+            path=node.path,
+            target=target,
+            fstype="tmpfs" if is_tmpfs else "",
+            flags=own[0] | linux.MS_REMOUNT,
+            data=",".join(data),
+            all_flags=below[0],
+            cleared=own[1] & SAFE,
+        )
     if bind:
         if not source:
             node["source"].refuse("is required of a bind mount")

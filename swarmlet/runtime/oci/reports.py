@@ -22,6 +22,7 @@ def features(host: Host, seccomp_actions: list[str], operators: list[str]) -> di
     words = [word for kind in PROPAGATION for word in (kind, f"r{kind}")]
     options = sorted(
         {*SETS, *CLEARS, *RECURSIVE, *words, "bind", "rbind", "tmpcopyup", "idmap", "ridmap"}
+        | {"remount"}
     )
     namespaces = ["cgroup", "ipc", "mount", "network", "pid", "time", "user", "uts"]
     return {

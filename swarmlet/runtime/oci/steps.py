@@ -74,6 +74,16 @@ class MountCopy:
 
 
 @value
+class ChangeMount:
+    """Set and clear attributes of the mount at *target*; those of *below* also of all in it."""
+
+    target: str
+    attributes: int
+    cleared: int
+    below: int
+
+
+@value
 class CheckCommand:
     """Say already at the creation that there is no such command, as engines expect of runc."""
 
