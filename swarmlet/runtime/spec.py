@@ -142,10 +142,10 @@ class ContainerSpec:
 
     def host_uid(self, uid: int) -> int:
         """Return the host's number of the container's user *uid*; itself where nothing is said."""
-        return _outside(self.uid_mappings, uid)
+        return host_id(self.uid_mappings, uid)
 
     def host_gid(self, gid: int) -> int:
-        return _outside(self.gid_mappings, gid)
+        return host_id(self.gid_mappings, gid)
 
     def maps_group(self, gid: int) -> bool:
         """Whether the container has a group of that number."""
@@ -160,7 +160,7 @@ class ContainerSpec:
         return changed(self, files=tuple(changed(file, content=b"") for file in self.files))
 
 
-def _outside(mappings: tuple[IdMapping, ...], number: int) -> int:
+def host_id(mappings: tuple[IdMapping, ...], number: int) -> int:
     found = (m for m in mappings if 0 <= number - m.container_id < m.size)
     mapping = next(found, None)
     return number if mapping is None else mapping.host_id + number - mapping.container_id

@@ -294,3 +294,17 @@ def test_remount_changes_an_earlier_mount(bench: Bench, users: bool) -> None:
     assert (text, len(lines)) == ("kept", 2)
     assert found["/tmp"] >= {"ro", "size=8k"}
     assert found["/tmp/file"] >= {"ro", "nodev"}
+
+
+def test_a_user_namespace_gets_the_device_that_the_numbers_name(bench: Bench) -> None:
+    script = "stat -c '%t:%T %a %u:%g' /dev/other /dev/full /dev/zero; head -c 1 /dev/other"
+    made = with_users(document("sh", "-c", script))
+    zero = {"type": "c", "major": 1, "minor": 5, "fileMode": 0o604, "uid": 5, "gid": 6}
+    made["linux"]["devices"] = [{"path": f"/dev/{n}", **zero} for n in ("other", "full", "zero")]
+    bench.root.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "nodev", "run", bench.root], check=True)
+    try:
+        said = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout
+    finally:
+        subprocess.run(["umount", bench.root], check=True)
+    assert said.splitlines() == ["1:5 604 5:6", "1:5 604 5:6", "1:5 666 65534:65534", "\0"]

@@ -43,6 +43,7 @@ from swarmlet.runtime.oci.steps import (
 )
 from swarmlet.runtime.parts import DeviceRule, Process
 from swarmlet.runtime.plan import Clone
+from swarmlet.runtime.spec import host_id
 from swarmlet.runtime.steps import (
     AllowDevices,
     BecomeRoot,
@@ -108,8 +109,8 @@ def bundle_plan(
     told = [TellOfSockets(sockets)] if sockets else []
     born = birth(config, config.process, host, driver, group, state, keyring=keyring, pivot=pivot)
     return BundlePlan(
-        prepare=tuple(prepare(config, driver, group)),
-        clone=clone(config),
+        prepare=tuple(prepare(config, driver, group, state)),
+        clone=clone(config, state),
         birth=tuple(born),
         launch=(*told, *launch(config, config.process, host, seccomp)),
     )
@@ -119,12 +120,16 @@ def own_users(config: Config) -> bool:
     return config.namespaces.user != "host"
 
 
-def prepare(config: Config, driver: Driver, group: str) -> list[HostStep]:
+def prepare(config: Config, driver: Driver, group: str, state: str) -> list[HostStep]:
     steps: list[HostStep] = [*driver.groups(group, config.resources, more=COUNTED)]
     steps += driver.limits(group, config.resources)
     steps += written(config.control_files, driver, group)
     steps.append(AllowDevices(driver.unified(group), assemble(device_rules(config))))
-    steps += [tree for tree, _ in held(config)]
+    for index in config.missing_devices:
+        device = config.devices[index]
+        owner = host_id(config.uid_mappings, device.uid), host_id(config.gid_mappings, device.gid)
+        steps += rootfs.host_node(state, index, device, *owner)
+    steps += [tree for tree, _ in held(config, state)]
     return steps
 
 
@@ -153,13 +158,14 @@ def device_rules(config: Config) -> list[DeviceRule]:
     return [*config.device_rules, *allowed]
 
 
-def held(config: Config) -> list[tuple[HoldTree, str]]:
-    """Return what is taken hold of on the host: the root and the binds, in their order."""
+def held(config: Config, state: str) -> list[tuple[HoldTree, str]]:
+    """Return what is taken hold of on the host: the root, the binds in their order, devices."""
     trees = [(HoldTree("root", config.root, True, 0, linux.MS_PRIVATE), "no")]
-    return trees + [(hold(mount), "no") for mount in config.mounts if mount.bind]
+    trees += [(hold(mount), "no") for mount in config.mounts if mount.bind]
+    return trees + [(rootfs.held_node(state, index), "no") for index in config.missing_devices]
 
 
-def clone(config: Config) -> Clone:
+def clone(config: Config, state: str) -> Clone:
     namespaces = config.namespaces
     process = config.process
     private = namespaces.user == "private"
@@ -168,7 +174,7 @@ def clone(config: Config) -> Clone:
         user=namespaces.user if namespaces.user.startswith("/") else "",
         uid_map=containers.map_text(config.uid_mappings) if private else "",
         gid_map=containers.map_text(config.gid_mappings) if private else "",
-        trees=tuple((tree.slot, mapped) for tree, mapped in held(config)),
+        trees=tuple((tree.slot, mapped) for tree, mapped in held(config, state)),
         rlimits=tuple((limit.type, limit.hard) for limit in (process.rlimits if process else ())),
     )
     return made if has_own(config) else changed(made, flags=made.flags & ~linux.CLONE_NEWNS)
@@ -212,7 +218,7 @@ def birth(
         steps += [
             CloneTree(f"device{index}", device.path, False)
             for index, device in enumerate(config.devices)
-            if device.type != "p"
+            if device.type != "p" and index not in config.missing_devices
         ]
         # The kernel allows a new view only while a whole one is visible, so before the pivot.
         steps += [

@@ -96,6 +96,8 @@ class Config:
     resources: Resources = Resources()
     control_files: tuple[ControlFile, ...] = ()
     devices: tuple[Device, ...] = ()
+    #: indexes of those that a user namespace cannot bind from the same path of the host
+    missing_devices: tuple[int, ...] = ()
     device_rules: tuple[DeviceRule, ...] = ()
     sysctls: Mapping[str, str] = field(default_factory=dict)
     seccomp: str = ""

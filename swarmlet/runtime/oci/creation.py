@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import marshal
 import os
+import stat
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.memory import memory_file
@@ -35,6 +36,7 @@ from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, UNBORN, Mounted,
 from swarmlet.runtime.oci.steps import CheckCommand, MountCopy
 from swarmlet.runtime.parts import Process
 from swarmlet.runtime.plan import Clone, map_text
+from swarmlet.runtime.rootfs import KINDS
 from swarmlet.runtime.steps import JoinCgroup, wire
 from swarmlet.runtime.values import changed, named_value
 
@@ -91,6 +93,8 @@ class Maker(Runtime):
         config = read_config(document, bundle)
         # The kernel mounts nothing on a link.
         config = changed(config, root=os.path.realpath(config.root))
+        if bundleplan.own_users(config):
+            config = changed(config, missing_devices=tuple(missing_devices(config)))
         check_host(config)
         check_terminal(config.process, wishes)
         parent, _, group = (config.cgroups_path or f"{DEFAULT_PARENT}/{container_id}").rpartition(
@@ -374,7 +378,7 @@ def listen(folder: str) -> Channel:
 def map_mounts(config: Config, trees: Sequence[int]) -> None:
     """Have the held *trees* of mapped mounts show other owners (mount_setattr(2))."""
     binds = [mount for mount in config.mounts if mount.bind]
-    for mount, tree in zip(binds, trees[1:], strict=True):  # the first is the root
+    for mount, tree in zip(binds, trees[1:], strict=False):  # the root is first, devices last
         if not mount.uid_mappings:
             continue
         users = make_namespace("user", map_text(mount.uid_mappings), map_text(mount.gid_mappings))
@@ -410,6 +414,18 @@ def shared_mount(config: Config) -> Mounted:
     if not os.path.exists(namespace):
         raise SpecError("linux.namespaces", f"there is no mount namespace at {namespace}")
     return config.root, namespace, os.stat(namespace).st_ino
+
+
+def missing_devices(config: Config) -> Iterator[int]:
+    """Yield the index of each device at whose path the host has none, or another."""
+    for index, device in enumerate(config.devices):
+        wanted = KINDS[device.type], os.makedev(device.major, device.minor)
+        with suppress(OSError):
+            found = os.stat(device.path)
+            if (stat.S_IFMT(found.st_mode), found.st_rdev) == wanted:
+                continue
+        if device.type != "p":
+            yield index
 
 
 def check_root() -> None:
