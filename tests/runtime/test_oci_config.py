@@ -423,7 +423,7 @@ def test_a_new_user_namespace_makes_its_views_before_the_pivot() -> None:
     plan = plan_of(read_config(json.loads(json.dumps(made)), "/bundle"))
     assert plan.clone.uid_map == "0 100000 65536\n"
     names = kinds(plan.birth)
-    assert names.index("make_tree") < names.index("become_root") < names.index("pivot_root")
+    assert names.index("make_view") < names.index("become_root") < names.index("pivot_root")
     assert "ensure_node" not in names, "a user namespace can make no node"
 
 

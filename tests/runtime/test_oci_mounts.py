@@ -308,3 +308,11 @@ def test_a_user_namespace_gets_the_device_that_the_numbers_name(bench: Bench) ->
     finally:
         subprocess.run(["umount", bench.root], check=True)
     assert said.splitlines() == ["1:5 604 5:6", "1:5 604 5:6", "1:5 666 65534:65534", "\0"]
+
+
+def test_proc_has_its_options_in_a_user_namespace(bench: Bench) -> None:
+    made = with_users(document("grep", " /proc ", "/proc/mounts"))
+    made["mounts"][0]["options"] = ["hidepid=2"]
+    said = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout
+    assert "hidepid=invisible" in said
+    assert said.startswith("proc /proc proc ")

@@ -173,6 +173,11 @@ class BundleChild(Child):
         self.kernel.close(root)
         self.change_root(".")
 
+    def make_view(self, slot: str, source: str, fstype: str, attributes: int, data: str) -> None:
+        words = (word.partition("=") for word in data.split(",") if word)
+        options = [("source", source), *((key, text) for key, _, text in words)]
+        self.trees[slot] = self.kernel.make_file_system(fstype, attributes, options)
+
     def mount_tmpfs(self, source: str, target: str, flags: int, data: str) -> None:
         try:
             mode = stat.S_IMODE(self.kernel.stat(target).st_mode)

@@ -34,6 +34,7 @@ from swarmlet.runtime.oci.steps import (
     FindRoot,
     HookCall,
     LeaveRoot,
+    MakeView,
     MountCopy,
     MountTmpfs,
     MoveRoot,
@@ -54,7 +55,6 @@ from swarmlet.runtime.steps import (
     HostStep,
     JoinCgroup,
     MakeRootReadonly,
-    MakeTree,
     Mount,
     NewSession,
     PivotRoot,
@@ -222,7 +222,7 @@ def birth(
         ]
         # The kernel allows a new view only while a whole one is visible, so before the pivot.
         steps += [
-            MakeTree(mount.slot, mount.fstype, attributes_of(mount.flags))
+            MakeView(mount.slot, mount.source, mount.fstype, attributes_of(mount.flags), mount.data)
             for mount in config.mounts
             if mount.fstype in VIEWS and not mount.bind
         ]

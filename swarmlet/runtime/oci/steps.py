@@ -55,6 +55,17 @@ class MoveRoot:
 
 
 @value
+class MakeView:
+    """Keep a new, detached proc or sysfs in *slot*, with the options *data* as of mount(2)."""
+
+    slot: str
+    source: str
+    fstype: str
+    attributes: int
+    data: str
+
+
+@value
 class MountTmpfs:
     """Mount a tmpfs with the mode of the folder that it covers, unless *data* has one."""
 
