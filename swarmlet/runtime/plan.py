@@ -376,12 +376,13 @@ def launch(
     steps.append(ChangeDirectory(process.cwd))
     # seccomp(2): so does a filter. The bounding set has lost it, so execve takes it away.
     kept = ("CAP_SYS_ADMIN",) if seccomp is not None and not process.no_new_privileges else ()
+    ambient = (defaults.CAPABILITY_NUMBERS[name] for name in capabilities.ambient)
     steps.append(
         SetCapabilities(
             _mask(capabilities.effective, host),
             _mask(capabilities.permitted, host),
             _mask(capabilities.inheritable, host),
-            tuple(defaults.CAPABILITY_NUMBERS[name] for name in capabilities.ambient),
+            tuple(number for number in ambient if host.capabilities >> number & 1),
             _mask(kept, host),
         )
     )

@@ -427,6 +427,13 @@ def test_a_new_user_namespace_makes_its_views_before_the_pivot() -> None:
     assert "ensure_node" not in names, "a user namespace can make no node"
 
 
+def test_an_ambient_capability_that_the_host_lacks_is_left_out() -> None:
+    sets = dict.fromkeys(("permitted", "inheritable", "ambient"), ("CAP_CHOWN", "CAP_KILL"))
+    config = read(process__capabilities={name: [*names] for name, names in sets.items()})
+    launch = plan_of(config, changed(UNIFIED, capabilities=1)).launch
+    assert [step.ambient for step in launch if isinstance(step, common.SetCapabilities)] == [(0,)]
+
+
 # The command line.
 
 
