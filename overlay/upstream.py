@@ -10,6 +10,7 @@ import ipaddress
 import random
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeAlias
@@ -22,8 +23,9 @@ from overlay.topology import IPAddress
 
 Server: TypeAlias = tuple[IPAddress, int]
 
-#: Seconds that one server gets. glibc's clients ask again after five.
-SERVER_SECONDS = 2.0
+#: Seconds that one server gets. glibc's clients ask again after five. After half of them the
+#: question is sent once more, and to the next server: either reply is taken.
+SERVER_SECONDS = 4.0
 #: As many servers as glibc's (MAXNS in resolv.h).
 SERVERS_MAX = 3
 MESSAGE_BYTES_MAX = 65535
@@ -61,37 +63,48 @@ class Upstream:
 
         *servers* are asked from the network *namespace*, if there are any, in place of our own.
         """
-        reply: bytes | None = None
+        answers: list[bytes] = []
+        failures: list[bytes] = []
         asked = [(server, DNS_PORT) for server in servers] or self._servers()
-        for server in asked[:SERVERS_MAX]:
+        kind = trio.socket.SOCK_STREAM if by_tcp else trio.socket.SOCK_DGRAM
+        exchange = _ask_tcp if by_tcp else _ask_udp
+
+        async def ask_one(server: Server, ended: trio.Event) -> None:
             number = self._rng.getrandbits(16)
-            message = dns.with_id(data, number)
-            try:
-                with trio.fail_after(SERVER_SECONDS):
-                    kind = trio.socket.SOCK_STREAM if by_tcp else trio.socket.SOCK_DGRAM
-                    sock = await _socket_to(server, kind, namespace if servers else None)
-                    ask = _ask_tcp if by_tcp else _ask_udp
-                    with sock:
-                        await sock.connect(_pair(server))
-                        reply, code = await ask(sock, query, number, message)
-            except (OSError, trio.BrokenResourceError, trio.TooSlowError, BadMessage):
-                continue
-            reply = dns.with_id(reply, query.id)
-            if code not in (Rcode.SERVFAIL, Rcode.REFUSED):
-                break
-        return reply
+            with (
+                suppress(OSError, trio.BrokenResourceError, BadMessage),
+                trio.move_on_after(SERVER_SECONDS),
+                await _socket_to(server, kind, namespace if servers else None) as sock,
+            ):
+                await sock.connect(_pair(server))
+                reply, code = await exchange(sock, query, number, dns.with_id(data, number))
+                if code in (Rcode.SERVFAIL, Rcode.REFUSED):
+                    failures.append(reply)
+                else:
+                    answers.append(reply)
+                    nursery.cancel_scope.cancel()
+            ended.set()
+
+        async with trio.open_nursery() as nursery:
+            for server in asked[:SERVERS_MAX]:
+                ended = trio.Event()
+                nursery.start_soon(ask_one, server, ended)
+                with trio.move_on_after(SERVER_SECONDS / 2):
+                    await ended.wait()
+        replies = answers or failures[-1:]
+        return dns.with_id(replies[0], query.id) if replies else None
 
 
 async def _ask_udp(
     sock: trio.socket.SocketType, query: Query, number: int, message: bytes
 ) -> tuple[bytes, int]:
-    await sock.send(message)
-    while True:
-        reply = await sock.recv(MESSAGE_BYTES_MAX)
-        try:
-            return reply, dns.check_reply_untrusted(query, number, reply)
-        except BadMessage:
-            continue  # late or forged; the caller's deadline bounds the wait
+    while True:  # the caller's deadline bounds the wait
+        await sock.send(message)
+        with trio.move_on_after(SERVER_SECONDS / 2):
+            while True:
+                reply = await sock.recv(MESSAGE_BYTES_MAX)
+                with suppress(BadMessage):  # late or forged
+                    return reply, dns.check_reply_untrusted(query, number, reply)
 
 
 async def _ask_tcp(
