@@ -24,9 +24,10 @@ from overlay.topology import IPAddress
 
 #: The largest answer over UDP for a client that names no size (RFC 1035 section 4.2.1).
 UDP_BYTES_MAX = 512
-#: The largest that we send to one that names more: nothing on loopback, but answers are handed on
-#: (DNS flag day 2020).
+#: The size that we name ourselves.
 EDNS_BYTES_MAX = 4096
+#: A client gets as much as it names, up to what UDP carries: HAProxy discards what is cut off.
+DATAGRAM_BYTES_MAX = 65507
 TCP_BYTES_MAX = 0xFFFF
 #: A message begins with its number, which each hop changes.
 ID_BYTES = 2
@@ -59,6 +60,7 @@ class Rcode(enum.IntEnum):
     NOERROR = 0
     SERVFAIL = 2
     NXDOMAIN = 3
+    NOTIMP = 4
     REFUSED = 5
 
 
@@ -102,7 +104,7 @@ def parse_query_untrusted(data: bytes) -> Query:
         root, record, size_named, _, _ = _OPT.unpack_from(data, end)
         if (root, record) == (0, _OPT_KIND):
             has_opt = True
-            size = min(max(size_named, UDP_BYTES_MAX), EDNS_BYTES_MAX)
+            size = min(max(size_named, UDP_BYTES_MAX), DATAGRAM_BYTES_MAX)
     return Query(
         id=number,
         recursion_desired=bool(flags & _RD),
@@ -119,10 +121,7 @@ def answer(query: Query, view: NameView, rng: random.Random) -> bytes | None:
 
     Several addresses come in random order, so that clients that take the first spread.
     """
-    if query.kind == Kind.PTR:
-        address = _reversed_address(query.name)
-        if address is None:
-            return None
+    if query.kind == Kind.PTR and (address := _reversed_address(query.name)) is not None:
         if name := view.reverse(address):
             return _answer(query, [(Kind.PTR, _encode_name(name))])
         return refusal(query, Rcode.NXDOMAIN) if view.covers(address) else None
@@ -192,6 +191,19 @@ def refusal(query: Query, rcode: Rcode) -> bytes:
     return _message(query, rcode, [], flags=0)
 
 
+def not_understood(data: bytes) -> bytes | None:
+    """Return the reply to a request that we cannot read, so that its client does not wait.
+
+    None if *data* is not a request: replies to replies would never end.
+    """
+    if len(data) < _HEADER.size:
+        return None
+    number, flags, *_ = _HEADER.unpack_from(data)
+    if flags & _QR:
+        return None
+    return _HEADER.pack(number, flags & (_OPCODE | _RD) | _QR | _RA | Rcode.NOTIMP, 0, 0, 0, 0)
+
+
 def fit(query: Query, reply: bytes, *, by_tcp: bool = False) -> bytes:
     """Return *reply*, or as many of its answers as the client can take, marked as cut off.
 
@@ -201,7 +213,7 @@ def fit(query: Query, reply: bytes, *, by_tcp: bool = False) -> bytes:
     if len(reply) <= room:
         return reply
     room -= _OPT.size * query.has_opt
-    _, _, questions, answers, _, _ = _HEADER.unpack_from(reply)
+    _, flags, questions, answers, _, _ = _HEADER.unpack_from(reply)
     records: list[bytes] = []
     start = _HEADER.size + len(query.question)
     # Each stays where it is, so that the pointers in its names stay right.
@@ -213,7 +225,7 @@ def fit(query: Query, reply: bytes, *, by_tcp: bool = False) -> bytes:
                 break
             records.append(reply[start:end])
             start = end
-    return _message(query, Rcode.NOERROR, records, flags=_TC)
+    return _message(query, flags & _RCODE, records, flags=_TC)
 
 
 def is_repeatable(reply: bytes) -> bool:

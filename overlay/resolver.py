@@ -332,6 +332,8 @@ class Resolver:
         nursery: trio.Nursery,
     ) -> None:
         if (query := self._parse(data)) is None:
+            if refusal := dns.not_understood(data):
+                _send_udp(sock, client, refusal)
             return
         reply = self._reply_now(served, query)
         if reply is None:

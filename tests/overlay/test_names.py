@@ -231,6 +231,27 @@ def test_an_answer_too_large_for_udp_asks_for_tcp() -> None:
     assert whole.ar[0].rtype == dnslib.QTYPE.OPT
 
 
+@pytest.mark.parametrize("kind", ["MX", "PTR"])
+def test_a_name_of_ours_exists_whatever_is_asked_about_it(kind: str) -> None:
+    reply = ask("web", kind)
+    assert reply is not None
+    assert (reply.header.rcode, reply.rr) == (Rcode.NOERROR, [])
+
+
+def test_a_reply_that_is_cut_off_keeps_its_code() -> None:
+    query = dns.parse_query_untrusted(dnslib.DNSRecord.question("a.example").pack())
+    long = dns.refusal(query, Rcode.NXDOMAIN) + bytes(dns.UDP_BYTES_MAX)
+    assert dnslib.DNSRecord.parse(dns.fit(query, long)).header.rcode == Rcode.NXDOMAIN
+
+
+def test_a_client_gets_as_much_as_it_has_room_for() -> None:
+    asked = dnslib.DNSRecord.question("tasks.web")
+    asked.add_ar(dnslib.EDNS0(udp_len=8192))
+    reply = bytes(asked.replyZone("tasks.web A 10.1.0.1\n" * 500).pack())
+    assert len(reply) > dns.EDNS_BYTES_MAX
+    assert dns.fit(dns.parse_query_untrusted(asked.pack()), reply) == reply
+
+
 def test_a_reply_counts_only_if_it_is_to_our_number_and_question() -> None:
     packet = dnslib.DNSRecord.question("example.org")
     query = dns.parse_query_untrusted(packet.pack())

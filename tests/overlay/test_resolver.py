@@ -456,6 +456,18 @@ async def test_a_question_that_comes_back_is_not_asked_again(
     assert upstream.asked == ["failing.example."]
 
 
+async def test_a_request_of_another_kind_is_refused_and_a_reply_ignored(
+    lab: Lab, resolver: Resolver
+) -> None:
+    chaos = dnslib.DNSRecord.question("version.bind", "TXT", "CH")
+    sock = trio.socket.from_stdlib_socket(socket_in(lab.hosts[0].sandbox("a"), socket.SOCK_DGRAM))
+    with sock, trio.fail_after(PATIENCE):
+        await sock.sendto(dns.with_id(chaos.reply().pack(), 1), (ADDRESS, PORT))
+        await sock.sendto(dns.with_id(chaos.pack(), 2), (ADDRESS, PORT))
+        header = dnslib.DNSRecord.parse(await sock.recv(512)).header
+    assert (header.id, header.rcode) == (2, dnslib.RCODE.NOTIMP)
+
+
 async def test_a_task_may_serve_dns_itself(lab: Lab, resolver: Resolver) -> None:
     """Port 53 is free in the sandbox, although the resolver answers there."""
     a = lab.hosts[0].sandbox("a")
