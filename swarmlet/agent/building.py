@@ -81,6 +81,7 @@ class Surroundings:
     time: str = "host"
     shm_of: str = ""  # a mount namespace file, whose /dev/shm it shares
     joins_network: bool = False  # *netns* is another container's
+    knows_names: bool = True  # of other containers, by the resolver
     mounts: tuple[runtime.Mount, ...] = ()
     files: tuple[runtime.File, ...] = field(default=(), repr=False)  # secrets and configs
     devices: tuple[runtime.Device, ...] = ()
@@ -403,6 +404,7 @@ def _resolv_conf(config: ContainerConfig, around: Surroundings) -> str:
     return resolv_conf(
         around.host.resolv_conf,
         resolver=around.resolver if not config.dns or has_names(config) else "",
+        names_first=around.knows_names,
         servers=config.dns,
         search=config.dns_search,
         options=config.dns_options,

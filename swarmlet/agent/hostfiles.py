@@ -61,17 +61,25 @@ def with_lines(text: str, *, old: Sequence[str], new: Sequence[str]) -> str:
     return "".join(f"{line}\n" for line in (*kept, *(line for line in new if line not in kept)))
 
 
+def with_names_first(text: str, resolver: str) -> str:
+    """Return the resolv.conf *text* so that our *resolver* is asked for `web` before `web.lan`."""
+    if resolver not in text.split() or "ndots:" in text:
+        return text
+    return with_lines(text, old=(), new=["options ndots:0"])
+
+
 def with_resolver(text: str, resolver: str) -> str:
     """Return the resolv.conf *text* so that it names our *resolver*."""
     if resolver in text.split():
         return text
-    return resolv_conf(text, resolver=resolver, search=(), options=())
+    return resolv_conf(text, resolver=resolver, names_first=False, search=(), options=())
 
 
 def resolv_conf(
     host: str,
     *,
     resolver: str = "",
+    names_first: bool = True,
     servers: Sequence[str] = (),
     search: Sequence[str],
     options: Sequence[str],
@@ -81,6 +89,9 @@ def resolv_conf(
     *resolver* is the address of our own, which knows names without a dot. It takes the place of
     *servers*, and asks those itself: musl would ask all at once, and believe the quickest. As in
     Docker, a search for "." alone is for none.
+
+    *names_first* is for a container that knows others by name. It has a price: with `ndots:0`,
+    musl searches no domain at all.
 
     Raises UnusableTemplate for what would be more than one word of that file.
     """
@@ -107,7 +118,7 @@ def resolv_conf(
         for word in found["options"]
         if not (resolver and word.partition(":")[0] in AGAINST_OWN_NAMES)
     ]
-    if resolver and not any(word.startswith("ndots:") for word in words):
+    if resolver and names_first and not any(word.startswith("ndots:") for word in words):
         words.append("ndots:0")
     if words:
         lines.append("options " + " ".join(words))

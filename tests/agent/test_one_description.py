@@ -270,4 +270,5 @@ def test_a_task_shows_its_name_servers_and_asks_the_resolver(
     body = typed.body("service create -d --name web --dns 192.0.2.7 box")
     config = container.configure(task_of(body), IMAGE, HOST)
     assert shown(config)["HostConfig"]["Dns"] == ["192.0.2.7"]
+    assert "ndots:0" in as_task(body)["resolv_conf"]
     assert as_task(body) == as_task(typed.body("service create -d --name web box"))

@@ -474,6 +474,12 @@ async def test_the_servers_of_dns_are_asked_for_all_but_containers() -> None:
                 assert "search plant" in await b.out("exec", "two", "cat", "/etc/resolv.conf")
                 nursery.cancel_scope.cancel()
         assert set(asked) == {"press.plant."}
+        # With ndots:0 musl searches no domain, so it is set only where containers have names.
+        await b.docker("run", "-d", "--name", "three", "busybox", *SERVE)
+        assert "ndots" not in await b.out("exec", "three", "cat", "/etc/resolv.conf")
+        await b.docker("network", "connect", "yard", "three")
+        for name in ("one", "two", "three"):
+            assert (await b.out("exec", name, "cat", "/etc/resolv.conf")).count("ndots:0") == 1
 
 
 @pytest.mark.level5

@@ -18,16 +18,10 @@ from pathlib import Path
 
 import trio
 
+from swarmlet.agent import hostfiles
 from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of, volume_path
 from swarmlet.agent.errors import BadVolume
-from swarmlet.agent.hostfiles import (
-    HostFiles,
-    edit,
-    own_lines,
-    read_host_files,
-    with_lines,
-    with_resolver,
-)
+from swarmlet.agent.hostfiles import HostFiles, edit, own_lines, read_host_files
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.cpus import check_cpus
@@ -259,6 +253,7 @@ class Starter:
             joins_network=bool(config.network_of),
             addresses=self._addresses_of(record) if own else (),
             resolver=RESOLVER_ADDRESS if own else "",
+            knows_names=has_names(record.config),
             host_name=self._host_name,
             host_gateway=self._host_gateway,
             host=host,
@@ -491,11 +486,13 @@ class Starter:
             own_lines(addresses, state.spec.hostname, record.config.domainname)
             for addresses in (before, self._addresses_of(record))
         )
-        changes = {"hosts": partial(with_lines, old=old, new=new)}
+        await self._edit(record, "hosts", partial(hostfiles.with_lines, old=old, new=new))
         if has_names(record.config) if record.config.dns else not before:
-            changes["resolv.conf"] = partial(with_resolver, resolver=RESOLVER_ADDRESS)
-        for name, change in changes.items():
-            await self._edit(record, name, change)
+            change = partial(hostfiles.with_resolver, resolver=RESOLVER_ADDRESS)
+            await self._edit(record, "resolv.conf", change)
+        if has_names(record.config):
+            change = partial(hostfiles.with_names_first, resolver=RESOLVER_ADDRESS)
+            await self._edit(record, "resolv.conf", change)
 
     async def follow_links(self, record: ContainerRecord, started: Container) -> None:
         """Give a running container the new address of *started*, if it is linked to that."""
