@@ -37,6 +37,7 @@ def unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The unit's file, in a folder of the test's."""
     monkeypatch.setattr(install, "UNIT", tmp_path / install.UNIT.name)
     monkeypatch.setattr(install, "CONFIG", tmp_path / "swarmlet.toml")
+    monkeypatch.setattr("swarmlet.setup.netmanagers.ETC", tmp_path)
     return install.UNIT
 
 
@@ -241,6 +242,8 @@ async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, progra
     name = install.UNIT.name
     done = await init.run(*command("install", *words(host, "/containers"), program=program))
     assert "started" in done.stdout
+    written = [line[6:] for line in done.stdout.splitlines() if line.startswith("wrote ")]
+    assert "/etc/systemd/network/00-swarmlet.network" in written
     assert await init.show(name, "ActiveState") == "active"
     assert await init.show(name, "StatusText") == "worker"
     assert (await init.run("systemctl", "is-enabled", name)).stdout == "enabled\n"
@@ -282,6 +285,7 @@ async def test_systemd_starts_restarts_and_forgets_the_daemon(host: Host, progra
     assert "swarmlet was removed" in done.stdout
     assert zygotes(host) == []
     assert not (host.folder / "units" / name).exists()
+    assert not (await init.run("ls", *written, check=False)).stdout
     assert await init.show(name, "LoadState") == "not-found"
     assert list(host.state_dir.parent.glob("state")) == []
 

@@ -21,6 +21,7 @@ from swarmlet.files.durable import write_atomically
 from swarmlet.files.textfiles import decode
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
+from swarmlet.setup import netmanagers
 
 UNIT = Path("/etc/systemd/system/swarmlet.service")
 #: What the daemon reads when no --config is given.
@@ -145,8 +146,7 @@ def unit(command: Sequence[str]) -> str:
       or a reboot can mend.
     - No sandboxing of mounts: the daemon makes namespaces whose mounts must be seen by others.
     """
-    return f"""# Written by `swarmlet install`; `swarmlet uninstall` removes it.
-[Unit]
+    return f"""{netmanagers.HEADING}[Unit]
 Description=swarmlet, a node of a container swarm
 After=local-fs.target network.target
 StartLimitIntervalSec=0
@@ -212,9 +212,8 @@ def install(
         raise InstallError(
             f"{UNIT} is there with other options: look at it, then `swarmlet install --force`"
         )
-    write_atomically(UNIT, text.encode())
-    UNIT.chmod(0o644)
-    report(f"wrote {UNIT}")
+    _write(UNIT, text, report)
+    reserve_interfaces(report)
     systemctl("daemon-reload")
     systemctl("enable", UNIT.name)
     report("enabled at boot")
@@ -222,6 +221,28 @@ def install(
         # Not `start`: with --force an older daemon may run. Its containers do not notice.
         systemctl("restart", UNIT.name)
         report("started")
+
+
+def reserve_interfaces(report: Callable[[str], None]) -> None:
+    """Tell the host's network managers to leave our interfaces alone; warn of those that do not."""
+    for one in netmanagers.DROP_INS:
+        is_free = one.is_written() or not os.path.lexists(one.path)
+        if one.path.parent.is_dir() and is_free and _text_of(one.path) != one.text:
+            try:
+                _write(one.path, one.text, report)
+            except OSError as error:  # on most hosts all is well without it
+                report(f"warning: cannot write {one.path}: {error.strerror}")
+                continue
+            with contextlib.suppress(InstallError):  # it does not run
+                systemctl("reload", one.service)
+    for conflict, fix in netmanagers.conflicts():
+        report(f"warning: {conflict}: {fix}")
+
+
+def _write(file: Path, text: str, report: Callable[[str], None]) -> None:
+    write_atomically(file, text.encode())
+    file.chmod(0o644)
+    report(f"wrote {file}")
 
 
 def systemctl(*words: str) -> None:

@@ -42,6 +42,7 @@ from swarmlet.setup.install import (
     settings_of,
     systemctl,
 )
+from swarmlet.setup.netmanagers import DROP_INS
 
 #: Seconds that the daemon gets to end by itself, and a killed process to be gone.
 STOP_SECONDS = 15.0
@@ -84,6 +85,7 @@ def uninstall(places: Places, *, purge: bool, report: Report) -> list[str]:
     if purge:
         left += remove_folder(places.state_dir, STATE_ENTRIES, mounts_below(places), report)
     if not left:
+        remove_drop_ins(report)
         remove_unit(report)
     return left
 
@@ -170,6 +172,14 @@ def stop_unit(report: Report) -> None:
     if BOOTED.is_dir() and UNIT.exists():
         systemctl("disable", "--now", UNIT.name)
         report(f"stopped and disabled {UNIT.name}")
+
+
+def remove_drop_ins(report: Report) -> None:
+    """Their programs need no reload: the interfaces that the files name are gone."""
+    for one in DROP_INS:
+        if one.is_written():
+            one.path.unlink()
+            report(f"removed {one.path}")
 
 
 def remove_unit(report: Report) -> None:

@@ -14,6 +14,7 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarmlet.setup.netmanagers import DROP_INS
 from tests.lab import kernel
 from tests.lab.host import Completed, Host
 from tests.lab.waiting import eventually
@@ -52,6 +53,7 @@ async def boot(host: Host) -> Systemd:
     for root in kernel.cgroup_roots():
         make_group(root, group)
         joins.append(f"echo $$ > {root / group}/cgroup.procs")
+    written = [one.path.parent for one in DROP_INS if one.path.parent.is_dir()]  # by `install`
     script = f"""set -e
     {"; ".join(joins)}
     {own_cgroup_folder(host.folder / "cgroup")}
@@ -61,6 +63,7 @@ async def boot(host: Host) -> Systemd:
     mount --bind /proc/sys/net /proc/sys/net
     mount -o remount,ro,bind /proc/sys
     mount --bind {shlex.quote(str(units))} /etc/systemd/system
+    {"; ".join(f"mount -t tmpfs -o mode=755 tmpfs {folder}" for folder in written)}
     exec {PROGRAM} --system --unit=multi-user.target --show-status=no
     """
     environment = {"container": "lab", "SYSTEMD_UNIT_PATH": "/etc/systemd/system"}

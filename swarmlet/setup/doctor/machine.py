@@ -15,7 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
-from swarmlet.setup.doctor import node
+from swarmlet.setup.doctor import node, traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
 from swarmlet.setup.doctor.firewalls import firewall
 
@@ -329,6 +329,7 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         *addresses(daemon),
         host_name(socket.gethostname()),
         firewall(NETWORK, port, data_path_port),
+        *traffic.examine(NETWORK),
         clock(time.time(), is_synchronised()),
         *disk(
             folder,

@@ -1,0 +1,98 @@
+"""What loses packets on a host that has all it needs: other programs, full tables, some cards."""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import socket
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from swarmlet.setup import netmanagers
+from swarmlet.setup.doctor.findings import Finding, feature
+
+PROC, INTERFACES = Path("/proc"), Path("/sys/class/net")
+NEARLY_FULL = 0.8
+#: Drivers whose cards, in some versions, give packets within VXLAN a wrong checksum.
+BAD_CHECKSUMS = {"vmxnet3"}
+SIOCETHTOOL, ETHTOOL_GTXCSUM = 0x8946, 0x16  # linux/sockios.h, linux/ethtool.h
+IFREQ_BYTES = 40
+
+
+def examine(group: str) -> list[Finding]:
+    return [*managers(group), *tables(group), *cards(group)]
+
+
+def managers(group: str) -> Iterator[Finding]:
+    conflicts: list[tuple[str | None, str]] = [*netmanagers.conflicts()]
+    for error, fix in conflicts or [(None, "")]:
+        yield feature(
+            group,
+            "interfaces",
+            error,
+            why="containers keep their gateway, and the host its default route",
+            fix=fix,
+            optional=True,
+            detail=f"no other program takes {netmanagers.PREFIX}*",
+        )
+
+
+def tables(group: str) -> Iterator[Finding]:
+    """Those that are shown: a module may not be loaded, and a container sees no neighbours."""
+    with suppress(OSError):
+        used = _sysctl("net.netfilter.nf_conntrack_count")
+        yield _table(group, "connections", used, "net.netfilter.nf_conntrack_max")
+    for version, file in ((4, "arp_cache"), (6, "ndisc_cache")):
+        with suppress(OSError):
+            heading, *rows = map(str.split, (PROC / "net/stat" / file).read_text().splitlines())
+            # The count includes permanent entries, as ours are, and the limit does not. That there
+            # are many others shows in that a processor had to make room.
+            crowded = any(int(row[heading.index("forced_gc_runs")], 16) for row in rows)
+            name, sysctl = f"IPv{version} neighbours", f"net.ipv{version}.neigh.default.gc_thresh3"
+            yield _table(group, name, int(rows[0][0], 16), sysctl, may_be_full=crowded)
+
+
+def _table(group: str, name: str, used: int, sysctl: str, *, may_be_full: bool = True) -> Finding:
+    limit = _sysctl(sysctl)
+    detail = f"{used:,} of {limit:,} entries"
+    return feature(
+        group,
+        name,
+        f"nearly full: {detail}" if may_be_full and 0 < limit * NEARLY_FULL <= used else None,
+        why="the kernel drops packets when this table is full",
+        fix=f"sysctl -w {sysctl}={4 * limit}, and the same in /etc/sysctl.d",
+        optional=True,
+        detail=detail,
+    )
+
+
+def _sysctl(name: str) -> int:
+    return int((PROC / "sys" / name.replace(".", "/")).read_text())
+
+
+def cards(group: str) -> Iterator[Finding]:
+    for link in sorted(INTERFACES.glob("*/device/driver")):
+        name, driver = link.parent.parent.name, link.resolve().name
+        if driver in BAD_CHECKSUMS and offloads_checksums(name):
+            yield feature(
+                group,
+                f"card {name}",
+                f"{driver} computes checksums, which some versions get wrong for VXLAN",
+                why="TCP and UDP between containers on different hosts",
+                fix=f"if only pings get through: `ethtool -K {name} tx off`, at every boot",
+                optional=True,
+            )
+
+
+def offloads_checksums(interface: str) -> bool:
+    """Whether the kernel leaves the checksums of what it sends to the card."""
+    value = (ctypes.c_uint32 * 2)(ETHTOOL_GTXCSUM, 0)  # struct ethtool_value
+    request = struct.pack("16sP", interface.encode(), ctypes.addressof(value))
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            fcntl.ioctl(sock, SIOCETHTOOL, request.ljust(IFREQ_BYTES, b"\0"))
+    except OSError:
+        return False  # it is gone
+    return bool(value[1])
