@@ -105,6 +105,7 @@ async def test_a_privileged_container_makes_groups_of_its_own() -> None:
 
         await eventually(made)
         await eventually(lambda: b.commands("init"), until=lambda found: "sleep 1000" in found)
+        assert " /sys sysfs rw," in await b.out("exec", "init", "cat", "/proc/mounts")
         await b.docker("rm", "-f", "init")
         script = "cd /sys/fs/cgroup; test -d unified && cd unified; mkdir own"
         await b.refused("run", "--rm", "busybox", "sh", "-c", script, code=1)
