@@ -157,16 +157,35 @@ async def shell() -> None:
             await machine.run("bash", "-c", line, check=False, hear=sys.stdout.buffer.write)
 
 
+async def traffic(arguments: Sequence[str]) -> int:
+    """Measure where Docker has IPVS and IPsec, by a clock that other work does not disturb."""
+
+    def show(part: bytes) -> None:
+        sys.stdout.buffer.write(part)
+        sys.stdout.buffer.flush()
+
+    async with Machine() as machine:
+        # Hosts of a lab cannot do either for themselves.
+        await machine.run("modprobe", "-a", "br_netfilter", "ip_vs", "xfrm_user", "esp4")
+        await machine.run("sysctl", "net.ipv4.ip_forward=1")
+        command = 'cd /opt/tree && exec python3 -um scripts.benchmarks traffic --quick "$@"'
+        words = "env", "SWARMLET_TRAFFIC_SECONDS=0.3", "bash", "-c", command, "bench", *arguments
+        return (await machine.run(*words, check=False, within=2 * FILE_SECONDS, hear=show)).code
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/vm", add_help=False)
     parser.add_argument("--resume", action="store_true")
     parser.add_argument("--stories", action="store_true")
     parser.add_argument("--shell", action="store_true")
+    parser.add_argument("--traffic", action="store_true")
     options, arguments = parser.parse_known_args()
     arguments = [word for word in arguments if word != "--"]
     if options.shell:
         trio.run(shell)
         return 0
+    if options.traffic:
+        return trio.run(traffic, arguments)
     if options.stories:
         return stories()
     results: dict[str, str] = {}

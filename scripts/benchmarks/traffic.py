@@ -10,6 +10,7 @@ short turns: a machine that others use as well is faster in one minute than in t
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -33,7 +34,8 @@ from tests.overlay.lab import laboratory, run_in
 
 PORT, PUBLISHED, HOST_MODE = 5201, 8080, 8090
 OWN_NETWORK = Path("/proc/self/ns/net")
-SECONDS = 2.0
+#: For each figure. An emulated machine needs half a minute for one of its seconds.
+SECONDS = float(os.environ.get("SWARMLET_TRAFFIC_SECONDS", "2"))
 CLIENTS = "16"
 TO_A_TASK = "to a task on another host"
 DIRECT, ALONE = "the task itself", "WireGuard alone"
