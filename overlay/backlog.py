@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sized
 from dataclasses import replace
 
-from overlay.desired import LINKS, RULES, Parts
+from overlay.parts import LINKS, RULES, Parts
 from overlay.resources import HOST
 from overlay.retirement import Survivors, concerned_sandboxes, survivors
 from overlay.topology import Topology

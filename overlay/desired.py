@@ -24,15 +24,15 @@ answers them itself for every endpoint elsewhere; none crosses the underlay.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from ipaddress import IPv4Address, ip_network
-from typing import TypeAlias
 
 from overlay import contacts, internal, naming, shutin, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.naming import Naming
+from overlay.parts import LINKS, RULES, Part, Parts, together
 from overlay.resources import (
     EVERYBODY,
     HOST,
@@ -91,51 +91,9 @@ FORWARDING_6 = "ipv6/conf/all/forwarding"
 ETHERNET_MTU_BYTES = 1500
 
 
-#: A sandbox's links, its rules, a network, or the host's own: what, and its id.
-Part: TypeAlias = tuple[str, str]
-Parts: TypeAlias = Mapping[Part, frozenset[Resource]]
-#: What a sandbox has two parts of: its interfaces with all that belongs to them, and its rules.
-LINKS, RULES = "sandbox", "rules"
-
-
 def desired(topology: Topology, names: Naming, underlay_mtu_bytes: int) -> frozenset[Resource]:
     """Return everything that must exist on this host, and nothing else of ours may."""
     return together(Designer(names).design(topology, underlay_mtu_bytes))
-
-
-def together(parts: Parts) -> frozenset[Resource]:
-    return frozenset[Resource]().union(*parts.values())
-
-
-def within(parts: Parts, scope: frozenset[str] | None) -> frozenset[Resource]:
-    """Return what is wanted in the namespaces of *scope*; None: in all.
-
-    A sandbox's namespace has only what its own parts name, so hundreds of others need no look.
-    """
-    if scope is None:
-        return together(parts)
-    some = list(parts.values())
-    if not any(namespace == HOST or naming.holds_bridge(namespace) for namespace in scope):
-        own = [(kind, namespace) for namespace in scope for kind in (LINKS, RULES)]
-        some = [parts[part] for part in own if part in parts]
-    return frozenset(r for resources in some for r in resources if r.namespace in scope)
-
-
-def links_of(parts: Parts, sandbox: str) -> frozenset[Resource]:
-    """Return the interfaces of *sandbox* with all that belongs to them, on both of their ends."""
-    return parts[LINKS, sandbox]
-
-
-def changes(old: Parts, new: Parts) -> tuple[frozenset[Resource], frozenset[Resource]]:
-    """Return what only *old* has, and what only *new* has.
-
-    Parts have nothing in common, so those that are the same need no look.
-    """
-    nothing: frozenset[Resource] = frozenset()
-    parts = [p for p in old.keys() | new.keys() if old.get(p) is not new.get(p)]
-    before = nothing.union(*(old.get(part, nothing) for part in parts))
-    after = nothing.union(*(new.get(part, nothing) for part in parts))
-    return before - after, after - before
 
 
 class Designer:

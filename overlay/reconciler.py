@@ -28,7 +28,7 @@ import trio
 from overlay.announcing import Announcer
 from overlay.apart import run_apart
 from overlay.backlog import RULES_A_STEP, Backlog
-from overlay.desired import Designer, Parts, changes, links_of, within
+from overlay.desired import Designer
 from overlay.kernel import Failure, Memory, Pass
 from overlay.leeway import Leeway
 from overlay.modules import UNDOES_EARLY_DEMUX, is_since
@@ -36,6 +36,7 @@ from overlay.naming import Naming
 from overlay.netns import run_in_netns
 from overlay.nftables import has_legacy_tables, has_others
 from overlay.notices import Notices
+from overlay.parts import Parts, changes, links_of, within
 from overlay.plan import Operation, doubtful, plan
 from overlay.resources import HOST, Resource
 from overlay.shortcuts import can_cut_short

@@ -10,8 +10,9 @@ from ipaddress import IPv4Network, IPv6Network, ip_address
 
 import pytest
 
-from overlay.desired import RULES, Designer
+from overlay.desired import Designer
 from overlay.naming import Naming
+from overlay.parts import RULES
 from overlay.topology import Attachment, Endpoint, Network, Sandbox, SandboxId, VirtualIp
 from overlay.virtual import CIRCLE_LEAST, WHOLE_MAX
 from tests.overlay.clusters import INGRESS, VTEPS, cluster

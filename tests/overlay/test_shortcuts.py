@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 
 from overlay import shortcuts
-from overlay.desired import Designer, together
+from overlay.desired import Designer
 from overlay.modules import COUNTS_SHORTCUTS, is_since
 from overlay.naming import Naming, overlay_namespace, sandbox_port
+from overlay.parts import together
 from overlay.resources import Shortcut
 from overlay.shortcuts import REMOTE_MAX, Shortcuts
 from overlay.topology import Endpoint, SandboxId

@@ -1,0 +1,50 @@
+"""The resources of a host in parts, so that a change costs the parts that it touches. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TypeAlias
+
+from overlay import naming
+from overlay.resources import HOST, Resource
+
+#: A sandbox's links, its rules, a network, or the host's own: what, and its id.
+Part: TypeAlias = tuple[str, str]
+Parts: TypeAlias = Mapping[Part, frozenset[Resource]]
+#: What a sandbox has two parts of: its interfaces with all that belongs to them, and its rules.
+LINKS, RULES = "sandbox", "rules"
+
+
+def together(parts: Parts) -> frozenset[Resource]:
+    return frozenset[Resource]().union(*parts.values())
+
+
+def within(parts: Parts, scope: frozenset[str] | None) -> frozenset[Resource]:
+    """Return what is wanted in the namespaces of *scope*; None: in all.
+
+    A sandbox's namespace has only what its own parts name, so hundreds of others need no look.
+    """
+    if scope is None:
+        return together(parts)
+    some = list(parts.values())
+    if not any(namespace == HOST or naming.holds_bridge(namespace) for namespace in scope):
+        own = [(kind, namespace) for namespace in scope for kind in (LINKS, RULES)]
+        some = [parts[part] for part in own if part in parts]
+    return frozenset(r for resources in some for r in resources if r.namespace in scope)
+
+
+def links_of(parts: Parts, sandbox: str) -> frozenset[Resource]:
+    """Return the interfaces of *sandbox* with all that belongs to them, on both of their ends."""
+    return parts[LINKS, sandbox]
+
+
+def changes(old: Parts, new: Parts) -> tuple[frozenset[Resource], frozenset[Resource]]:
+    """Return what only *old* has, and what only *new* has.
+
+    Parts have nothing in common, so those that are the same need no look.
+    """
+    nothing: frozenset[Resource] = frozenset()
+    parts = [p for p in old.keys() | new.keys() if old.get(p) is not new.get(p)]
+    before = nothing.union(*(old.get(part, nothing) for part in parts))
+    after = nothing.union(*(new.get(part, nothing) for part in parts))
+    return before - after, after - before
