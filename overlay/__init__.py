@@ -75,6 +75,8 @@ Invariants
   of our networks are accepted from the cluster's VTEPs only, and no sandbox can send any, but one
   on a LAN by a packet socket (underlay.py); nothing on the wire reaches 127/8.
 - No sandbox begins a connection by its host under an address of another network (senders.py).
+- No sandbox gets the packets of another network by claiming an address: where networks share a
+  link, neighbours are set and not asked for.
 - A port or virtual IP without backends refuses at once; it never hangs.
 - A port that a program of the host listens on (sockets.py) is left to it, whatever is published.
 - What an encrypted network sends to other hosts leaves through WireGuard or not at all (tunnel.py).

@@ -20,6 +20,9 @@ Nothing learns and nothing floods. A frame for a local MAC leaves through the po
 bridge's static table names. Any other unicast frame goes to vx0 only (no other port floods),
 and vx0 knows the VTEP of the MAC or drops it. ARP requests reach the local ports and vx0, which
 answers them itself for every endpoint elsewhere; none crosses the underlay.
+
+Members of all networks share the gateway's link and the ingress network. There the neighbours are
+set, in the host and in sandboxes: by ARP any member could have another's packets sent to itself.
 """
 
 from __future__ import annotations
@@ -255,6 +258,14 @@ class _Builder:
             overlay = naming.overlay_namespace(ingress.id)
             yield from self._own_link(overlay, names.ingress_link, own.mac, mtu_bytes)
             yield InterfaceAddress(HOST, names.ingress_link, own.address, ingress.subnet.prefixlen)
+            for address, mac in self._on_ingress(ingress).items():
+                if address.version == 4 and address != own.address:
+                    yield Neighbour(HOST, names.ingress_link, address, mac)
+
+    def _on_ingress(self, ingress: Network) -> dict[IPAddress, str]:
+        """The MACs there. A sandbox of this host has its own, whatever the store says."""
+        here = (a for sandbox in self._topology.sandboxes for a in sandbox.attachments)
+        return self._macs[ingress.id] | {a.address: a.mac for a in here if a.network == ingress.id}
 
     def _ways_to_local_networks(self) -> Iterator[Resource]:
         """The host reaches containers on its local networks, and they reach its address there.
@@ -412,6 +423,7 @@ class _Builder:
                 if address is None or subnet is None:
                     continue
                 yield InterfaceAddress(namespace, gateway.interface, address, address.max_prefixlen)
+                yield Neighbour(HOST, self._names.gateway_link, address, gateway.mac)
                 by, everything = subnet[1], subnet.supernet(new_prefix=0)
                 outer = topology.outer_address(sandbox, address.version)
                 # Else the kernel takes the interface's first address, which may be link-local.
@@ -530,6 +542,7 @@ class _Builder:
             mark = naming.return_mark(gateway.address, network.subnet)
             yield Rule(namespace, mark, mark)
             yield Route(namespace, mark, everything, gateway.address, interface)
+            yield Neighbour(namespace, interface, gateway.address, gateway.mac)
 
 
 def _host_addresses(network: Network) -> Iterator[IPAddress]:

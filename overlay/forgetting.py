@@ -5,14 +5,14 @@ Sync, in the thread of a Pass (kernel.py). What cannot be done is an OSError.
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Collection, Set
 from dataclasses import replace
 from typing import TypeAlias
 
 from overlay import conntrack, contacts, netlink, netlinkwrites, nftables
 from overlay.resources import HOST
-from overlay.retirement import Survivors, reached
-from overlay.rtnetlink import NetlinkError
+from overlay.retirement import Survivors, learned, reached
 from overlay.topology import IPAddress, Topology
 from overlay.visits import Visits
 
@@ -79,16 +79,11 @@ def _contacts(visits: Visits, tables: Tables, namespace: str, version: int) -> s
 def forget_neighbours(
     visits: Visits, topology: Topology, survivors: Survivors, where: Collection[str]
 ) -> None:
-    links = [
-        (str(sandbox.id), attachment.interface, attachment.network)
-        for sandbox in topology.sandboxes
-        for attachment in sandbox.attachments
-    ]
-    if topology.ingress and topology.own_ingress:
-        links.append((HOST, visits.naming.ingress_link, topology.ingress.network))
-    for namespace, link, network in links:
-        if namespace in where and (addresses := survivors.moved.get(network)):
-            _forget_on(visits, namespace, link, addresses)
+    moved = learned(topology, survivors)
+    for sandbox in topology.sandboxes:
+        for attachment in sandbox.attachments if sandbox.id in where else ():
+            if addresses := moved.get(attachment.network):
+                _forget_on(visits, sandbox.id, attachment.interface, addresses)
 
 
 def _forget_on(visits: Visits, namespace: str, link: str, addresses: Set[IPAddress]) -> None:
@@ -96,8 +91,9 @@ def _forget_on(visits: Visits, namespace: str, link: str, addresses: Set[IPAddre
     if len(addresses) > NEIGHBOURS_UNSEEN_MAX:
         addresses &= {address for _, address, _, _ in netlink.read_neighbours(sock)}
     if addresses:
+        visits.enter(namespace)
         try:
-            index = visits.index(namespace, link)
-        except NetlinkError:
-            return  # its container has renamed or replaced it
+            index = socket.if_nametoindex(link)
+        except OSError:
+            return  # its container has renamed it
         sock.execute([netlinkwrites.forget_neighbour(address, index) for address in addresses])

@@ -23,6 +23,7 @@ from overlay.resources import (
     InterfaceAddress,
     LinkSettings,
     Namespace,
+    Neighbour,
     Resource,
     Route,
     Sublink,
@@ -105,7 +106,9 @@ class Leeway:
             if isinstance(r, LinkSettings) and not r.up and r.key in keys
         }
         # The kernel takes no route on such an interface. Ours come back with the first look after.
-        excused |= {r for r in asked if isinstance(r, Route) and (r.namespace, r.link) in down}
+        excused |= {
+            r for r in asked if isinstance(r, Route | Neighbour) and (r.namespace, r.link) in down
+        }
         added = {r for r in there if isinstance(r, InterfaceAddress)} - was_set - wanted
         return found - added - {r for r in there if r.key in keys} | excused
 

@@ -80,9 +80,6 @@ class Naming:
         """All of those, as nft matches them."""
         return f"{self.prefix}-n*"
 
-    def is_internal_link(self, name: str) -> bool:
-        return name.startswith(self.internal_links.removesuffix("*"))
-
     @property
     def tunnel_link(self) -> str:
         """The WireGuard device, which is in the host's own namespace for a moment only."""
@@ -150,6 +147,11 @@ def tunnel_address(vtep: IPAddress, number: int) -> IPAddress:
 def holds_bridge(namespace: str) -> bool:
     """Whether *namespace* is one of those where every interface is ours."""
     return _BRIDGE_MARK in namespace
+
+
+def is_return_mark(number: int) -> bool:
+    """Whether a mark, or the routing table of that number, is one of return_mark()."""
+    return number & MARK_MASK == MARK_BASE
 
 
 def return_mark(gateway: IPAddress, subnet: IPNetwork) -> int:

@@ -4,7 +4,7 @@ Sync; the socket says in which namespace. Reading returns only what is ours:
 
 - a link whose alias begins with ours (in a namespace of our bridges every link: no other program
   makes any there);
-- addresses of such links, the static entries of such bridges and VXLAN devices;
+- addresses and set neighbours of such links, the static entries of such bridges and VXLAN devices;
 - routes and rules that carry our protocol number.
 
 The alias of a veth's first end names the second, `swl:<interface>@<namespace>`, so that a pair
@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 
 from overlay import shaping
-from overlay.naming import Naming, holds_bridge
+from overlay.naming import Naming, holds_bridge, is_return_mark
 from overlay.resources import (
     HOST,
     Bridge,
@@ -144,11 +144,13 @@ def read(sock: NetlinkSocket, namespace: str, naming: Naming) -> Table:
         return Table(links, frozenset(found))
     if namespace != HOST and "lo" in links:
         found.add(links["lo"].settings)
-    internal = {i: link for i, link in ours.items() if naming.is_internal_link(link.name)}
-    if namespace == HOST and internal:
-        found |= _read_neighbours(sock, namespace, internal)
     found |= _read_addresses(sock, namespace, ours)
-    found |= _read_routes(sock, namespace, {link.index: link.name for link in links.values()})
+    routes = _read_routes(sock, namespace, {link.index: link.name for link in links.values()})
+    found |= routes
+    # A sandbox has neighbours of ours only where its answers go back to the entry hosts.
+    back = {route.link for route in routes if is_return_mark(route.table)}
+    if fixed := {i: link for i, link in ours.items() if namespace == HOST or link.name in back}:
+        found |= _read_neighbours(sock, namespace, fixed)
     found |= _read_rules(sock, namespace)
     return Table(links, frozenset(found))
 
@@ -337,8 +339,8 @@ def _read_addresses(sock: NetlinkSocket, namespace: str, ours: Mapping[int, Link
     }
 
 
-def _read_routes(sock: NetlinkSocket, namespace: str, names: Mapping[int, str]) -> set[Resource]:
-    found: set[Resource] = set()
+def _read_routes(sock: NetlinkSocket, namespace: str, names: Mapping[int, str]) -> set[Route]:
+    found: set[Route] = set()
     wanted = [RTMSG.pack(family, 0, 0, 0, 0, PROTOCOL, 0, 0, 0) for family in _FAMILIES]
     for body in (body for request in wanted for body in sock.dump(RTM_GETROUTE, request)):
         family, length, _, _, table, protocol, _, _, _ = RTMSG.unpack_from(body)

@@ -267,10 +267,16 @@ def _open_ports(topology: Topology) -> frozenset[tuple[Protocol, int, IPNetwork 
     )
 
 
+def learned(topology: Topology, keep: Survivors) -> dict[NetworkId, frozenset[IPAddress]]:
+    """Return what has moved where neighbours are asked for. On the ingress network they are set."""
+    ingress = topology.ingress and topology.ingress.network
+    return {network: moved for network, moved in keep.moved.items() if network != ingress}
+
+
 def concerned_sandboxes(topology: Topology, keep: Survivors) -> list[str]:
     """Return the sandboxes that may remember something that has to go."""
     networks = {n.id for n in topology.networks if keep.concerned.intersection(n.subnets)}
-    networks.update(keep.moved)
+    networks.update(learned(topology, keep))
     return [s.id for s in topology.sandboxes if any(a.network in networks for a in s.attachments)]
 
 

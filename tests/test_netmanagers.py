@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fnmatch
 import socket
 from pathlib import Path
 
@@ -36,7 +37,7 @@ def problems() -> str:
 def test_the_interfaces_are_those_that_the_daemon_makes() -> None:
     ours = Naming()
     assert {ours.gateway_link, ours.ingress_link, ours.detour_link} < set(netmanagers.LINKS)
-    assert any(map(ours.is_internal_link, netmanagers.LINKS))
+    assert fnmatch.filter(netmanagers.LINKS, ours.internal_links)
 
 
 def test_a_drop_in_is_written_once_and_removed(monkeypatch: pytest.MonkeyPatch) -> None:

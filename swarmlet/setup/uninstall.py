@@ -26,7 +26,7 @@ from typing import Any
 from pyroute2 import IPRoute, NetlinkError
 
 from overlay import passage
-from overlay.naming import MARK_BASE, MARK_MASK
+from overlay.naming import is_return_mark
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
 from swarmlet.files.trees import remove_all
@@ -453,7 +453,7 @@ def remove_network(places: Places, report: Report) -> list[str]:
             with contextlib.suppress(NetlinkError):  # what stays is named below
                 kernel.rule("del", table=table_of(rule), priority=rule.get("priority"))
         for table in {table_of(route) for route in kernel.get_routes(family=socket.AF_INET)}:
-            if is_our_table(table):
+            if is_return_mark(table):
                 with contextlib.suppress(NetlinkError):
                     kernel.flush_routes(family=socket.AF_INET, table=table)
         for index, name in links_of_ours(kernel, places.prefix).items():
@@ -483,16 +483,12 @@ def links_of_ours(kernel: IPRoute, prefix: str) -> dict[int, str]:
 
 def rules_of_ours(kernel: IPRoute) -> list[Any]:
     rules = kernel.get_rules(family=socket.AF_INET)
-    return [rule for rule in rules if is_our_table(table_of(rule))]
+    return [rule for rule in rules if is_return_mark(table_of(rule))]
 
 
 def table_of(message: Any) -> int:
     """Of a rule or a route. The field in its head has room for the first 255 tables only."""
     return int(message.get_attr("FRA_TABLE") or message.get_attr("RTA_TABLE") or 0)
-
-
-def is_our_table(table: int) -> bool:
-    return table & MARK_MASK == MARK_BASE
 
 
 def remove_tables(prefix: str, report: Report) -> list[str]:
