@@ -73,7 +73,7 @@ class ImageRecord:
         """What Docker calls the image's id."""
         return self.manifest.config.digest
 
-    @property
+    @cached_property
     def references(self) -> tuple[str, ...]:
         """The names that users gave it, as they write them."""
         return tuple(name.familiar for name in self.names if name.tag)
@@ -118,8 +118,8 @@ class ImageRecord:
                 name = tagged
             else:
                 own = [one for one in own if not one.tag]
-        if name in own:
-            others = [one for one in own if one != name]
+        others = [one for one in own if one.tag != name.tag or one.digest != name.digest]
+        if len(others) < len(own):
             return [name] if any(one.tag for one in others) else [name, *others]
         if name.digest and self.names and not own:
             raise ImageNotFound(f"{NO_SUCH}: {text}; the image with that digest has other names")
@@ -146,29 +146,64 @@ class ImageRecord:
 
 
 @dataclass(frozen=True)
+class _Uses:
+    """What the images of a catalog add up to. The next catalog corrects a copy of it."""
+
+    #: How many images have each blob, and each unpacked layer.
+    blobs: dict[Digest, int] = field(default_factory=dict)
+    chains: dict[Digest, int] = field(default_factory=dict)
+    #: The images that have a manifest or an id.
+    aliases: dict[Digest, tuple[Digest, ...]] = field(default_factory=dict)
+
+    def after(self, gone: Iterable[ImageRecord], came: Iterable[ImageRecord]) -> _Uses:
+        blobs, chains, aliases = self.blobs.copy(), self.chains.copy(), self.aliases.copy()
+        for step, images in ((-1, gone), (1, came)):
+            for image in images:
+                _count(blobs, (blob.digest for blob in image.content), step)
+                _count(chains, image.chain, step)
+                for alias in (image.manifest_digest, image.id):
+                    others = tuple(key for key in aliases.pop(alias, ()) if key != image.digest)
+                    if having := ((*others, image.digest) if step > 0 else others):
+                        aliases[alias] = having
+        return _Uses(blobs, chains, aliases)
+
+
+def _count(counts: dict[Digest, int], keys: Iterable[Digest], step: int) -> None:
+    for key in keys:
+        if count := counts.pop(key, 0) + step:
+            counts[key] = count
+
+
+@dataclass(frozen=True)
 class Catalog:
     """Images by the digest of their target, in the order in which they came.
 
     Invariant: no name belongs to two images.
     """
 
-    images: Mapping[Digest, ImageRecord] = field(default_factory=dict)
+    images: dict[Digest, ImageRecord] = field(default_factory=dict)
 
     def __iter__(self) -> Iterator[ImageRecord]:
         return iter(self.images.values())
 
     # Finding.
     @cached_property
-    def _by_name(self) -> Mapping[Reference, Digest]:
+    def _by_name(self) -> dict[Reference, Digest]:
         return {name: key for key, image in self.images.items() for name in image.names}
 
     @cached_property
-    def _by_manifest_or_id(self) -> Mapping[Digest, ImageRecord]:
-        return {key: image for image in self for key in (image.manifest_digest, image.id)}
+    def _uses(self) -> _Uses:
+        return _Uses().after((), self)
+
+    def _having(self, alias: Digest) -> list[ImageRecord]:
+        """Return the images with this manifest or id, in the order in which they came."""
+        keys = self._uses.aliases.get(alias, ())
+        in_order = filter({*keys}.__contains__, self.images) if len(keys) > 1 else keys
+        return [self.images[key] for key in in_order]
 
     def by_digest(self, digest: Digest) -> ImageRecord | None:
         """Return the image with this target, manifest or id; the newest where an id has several."""
-        return self.images.get(digest) or self._by_manifest_or_id.get(digest)
+        return self.images.get(digest) or next(reversed(self._having(digest)), None)
 
     def resolve(self, text: str) -> ImageRecord:
         """Return the image that *text* means: a name, a digest, or an id or its beginning.
@@ -196,7 +231,8 @@ class Catalog:
             found = self.by_digest(reference.digest) if reference.digest else self._named(reference)
             if found is not None:
                 return found
-        candidates = self if _is_prefix(prefix) else ()
+        start, aliases = f"sha256:{prefix}", self._uses.aliases if _is_prefix(prefix) else ()
+        candidates = [one for key in aliases if key.startswith(start) for one in self._having(key)]
         matches = {image.id: image for image in candidates if image.has_id(prefix)}
         if len(matches) > 1:
             ids = ", ".join(sorted(digest[7 : 7 + SHORT_ID] for digest in matches))
@@ -216,7 +252,7 @@ class Catalog:
         """
         if image.names_meant(text) or not image.has_id(text):
             return [image]
-        twins = [one for one in self if one.id == image.id]
+        twins = self._having(image.id)
         return (twins if force else [one for one in twins if not one.references][:1]) or [image]
 
     def named(self, text: str) -> list[tuple[ImageRecord, Reference | None]]:
@@ -235,7 +271,7 @@ class Catalog:
         return [(self.resolve(text), None)]
 
     def _tags(self, name: Reference) -> list[Reference]:
-        return [other for other in self._by_name if other.tag and other.name == name.name]
+        return [one for image in self for one in image.names if one.tag and one.name == name.name]
 
     def _named(self, reference: Reference) -> ImageRecord | None:
         key = self._by_name.get(reference)
@@ -248,13 +284,28 @@ class Catalog:
 
     def with_images(self, added: Iterable[ImageRecord]) -> Catalog:
         """As with_image() for each in turn."""
-        images, owners = dict(self.images), dict(self._by_name)
+        images, owners = self.images.copy(), self._by_name.copy()
+        changed = set()
         for image in added:
             known = images.get(image.digest)
             _take_names(images, owners, image.names)
             images[image.digest] = _merged(image, known)
             owners.update(dict.fromkeys(image.names, image.digest))
-        return Catalog(images)
+            changed.add(image.digest)
+        return self._next(images, owners, changed)
+
+    def _next(
+        self,
+        images: dict[Digest, ImageRecord],
+        owners: dict[Reference, Digest],
+        changed: Collection[Digest] = (),
+    ) -> Catalog:
+        """Return the catalog of *images*, of which only the *changed* differ in more than names."""
+        gone = [self.images[key] for key in changed if key in self.images]
+        came = [images[key] for key in changed if key in images]
+        catalog = Catalog(images)
+        vars(catalog).update(_by_name=owners, _uses=self._uses.after(gone, came))
+        return catalog
 
     def new_of(self, loaded: Iterable[ImageRecord]) -> list[ImageRecord]:
         """Return what is to be added of the images of an archive.
@@ -263,12 +314,13 @@ class Catalog:
         keeps its names: it would be left without any, and hold on to the layers. In the place of a
         part without a name comes an index that stays and has it, to be kept as the part would be.
         """
-        found, staying = [], [one for one in self if one.references or one.kept_at]
+        found = []
         for image in loaded:
             names = tuple(name for name in image.names if not _has_part(self._named(name), image))
             if names:
                 found.append(replace(image, names=names))
             elif not image.names:
+                staying = (o for o in self._having(image.digest) if o.references or o.kept_at)
                 shown = next((one for one in staying if _is_shown_as(one, image)), image)
                 found.append(replace(shown, names=()))
         return found
@@ -278,12 +330,17 @@ class Catalog:
         return self.with_image(named)
 
     def without_names(self, names: Collection[Reference]) -> Catalog:
-        images = dict(self.images)
-        _take_names(images, self._by_name, names)
-        return Catalog(images)
+        images, owners = self.images.copy(), self._by_name.copy()
+        _take_names(images, owners, names)
+        return self._next(images, owners)
 
     def without(self, digests: Collection[Digest]) -> Catalog:
-        return Catalog({key: image for key, image in self.images.items() if key not in digests})
+        images, owners = self.images.copy(), self._by_name.copy()
+        gone = images.keys() & digests
+        for key in gone:
+            for name in images.pop(key).names:
+                del owners[name]
+        return self._next(images, owners, gone)
 
     # Keeping.
     def unwanted(self, pins: Collection[Digest], *, tagged_too: bool = False) -> set[Digest]:
@@ -303,18 +360,22 @@ class Catalog:
 
     def lost_in(self, later: Catalog) -> Catalog:
         """Return the images that this host could run, and of which *later* lacks what it ran."""
-        kept = [
-            key
+        lost = {
+            key: image
             for key, image in self.images.items()
-            if (now := later.images.get(key)) and (now is image or _has_own_of(now, image))
-        ]
-        return self.without({*kept})
+            if (now := later.images.get(key)) is not image and not (now and _has_own_of(now, image))
+        }
+        return Catalog(lost)
+
+    def count_entries(self) -> int:
+        """How many the table on the disk has: one for each name, or for an image without any."""
+        return len(self._by_name) + sum(1 for image in self if not image.names)
 
     def blobs(self) -> set[Digest]:
-        return {blob.digest for image in self for blob in image.content}
+        return set(self._uses.blobs)
 
     def chains(self) -> set[Digest]:
-        return {chain_id for image in self for chain_id in image.chain}
+        return set(self._uses.chains)
 
     def parts(self) -> set[Digest]:
         """All that its images have on the disk, packed and unpacked."""
@@ -348,12 +409,12 @@ def _merged(image: ImageRecord, known: ImageRecord | None) -> ImageRecord:
 
 def _take_names(
     images: dict[Digest, ImageRecord],
-    owners: Mapping[Reference, Digest],
+    owners: dict[Reference, Digest],
     names: Iterable[Reference],
 ) -> None:
     """Take *names* from those *images* that have them. The others stay the very same records."""
     gone = set(names)
-    for key in {owners[name] for name in gone if name in owners}:
+    for key in {owners.pop(name) for name in gone if name in owners}:
         left = tuple(name for name in images[key].names if name not in gone)
         lost = {name for name in images[key].names if name.digest and name in gone}
         former = images[key].former_names | lost
@@ -402,7 +463,7 @@ def plan_removal(
                 " remove those, or use force to remove all"
             )
         gone += names or image.names
-        if {*image.names} - {*gone}:
+        if 0 < len(names) < len(image.names):
             continue
         if not is_pinned(image, pins):
             deleted.append(image)

@@ -54,7 +54,7 @@ class Ledger:
         One that *removes* images is believed on a full disk, too: discard their blobs, and then
         call catch_up().
         """
-        entries = sum(max(1, len(image.names)) for image in catalog)
+        entries = catalog.count_entries()
         if entries > ENTRIES_MAX:
             raise ImageError(f"the store would have {entries} names; {ENTRIES_MAX} are allowed")
         is_written = True

@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 from dataclasses import replace
+from functools import cached_property
 from typing import NewType
 
 from swarmlet.images.errors import BadReference
@@ -41,7 +42,7 @@ _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _BARE_ID = re.compile(r"[0-9a-f]{64}")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Reference:
     """A complete name: which registry, which repository, and a tag, a digest or both.
 
@@ -55,14 +56,18 @@ class Reference:
 
     def __str__(self) -> str:
         """The canonical text; parse_reference gives this reference back."""
-        return f"{self.registry}/{self.repository}{self._suffix}"
+        return self.canonical
 
-    @property
+    @cached_property
+    def canonical(self) -> str:
+        return f"{self.name}{self._suffix}"
+
+    @cached_property
     def name(self) -> str:
         """Registry and repository, without tag and digest."""
         return f"{self.registry}/{self.repository}"
 
-    @property
+    @cached_property
     def familiar(self) -> str:
         """The shortest text that means this reference, as `docker image ls` shows it."""
         return f"{self.familiar_name}{self._suffix}"

@@ -504,7 +504,8 @@ class ImageStore:
 
     def idle_bytes(self, pins: Collection[Digest]) -> int:
         """Return what collect() would free with *tagged_too*, without what broke off."""
-        left = self.catalog.without(self.catalog.unwanted(pins, tagged_too=True))
+        idle = self.catalog.unwanted(pins, tagged_too=True)
+        left = Catalog({key: one for key, one in self.catalog.images.items() if key not in idle})
         blobs = self.catalog.blobs() - left.blobs() - self.builds.blobs() - self.shelf.blobs()
         chains = self.catalog.chains() - left.chains() - self.builds.chains()
         return self._sizes.total(blobs, chains)

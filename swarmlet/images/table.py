@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from json.encoder import encode_basestring as quoted
 
 from swarmlet.images.document import read_document, write_document
 from swarmlet.images.manifest import Descriptor, describe, read_descriptor
@@ -45,16 +46,21 @@ def encode_table(images: Iterable[tuple[Descriptor, Sequence[Reference]]]) -> by
 
 
 def encode_entries(descriptor: Descriptor, row: Row) -> tuple[bytes, ...]:
-    """Return what stands in the document for one image."""
+    """Return what stands in the document for one image.
+
+    A new tag changes the time in all of its entries, so what they have in common is encoded once.
+    """
     notes = {KEPT_AT: str(row.kept_at)} if row.kept_at else {}
-    listed = []
-    for name in row.names:
-        annotations = {FULL_NAME: str(name), SHORT_NAME: name.familiar, **notes}
-        if name.tag and row.tagged_at:
-            annotations[TAGGED_AT] = str(row.tagged_at)
-        listed.append(annotations)
-    entries = (replace(descriptor, annotations=one, platform=None) for one in listed or [notes])
-    return tuple(write_document(describe(entry)) for entry in entries)
+    bare = replace(descriptor, annotations={} if row.names else notes, platform=None)
+    entry = write_document(describe(bare))
+    head = f'{entry[:-1].decode()},"annotations":{{"{FULL_NAME}":'
+    kept = f',"{KEPT_AT}":"{row.kept_at}"' if row.kept_at else ""
+    tagged = f'{kept},"{TAGGED_AT}":"{row.tagged_at}"' if row.tagged_at else kept
+    return tuple(
+        f'{head}{quoted(name.canonical)},"{SHORT_NAME}":{quoted(name.familiar)}'
+        f"{tagged if name.tag else kept}}}}}".encode()
+        for name in row.names
+    ) or (entry,)
 
 
 def join_entries(entries: Sequence[bytes]) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,10 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from swarmlet.images import table
 from swarmlet.images.catalog import Catalog, ImageRecord
 from swarmlet.images.config import ImageConfig
+from swarmlet.images.document import write_document
 from swarmlet.images.errors import ImageInUse, ImageNotFound
 from swarmlet.images.manifest import (
     OCI_CONFIG,
@@ -22,6 +25,7 @@ from swarmlet.images.manifest import (
     Descriptor,
     Manifest,
     Platform,
+    describe,
 )
 from swarmlet.images.reference import Reference, digest_of, parse_reference
 from swarmlet.images.store import ImageStore
@@ -86,6 +90,40 @@ def test_images_that_come_together_are_as_if_they_came_in_turn(
     catalog: Catalog, images: list[ImageRecord]
 ) -> None:
     assert list(catalog.with_images(images)) == list(_catalog([*catalog, *images]))
+
+
+@given(st.lists(st.tuples(st.sampled_from(["add", "twin", "untag", "remove"]), records)))
+def test_a_catalog_that_was_changed_answers_as_its_images_say(
+    changes: list[tuple[str, ImageRecord]],
+) -> None:
+    catalogs = [Catalog()]
+    for verb, image in changes:
+        last = catalogs[-1]
+        if verb == "untag":
+            catalogs.append(last.without_names(image.names))
+        elif verb == "remove":
+            catalogs.append(last.without([image.digest]))
+        else:
+            target = record("a").target if verb == "twin" else image.target
+            catalogs.append(last.with_image(replace(image, target=target)))
+    for catalog in catalogs:
+        assert catalog.blobs() == {blob.digest for one in catalog for blob in one.content}
+        assert catalog.chains() == {chain for one in catalog for chain in one.chain}
+        assert catalog.count_entries() == sum(len(one.table_entries) for one in catalog)
+        assert all(catalog.resolve(name) is one for one in catalog for name in one.references)
+        newest = {one.id: one for one in catalog}
+        assert all(catalog.by_digest(one.id) is newest.get(one.id) for _, one in changes)
+
+
+@given(st.sampled_from([0.0, 1.5]), st.sampled_from([0.0, 2.25]))
+def test_entries_of_the_table_are_descriptors(tagged_at: float, kept_at: float) -> None:
+    image = record("a", "x:1", f"example.org/y@{digest_of(b'')}")
+    image = replace(image, tagged_at=tagged_at, kept_at=kept_at)
+    for name, entry in zip(image.names, image.table_entries, strict=True):
+        times = {table.KEPT_AT: kept_at, table.TAGGED_AT: name.tag and tagged_at}
+        notes = {table.FULL_NAME: str(name), table.SHORT_NAME: name.familiar}
+        notes |= {key: str(at) for key, at in times.items() if at}
+        assert entry == write_document(describe(replace(image.target, annotations=notes)))
 
 
 @given(catalogs, st.sets(stacks), st.booleans())

@@ -68,9 +68,9 @@ async def test_a_change_works_nothing_out_again_for_other_images(
         count(monkeypatch, table, "describe"),
     )
     await store.remove("app:0")
-    assert (hashed.call_count, encoded.call_count) == (0, 0)
+    assert (hashed.call_count, encoded.call_count) == (1, 0)  # of the one that goes
     await store.tag("app:1", "app:2")
-    assert encoded.call_count == 3  # two names, and an image without one
+    assert encoded.call_count == 2  # the image with two names, and the one that has lost its own
     again = ImageStore(tmp_path)
     await again.open()
     assert [one.references for one in again.images()] == [one.references for one in store.images()]
@@ -94,6 +94,19 @@ async def test_a_prune_lets_other_work_go_on_and_spares_what_is_needed_meanwhile
         await store.collect((), tagged_too=True)
     assert left
     assert all(map(store.has, left))
+
+
+async def test_a_change_does_not_look_at_the_other_images(
+    store: ImageStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    short_id = store.resolve("app:0").id[7:19]
+    other = store.resolve("app:5")
+    for name in ("manifest", "content", "chain"):
+        monkeypatch.setattr(other, name, None)
+    await store.tag("app:1", "app:new")
+    await store.remove(short_id)
+    image = await store.import_rootfs(stream(tar_of(("b", b"2"))), reference="b")
+    assert store.resolve(image.id).references == ("b:latest",)
 
 
 def _find_each(images: Catalog) -> None:
