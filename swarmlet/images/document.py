@@ -20,6 +20,11 @@ def read_document(data: bytes, *, what: str) -> Field:
     """Parse *data*, a JSON object. Raises BadManifest, with *what* it was meant to be."""
     if len(data) > DOCUMENT_BYTES_MAX:
         raise BadManifest(f"{what} of {len(data)} bytes; {DOCUMENT_BYTES_MAX} are allowed")
+    return read_object(data, what=what)
+
+
+def read_object(data: bytes, *, what: str) -> Field:
+    """As read_document(), but of any size: what the store has written it must read again."""
     value = read_json(data, what=what)
     if type(value.value) is not dict:
         raise BadManifest(f"{what} is not a JSON object")

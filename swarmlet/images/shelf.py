@@ -22,7 +22,7 @@ import trio
 
 from swarmlet.files.durable import is_damage, write_atomically
 from swarmlet.images.blobs import Blobs, holding
-from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, write_document
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, read_object, write_document
 from swarmlet.images.errors import BadManifest, BlobNotFound, ImageError
 from swarmlet.images.manifest import DEPTH_MAX, FOREIGN_LAYER, Descriptor, read_descriptor
 from swarmlet.images.reference import Digest, Reference, digest_of, is_digest
@@ -211,7 +211,7 @@ class Shelf:
 
 
 def _read_table(data: bytes, blobs: Blobs) -> Iterator[tuple[tuple[str, str], Entry]]:
-    for repository, tags in read_document(data, what="the registry's table").members().items():
+    for repository, tags in read_object(data, what="the registry's table").members().items():
         for tag, item in tags.members().items():
             target = read_descriptor(item)
             try:

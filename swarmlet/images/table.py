@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from json.encoder import encode_basestring as quoted
 
-from swarmlet.images.document import read_document, write_document
+from swarmlet.images.document import read_object, write_document
 from swarmlet.images.manifest import Descriptor, describe, read_descriptor
 from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.quickclass import dataclass
@@ -26,7 +26,7 @@ SHORT_NAME = "org.opencontainers.image.ref.name"
 TAGGED_AT = "io.swarmlet.image.tagged-at"
 #: Ours: when a user asked for it without a tag, likewise.
 KEPT_AT = "io.swarmlet.image.kept-at"
-#: Entries, so that the document stays below its bound (an entry has about 400 bytes).
+#: Entries of about 400 bytes each, all of which are written at each change.
 ENTRIES_MAX = 8_000
 
 
@@ -71,17 +71,19 @@ def join_entries(entries: Sequence[bytes]) -> bytes:
 
 def decode_table(data: bytes) -> dict[Digest, Row]:
     """Return what the table says of each image. Raises BadManifest, BadReference."""
-    document = read_document(data, what="the table of images")
+    document = read_object(data, what="the table of images")
     table: dict[Digest, Row] = {}
+    names: dict[Digest, list[Reference]] = {}
     for entry in document["manifests"].required().items(most=ENTRIES_MAX):
         descriptor = read_descriptor(entry)
         row, name = table.get(descriptor.digest, Row()), descriptor.annotations.get(FULL_NAME)
+        if name:
+            names.setdefault(descriptor.digest, []).append(parse_reference(name))
         table[descriptor.digest] = Row(
-            (*row.names, parse_reference(name)) if name else row.names,
-            max(row.tagged_at, _time(descriptor, TAGGED_AT)),
-            max(row.kept_at, _time(descriptor, KEPT_AT)),
+            tagged_at=max(row.tagged_at, _time(descriptor, TAGGED_AT)),
+            kept_at=max(row.kept_at, _time(descriptor, KEPT_AT)),
         )
-    return table
+    return {key: replace(row, names=tuple(names.get(key, ()))) for key, row in table.items()}
 
 
 def _time(descriptor: Descriptor, key: str) -> float:
