@@ -16,6 +16,8 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import cached_property
+from json.encoder import encode_basestring as quoted
 from pathlib import Path
 from typing import Any
 
@@ -49,7 +51,7 @@ AGE_MAX = 14 * 24 * 3600.0
 SHARE = 10
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Done:
     """A step that was done: its *layer*, None if it changed nothing, and the *chain* up to it.
 
@@ -61,6 +63,15 @@ class Done:
     chain: Digest | None
     created: str
     used_at: float = 0.0
+
+    @cached_property
+    def members(self) -> bytes:
+        """What follows its key in the file, all of which is written after each build."""
+        row: dict[str, Any] = {"used_at": int(self.used_at), "chain": self.chain}
+        row["created"] = self.created
+        if self.layer:
+            row |= {"layer": describe(self.layer), "diff_id": self.diff_id}
+        return write_document(row)[1:-1]
 
 
 class Builds:
@@ -211,14 +222,9 @@ class Builds:
 
     def save(self) -> None:
         """Raises OSError."""
-        rows: list[dict[str, Any]] = []
-        for key, done in self._steps.items():
-            row: dict[str, Any] = {"key": key, "used_at": int(done.used_at), "chain": done.chain}
-            row["created"] = done.created
-            if done.layer:
-                row |= {"layer": describe(done.layer), "diff_id": done.diff_id}
-            rows.append(row)
-        write_atomically(self._path, write_document({"steps": rows[-STEPS_MAX:]}))
+        steps = self._steps.copy()  # other builds go on meanwhile
+        rows = [b'{"key":%b,%b}' % (quoted(key).encode(), steps[key].members) for key in steps]
+        write_atomically(self._path, b'{"steps":[%b]}' % b",".join(rows[-STEPS_MAX:]))
 
 
 def draft_of(

@@ -160,7 +160,7 @@ class Layers:
 
     @property
     def total_bytes(self) -> int:
-        return sum(layer.size for layer in self._layers.values())
+        return sum(layer.size for layer in self._layers.copy().values())  # threads add to it
 
     @property
     def is_settled(self) -> bool:

@@ -11,9 +11,10 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.images import catalog, table
+from swarmlet.images import builds, catalog, table
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal
 from swarmlet.images.errors import ImageNotFound
+from swarmlet.images.manifest import OCI_MANIFEST, describe
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.store import ImageStore
 from swarmlet.images.variants import choose_saved
@@ -141,3 +142,39 @@ def test_removing_all_tags_does_not_compare_each_with_each(monkeypatch: pytest.M
     assert goes
     assert images.without_names(names).resolve(image.id).names == ()
     assert compared.call_count < 10 * len(names)
+
+
+async def test_tables_larger_than_a_manifest_may_be_are_read_again(
+    store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarmlet.images.document.DOCUMENT_BYTES_MAX", 2000)
+    manifest = await store.read_document(store.resolve("app:0").digest)
+    for number in range(MANY):
+        await store.shelf.put("shop", str(number), manifest, OCI_MANIFEST)
+    assert all((tmp_path / name).stat().st_size > 2000 for name in ("index.json", "registry.json"))
+    again = ImageStore(tmp_path)
+    await again.open()
+    assert again.images() == store.images()
+    assert again.shelf.entries() == store.shelf.entries()
+
+
+async def test_steps_are_encoded_once_and_may_come_while_they_are_written(
+    store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (layer,) = store.resolve("app:0").manifest.layers
+    done = builds.Done(layer, layer.digest, layer.digest, "today")
+    for number in range(MANY):
+        store.builds.remember(str(number), done)
+
+    def beside_another_build(_: object) -> dict[str, Any]:
+        store.builds.remember("other", done)
+        return describe(layer)
+
+    monkeypatch.setattr(builds, "describe", beside_another_build)
+    store.builds.save()
+    encoded = count(monkeypatch, builds, "describe")
+    store.builds.save()
+    assert encoded.call_count == 1
+    again = ImageStore(tmp_path)
+    await again.open()
+    assert len(again.builds) == MANY + 1
