@@ -47,6 +47,8 @@ PROTOCOL = 1
 #: Records in one message, and their bytes: a frame holds 1 MiB. What is more comes in several.
 RECORDS_MAX = 500
 RECORDS_BYTES_MAX = 512 * 1024
+#: What a message has room for beside the reports of tasks: some three thousand images.
+IMAGES_BYTES_MAX = 448 * 1024
 #: An index that is this far ahead of a node's own is of a restore (daemon/backup.py).
 RESTORE_GAP = 10_000_000
 
@@ -85,6 +87,12 @@ class HeldImage:
     references: tuple[str, ...] = ()
     tagged_at: float = 0.0  # 0.0 if unknown
 
+    @property
+    def bytes_max(self) -> int:
+        """No less than its encoded length."""
+        texts = (self.digest, *self.references)
+        return 16 + 3 * len(texts) + len("".join(texts).encode())
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hello:
@@ -112,6 +120,7 @@ class Welcome:
     now: float  # the leader's clock
     managers: tuple[ManagerView, ...] = ()
     seen: str = ""  # the address that the agent's stream comes from, as the leader sees it
+    takes_some_images: bool = False  # whether it reads Images.only
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -225,9 +234,10 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Images:
-    """Every image that this node holds whole."""
+    """Every image that this node holds whole; with *only*, every one that has such a digest."""
 
     images: tuple[HeldImage, ...] = ()
+    only: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

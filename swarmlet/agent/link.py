@@ -19,6 +19,7 @@ from typing import TypeAlias
 
 import trio
 
+from swarmlet.agent.heldimages import news_of
 from swarmlet.boundary import Boundary
 from swarmlet.codec import BadMessage, pack
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
@@ -343,7 +344,7 @@ class Link:
     async def _live(self, stream: FrameStream, welcome: Welcome) -> None:
         stream.idle_timeout = welcome.heartbeat * HEARTBEATS_MISSED_MAX
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._tell_forever, stream)
+            nursery.start_soon(self._tell_forever, stream, welcome)
             nursery.start_soon(self._beat_forever, stream, welcome.heartbeat)
             nursery.start_soon(self._end_when_moved, self._moved.rung)
             limit = trio.CapacityLimiter(PROBES_MAX)
@@ -379,7 +380,7 @@ class Link:
         await self._moved.wait_beyond(rung)
         raise OSError("this host has another address now")
 
-    async def _tell_forever(self, stream: FrameStream) -> None:
+    async def _tell_forever(self, stream: FrameStream, welcome: Welcome) -> None:
         due = 0.0
         while True:
             rung = self._news.rung
@@ -398,10 +399,11 @@ class Link:
             if (applied := self._applied()) != self._applied_told:
                 await stream.send(Status(applied=applied))
                 self._applied_told = applied
-            images = self._images()
-            if images != self._images_told:
-                await stream.send(Images(images))
-                self._images_told = images
+            told, images = self._images_told, self._images()
+            if images != told:
+                is_brief = welcome.takes_some_images
+                await stream.send(news_of(told, images) if is_brief else Images(images))
+            self._images_told = images
             await self._news.wait_beyond(rung)
             earliest = trio.current_time() - REPORT_BURST * REPORT_INTERVAL
             due = max(due, earliest) + REPORT_INTERVAL

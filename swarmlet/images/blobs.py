@@ -56,6 +56,8 @@ class Blobs:
         self._sizes: dict[Digest, int] = {}
         #: Counts up after blobs came or went.
         self.changes = 0
+        #: Counts up after a blob went that may have been needed.
+        self.losses = 0
         self._held: Counter[Digest] = Counter()
         self._proven: dict[Digest, float] = {}  # when a blob was known to be what its name says
         self._names = itertools.count()
@@ -195,10 +197,11 @@ class Blobs:
             self._forget(digest)
             self._path(digest).unlink(missing_ok=True)
 
-    def _forget(self, digest: Digest) -> None:
+    def _forget(self, digest: Digest, *, is_loss: bool = True) -> None:
         """The caller has the lock."""
         self._sizes.pop(digest, None)
         self._proven.pop(digest, None)
+        self.losses += is_loss
         self.changes += 1
 
     # Writing.
@@ -286,7 +289,7 @@ class Blobs:
                 if digest in self._held or digest not in self._sizes:
                     continue
                 freed += self._sizes[digest]
-                self._forget(digest)
+                self._forget(digest, is_loss=False)
                 path = self._ingest / self._name("old")
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(self._path(digest), path)

@@ -147,6 +147,11 @@ class ImageStore:
         """Grows whenever an image, a name or a blob comes or goes."""
         return self.changed.rung + self._blobs.changes
 
+    @property
+    def losses(self) -> int:
+        """Until this grows, an image that was complete still is."""
+        return self._blobs.losses
+
     def images(self) -> tuple[ImageSummary, ...]:
         return tuple(self.summary(image) for image in self.catalog)
 

@@ -254,6 +254,7 @@ class Dispatcher:
             now=leadership.now(),
             managers=managers_of(leadership.view),
             seen=session.stream.peer.address[0],
+            takes_some_images=True,
         )
         with session.scope:
             await session.stream.send(welcome)
@@ -289,8 +290,8 @@ class Dispatcher:
                         observations.see_host(node, usable_host(host))
                     now, believed = self._leadership.now(), self._believable(node, reports)
                     observations.report(node, believed, complete=False, now=now)
-                case Images(images):
-                    observations.hold_images(node, images)
+                case Images(images, only):
+                    observations.hold_images(node, images, only)
                 case Probed(number, reach):
                     self._probed(node, number, reach)
                 case Farewell(seconds):

@@ -9,9 +9,10 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Mapping
 
+from swarmlet.codec import BadMessage
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
-from swarmlet.session import HeldImage, HostView, Report
+from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, HostView, Report
 from swarmlet.state import ClusterState
 from swarmlet.waiting import Bell
 
@@ -29,8 +30,9 @@ class Observations:
         self._reported: set[NodeId] = set()
         self._acknowledged: dict[NodeId, int] = {}
         self._images: dict[NodeId, tuple[HeldImage, ...]] = {}
+        self._images_bytes: dict[NodeId, int] = {}
         self._images_away: dict[NodeId, tuple[HeldImage, ...]] = {}  # of nodes without a session
-        self._holders: Mapping[str, frozenset[NodeId]] | None = None  # None: to be worked out
+        self._holders: dict[str, frozenset[NodeId]] | None = None  # None: to be worked out
         self._hosts: dict[NodeId, HostView] = {}
         self._connections: Mapping[NodeId, Connection] = {}
         self._explanations: Mapping[TaskId, str] = {}
@@ -98,11 +100,36 @@ class Observations:
             self._acknowledged[node] = index
             self._change()
 
-    def hold_images(self, node: NodeId, images: Iterable[HeldImage]) -> None:
-        self._images[node] = tuple(images)
+    def hold_images(
+        self, node: NodeId, images: Iterable[HeldImage], only: Iterable[str] = ()
+    ) -> None:
+        """Take *images* in the place of all that *node* had, or *only* of those with such digests.
+
+        Raises:
+            BadMessage: The changes add up to more than a node may tell.
+        """
+        came, before = tuple(images), self._images.get(node, ())
+        meant = set(only)
+        gone = [image for image in before if not meant or image.digest in meant]
+        kept = [image for image in before if meant and image.digest not in meant]
+        size = self._images_bytes.get(node, 0) + sum(image.bytes_max for image in came)
+        size -= sum(image.bytes_max for image in gone)
+        if meant and size > IMAGES_BYTES_MAX:
+            raise BadMessage(f"a list of images of {size} bytes; {IMAGES_BYTES_MAX} are allowed")
+        self._images[node], self._images_bytes[node] = (*kept, *came), size
         self._images_away.pop(node, None)
-        self._holders = None
+        self._correct_holders(node, {one.digest for one in gone}, {one.digest for one in came})
         self._change()
+
+    def _correct_holders(self, node: NodeId, had: set[str], has: set[str]) -> None:
+        if self._holders is None or had == has:
+            return
+        self._holders = holders = self._holders.copy()
+        for digest in has - had:
+            holders[digest] = holders.get(digest, frozenset()) | {node}
+        for digest in had - has:
+            if others := holders.pop(digest) - {node}:
+                holders[digest] = others
 
     def see_host(self, node: NodeId, host: HostView) -> None:
         if self._hosts.get(node) != host:
@@ -113,6 +140,7 @@ class Observations:
         """The node's session ended; what it said last stays, for it is the last that is known."""
         self._acknowledged.pop(node, None)
         self._images_away[node] = self._images.pop(node, ())
+        self._images_bytes.pop(node, None)
         self._holders = None
         self._change()
 
@@ -142,6 +170,7 @@ class Observations:
             self._copies = None
             self._acknowledged.pop(node, None)
             self._images.pop(node, None)
+            self._images_bytes.pop(node, None)
             self._images_away.pop(node, None)
             self._holders = None
         for node in self._hosts.keys() - state.nodes.keys():

@@ -6,11 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.heldimages import LIST_BYTES_MAX, HeldImages, newest_that_fit
-from swarmlet.codec import pack
+from swarmlet.agent.heldimages import LIST_BYTES_MAX, HeldImages, newest_that_fit, news_of
+from swarmlet.codec import BadMessage, pack
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
+from swarmlet.manager.observations import Observations
+from swarmlet.model import NodeId
 from swarmlet.session import HeldImage, Images
 from tests.images.making import make_image, oci_archive, stream, tar_of
 
@@ -41,6 +43,50 @@ async def test_the_list_is_kept_until_the_store_changes(store: ImageStore) -> No
     await store.shelf.remove("shop", ["1"])
     await store.remove(IMAGE.id, force=True)
     assert names_in(held) == []
+
+
+async def test_the_leader_follows_by_the_changes_alone(store: ImageStore) -> None:
+    for name in "abc":
+        await store.import_rootfs(stream(tar_of((name, b"1"))), reference=name)
+    held, leader, node, other = HeldImages(store), Observations(), NodeId("n1"), NodeId("n2")
+    told = first = held.current()
+    leader.hold_images(node, told)
+    leader.hold_images(other, first)
+
+    def tell() -> int:
+        nonlocal told
+        news, told = news_of(told, held.current()), held.current()
+        leader.hold_images(node, news.images, news.only)
+        fresh = Observations()
+        fresh.hold_images(node, HeldImages(store).current())
+        fresh.hold_images(other, first)
+        assert leader.holders == fresh.holders
+        for name in ("a:latest", "b:latest", "d:latest", "x:1", "localhost:5000/shop:1"):
+            assert leader.images_named(name) == fresh.images_named(name)
+        return len(news.images)
+
+    holders = leader.holders
+    await store.tag("a", "b")
+    assert tell() == 2
+    assert leader.holders is holders
+    await store.import_rootfs(stream(tar_of(("d", b"1"))), reference="d")
+    assert tell() == 1
+    await store.shelf.put("shop", "1", IMAGE.manifest, OCI_MANIFEST)
+    assert tell() == 2
+    await store.remove("x:1")
+    assert tell() == 1
+    await store.shelf.remove("shop", ["1"])
+    assert tell() == 0
+    await store.collect((), tagged_too=True)
+    assert tell() == 0
+
+
+def test_changes_do_not_add_up_to_more_than_a_list() -> None:
+    leader, names = Observations(), ("x" * (LIST_BYTES_MAX // 2),)
+    for _ in range(3):
+        leader.hold_images(NodeId("n"), [HeldImage("a", names)], ["a"])
+    with pytest.raises(BadMessage):
+        leader.hold_images(NodeId("n"), [HeldImage("b", names)], ["b"])
 
 
 def test_of_too_many_images_the_newest_are_told() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -27,8 +28,10 @@ from swarmlet.model.status import End
 from swarmlet.session import (
     Assign,
     Farewell,
+    HeldImage,
     Hello,
     HostView,
+    Images,
     ManagerView,
     Reach,
     Redirect,
@@ -74,6 +77,7 @@ def make_link(
     managers: Managers,
     seen: Callable[[], dict[TaskId, Observation]],
     known: Iterable[ManagerView] = (LEADER, OTHER),
+    images: Iterable[HeldImage] = (),
 ) -> Link:
     return Link(
         managers=lambda: known,
@@ -83,7 +87,7 @@ def make_link(
         observations=seen,
         host=HostView,
         applied=int,
-        images=tuple,
+        images=lambda: tuple(images),
         assign=take_none,
         begin=lambda *_: None,
         reach=see_none,
@@ -313,3 +317,18 @@ async def test_many_failed_tasks_on_a_slow_line_get_a_session(autojump_clock: Mo
                 if isinstance(message := await stream.receive(), Status):
                     heard |= {report.task: report.seen for report in message.reports}
             nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("takes_some", [True, False])
+async def test_only_an_older_leader_is_told_all_images_again(
+    takes_some: bool, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    managers, held = Managers(), [HeldImage("a"), HeldImage("b")]
+    link = make_link(managers, dict, [LEADER], held)
+    nursery.start_soon(link.run)
+    _, stream = await managers.next()
+    await stream.receive()
+    held.append(HeldImage("c"))
+    await stream.send(replace(WELCOME, takes_some_images=takes_some))
+    expected = Images((held[-1],), ("c",)) if takes_some else Images(tuple(held))
+    assert await stream.receive() == expected
