@@ -18,6 +18,7 @@ from swarmlet.api.calls.exchange import (
     Response,
     Send,
     Streamed,
+    json_list_response,
     json_response,
     with_warning,
 )
@@ -102,7 +103,8 @@ async def list_images(call: Call) -> Answer:
             more |= {"ContentSize": record.size, "DiskUsage": disk_usage_of(record, store.summary)}
         return row | {"Swarmlet": more}
 
-    return json_response(await in_turns(write, choose(every, filters, created_at, time.time())))
+    rows = await in_turns(write, choose(every, filters, created_at, time.time()))
+    return await json_list_response(rows)
 
 
 def _ids_of(users: Mapping[Digest, Sequence[Found]]) -> dict[Digest, list[str]]:

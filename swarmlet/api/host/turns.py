@@ -7,8 +7,9 @@ from typing import TypeVar
 
 import trio
 
-#: Rows that are made before other work has its turn: some milliseconds.
-ROWS_AT_ONCE = 100
+#: Rows that are made before other work has its turn: about a millisecond, since another
+#: client's request takes many turns.
+ROWS_AT_ONCE = 25
 T = TypeVar("T")
 R = TypeVar("R")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -34,6 +35,7 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
+from swarmlet.api.host.turns import in_turns
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
 from swarmlet.treesizes import measure_trees
@@ -55,11 +57,12 @@ async def list_volumes(call: Call) -> Answer:
     dangling = wants_true(filters, "dangling") if "dangling" in filters else None
     found = await _all_volumes(call.node)
     used = call.node.standalone.volume_users.all()
-    rows = [
-        write_volume(call.node, record)
+    chosen = [
+        record
         for record in with_pattern(filters, "name", list(found.values()), lambda one: (one.name,))
         if dangling is not (record.name in used) and _matches(record, filters)
     ]
+    rows = await in_turns(partial(write_volume, call.node), chosen)
     return json_response({"Volumes": rows, "Warnings": None})
 
 
@@ -91,12 +94,14 @@ async def measured_volumes(node: LocalNode) -> list[dict[str, Any]]:
     used = node.standalone.volume_users.all()
     # As in Docker: the size of a mounted file system is not counted.
     plain = [name for name, record in found.items() if not record.options]
-    measured = await measure_trees(map(node.standalone.volumes.data, plain))
-    sizes, rows = dict(zip(plain, measured, strict=True)), []
-    for name, record in found.items():
+    measured = await measure_trees(await in_turns(node.standalone.volumes.data, plain))
+    sizes = dict(zip(plain, measured, strict=True))
+
+    def write(name: str) -> dict[str, Any]:
         usage = {"RefCount": len(used.get(name, ())), "Size": sizes.get(name, -1)}
-        rows.append({**write_volume(node, record), "UsageData": usage})
-    return rows
+        return {**write_volume(node, found[name]), "UsageData": usage}
+
+    return await in_turns(write, found)
 
 
 async def create_volume(call: Call) -> Answer:
