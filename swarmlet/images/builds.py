@@ -195,7 +195,7 @@ class Builds:
             elif done.layer:
                 gone.add(done.layer.digest)
         self._steps = dict(reversed(kept.items()))
-        return gone - self.blobs()
+        return gone - self.blobs() if gone else gone
 
     def __len__(self) -> int:
         return len(self._steps)

@@ -250,7 +250,7 @@ class Catalog:
         An index and its manifest, or two manifests, may have one id. With *force* it means all of
         them. Else it means one without a tag: scripts remove dangling images by their ids.
         """
-        if image.names_meant(text) or not image.has_id(text):
+        if not image.has_id(text) or image.names_meant(text):
             return [image]
         twins = self._having(image.id)
         return (twins if force else [one for one in twins if not one.references][:1]) or [image]
@@ -288,9 +288,10 @@ class Catalog:
         changed = set()
         for image in added:
             known = images.get(image.digest)
-            _take_names(images, owners, image.names)
-            images[image.digest] = _merged(image, known)
-            owners.update(dict.fromkeys(image.names, image.digest))
+            new = [name for name in dict.fromkeys(image.names) if owners.get(name) != image.digest]
+            _take_names(images, owners, new)
+            images[image.digest] = _merged(image, known, new)
+            owners.update(dict.fromkeys(new, image.digest))
             changed.add(image.digest)
         return self._next(images, owners, changed)
 
@@ -396,8 +397,8 @@ def _is_shown_as(index: ImageRecord, part: ImageRecord) -> bool:
     return index.manifest_digest == part.digest and _has_part(index, part)
 
 
-def _merged(image: ImageRecord, known: ImageRecord | None) -> ImageRecord:
-    names = tuple(dict.fromkeys((*(known.names if known else ()), *image.names)))
+def _merged(image: ImageRecord, known: ImageRecord | None, new: Iterable[Reference]) -> ImageRecord:
+    names = (*(known.names if known else ()), *new)
     tagged_at = max(image.tagged_at, known.tagged_at if known else 0.0)
     kept_at = max(image.kept_at, known.kept_at if known else 0.0)
     if image.names and not image.kept_at and all(name.tag for name in names):

@@ -33,7 +33,7 @@ async def discard(
     folders: list[Path] = []
     left, freed = list(candidates), 0
     while True:
-        needed = needed_blobs()
+        needed = needed_blobs() if left else ()
         left = [digest for digest in left if digest not in needed]
         more_files, blob_bytes = blobs.discard(left[:AT_ONCE])
         more_folders, layer_bytes = layers.discard(needed_layers(), most=AT_ONCE)
