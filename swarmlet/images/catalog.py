@@ -340,7 +340,7 @@ class Catalog:
         gone = images.keys() & digests
         for key in gone:
             for name in images.pop(key).names:
-                del owners[name]
+                owners.pop(name, None)  # a table that was edited may give two the same
         return self._next(images, owners, gone)
 
     # Keeping.
