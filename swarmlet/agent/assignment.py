@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from swarmlet.codec import BadMessage, unpack_untrusted
 from swarmlet.quickclass import dataclass
-from swarmlet.session import RECORDS, RESTORE_GAP, Assign, ItemKey, Kind
+from swarmlet.session import RECORDS, RESTORE_GAP, Assign, EndpointView, ItemKey, Kind
 
 R = TypeVar("R")
 
@@ -52,6 +52,14 @@ class Assignment:
         for key in sorted(self.records, key=attrgetter("id")):
             found.setdefault(key.kind, []).append(self.records[key])
         return found
+
+    @cached_property
+    def endpoints_by_hand(self) -> Mapping[str, EndpointView]:
+        """Those of containers that are not tasks, on any node, by their ids."""
+        records = self.records.items()
+        return {
+            key.id: one for key, one in records if key.kind is Kind.ENDPOINT and not one.service
+        }
 
     def find(self, kind: Kind, id_: str, cls: type[R]) -> R | None:
         record = self.records.get(ItemKey(kind, id_))

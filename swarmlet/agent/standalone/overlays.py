@@ -31,7 +31,7 @@ from swarmlet.agent.standalone.records import Attachment, ContainerRecord
 from swarmlet.agent.standalone.table import Table
 from swarmlet.model import endpoint_id
 from swarmlet.model.subnets import ipv6_beside
-from swarmlet.session import EndpointView, Kind
+from swarmlet.session import EndpointView
 
 logger = logging.getLogger(__name__)
 
@@ -159,7 +159,7 @@ class Overlays:
                         is_done &= not container.is_up or await self._get_back(container.record)
             for guest in list(self._guests()):
                 is_done &= await self._get_back(guest)
-            self._left &= {key.id for key in self._host.assignment.items}
+            self._left &= self._host.assignment.endpoints_by_hand.keys()
             with trio.move_on_after(float("inf") if is_done else RETRY):
                 await self._host.wait_wished(wish)
 
@@ -172,11 +172,15 @@ class Overlays:
         is_told = self._host.node and not self._host.assignment.remembered
         if not (joined and is_told):
             return []
-        known, owner = {*self._told, *self._left}, _owner(record.id)
+        told, owner = self._host.assignment.endpoints_by_hand, _owner(record.id)
+
+        def is_known(id_: str) -> bool:
+            return id_ in self._left or (id_ in told and told[id_].node == self._host.node)
+
         return [
             a
             for a in joined
-            if a.network not in self._gone and endpoint_id(owner, a.network) not in known
+            if a.network not in self._gone and not is_known(endpoint_id(owner, a.network))
         ]
 
     async def _get_back(self, record: ContainerRecord) -> bool:
@@ -226,13 +230,8 @@ class Overlays:
     @property
     def _told(self) -> Mapping[str, EndpointView]:
         """What this node was told of its own containers, without what was given back since."""
-        own = self._host.node
-        return {
-            key.id: record
-            for key, record in self._host.assignment.records.items()
-            if key.kind is Kind.ENDPOINT
-            if record.node == own and not record.service and key.id not in self._left
-        }
+        own, told = self._host.node, self._host.assignment.endpoints_by_hand
+        return {id_: e for id_, e in told.items() if e.node == own and id_ not in self._left}
 
 
 def _owner(id_: str) -> str:
