@@ -102,9 +102,14 @@ class Notices:
 
     def read(self) -> Told:
         """Read all that was told, and return what of ours was changed."""
-        told = [message for sock in self._sockets for message in _messages(sock)]
-        found = {kind >> 8 == NFNL_SUBSYS_NFTABLES for kind, b in told if self._counts(kind, b)}
-        return Told(rules=True in found, others=False in found)
+        rules = others = False
+        for sock in self._sockets:
+            for kind, body in _messages(sock):
+                if kind >> 8 == NFNL_SUBSYS_NFTABLES:
+                    rules = rules or self._counts(kind, body)  # a map's elements come one by one
+                else:
+                    others |= self._counts(kind, body)
+        return Told(rules=rules, others=others)
 
     def _counts(self, kind: int, body: bytes) -> bool:
         try:

@@ -11,7 +11,7 @@ import errno
 import socket
 import struct
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
@@ -41,21 +41,22 @@ class Socket:
     takes_ipv6: bool = False  # at all addresses, it may take both versions
 
 
-def read_listeners(*, ipv6: bool = False) -> list[Socket]:
+def read_listeners(*, ipv6: bool = False, besides: Container[int] = ()) -> list[Socket]:
     """Return the sockets that wait for IPv4 clients, with *ipv6* all others too. Raises OSError.
 
-    The others are only told where the kernel has its socket diagnosis.
+    The others are only told where the kernel has its socket diagnosis. Those whose inodes are
+    among *besides* are left out.
     """
     found: list[Socket] = []
     with NetlinkSocket(SOCK_DIAG) as sock:
         for protocol in WAITING:
             try:
                 for family in (socket.AF_INET, socket.AF_INET6):
-                    found += _ask(sock, protocol, family, ipv6)
+                    found += _ask(sock, protocol, family, ipv6, besides)
             except NetlinkError as exc:
                 if exc.errno not in (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP):
                     raise
-                found += _read_tables(protocol)
+                found += (one for one in _read_tables(protocol) if one.inode not in besides)
     return found
 
 
@@ -80,10 +81,14 @@ def read_connected() -> list[int]:
     return found
 
 
-def _ask(sock: NetlinkSocket, protocol: Protocol, family: int, ipv6: bool) -> Iterator[Socket]:
+def _ask(
+    sock: NetlinkSocket, protocol: Protocol, family: int, ipv6: bool, besides: Container[int]
+) -> Iterator[Socket]:
     request = _REQUEST.pack(family, NUMBERS[protocol], 0, 1 << WAITING[protocol])
     for body in sock.dump(SOCK_DIAG_BY_FAMILY, request):
         _, _, _, _, port, packed, inode = _ANSWER.unpack_from(body)
+        if inode in besides:
+            continue
         if family == socket.AF_INET6:
             address = IPv6Address(packed)
             refuses_4 = number(attributes(body[_ANSWER.size :]).get(INET_DIAG_SKV6ONLY))

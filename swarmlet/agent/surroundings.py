@@ -118,9 +118,8 @@ class Surroundings:
             self._memory.forget(published - self._published)
             self._published = published
         try:
-            own = self.own_sockets()
-            found = read_listeners(ipv6=True)
-            sockets = {s.listener: s.inode for s in found if s.inode not in own}
+            found = read_listeners(ipv6=True, besides=self.own_sockets())
+            sockets = {s.listener: s.inode for s in found}
             for listener in self._yielding:
                 sockets.pop(listener, None)
             for one in [one for one in sockets if one.address is None]:
@@ -156,7 +155,7 @@ class Surroundings:
         if unknown := in_the_way - self._programs.keys():
             names = await trio.to_thread.run_sync(programs_of, unknown)
             self._programs |= {inode: names.get(inode, "") for inode in unknown}
-        self._programs = {inode: self._programs[inode] for inode in in_the_way}
+        self._programs = {i: name for i, name in self._programs.items() if i in in_the_way}
         disputed = self.disputed  # there may have been another look meanwhile
         ports = [
             HeldPort(
