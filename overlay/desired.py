@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from ipaddress import IPv4Address, ip_network
 
-from overlay import contacts, internal, naming, shutin, wiring
+from overlay import contacts, crossing, internal, naming, shutin, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.naming import Naming
@@ -243,6 +243,7 @@ class _Builder:
             self._underlay_mtu_bytes,
             has_ipv6=gateway_ipv6 is not None,
         )
+        yield wiring.answers_all(HOST, link)
         for subnet in filter(None, (topology.gateway, gateway_ipv6)):
             yield InterfaceAddress(HOST, link, subnet[1], subnet.prefixlen)
         yield from self._ways_to_local_networks()
@@ -386,6 +387,8 @@ class _Builder:
                 isolated=network.apart,
                 has_ipv6=attachment.has_ipv6,
             )
+            if network.more_subnets:
+                yield wiring.answers_all(namespace, interface)
             yield from wiring.own_settings(namespace, attachment, mtu_bytes)
             for part in (*network.more_subnets, network.subnet):
                 if part == network.subnet_of(attachment.address):
@@ -505,6 +508,7 @@ class _Builder:
         if way_in := self._only_way_in(sandbox):
             own.append(shutin.answers_only(*way_in))
         own += gateway_resolver_chains(self._topology, sandbox)
+        own += crossing.chains(self._topology, sandbox)
         own += lan_chains(self._topology, sandbox, 4)
         subnets = [s for a in sandbox.attachments for s in self._networks[a.network].subnets]
         own += contacts.chains(subnets, 4)

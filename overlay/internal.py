@@ -30,6 +30,7 @@ def host_link(
     bridge, link = naming.overlay_namespace(network.id), names.internal_link(network.id)
     mac = naming.derived_mac(HOST, link)
     yield from wiring.pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=6 in own)
+    yield wiring.answers_all(HOST, link)
     for address in own.values():
         yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
     there = (a for s in topology.sandboxes for a in s.attachments if a.network == network.id)

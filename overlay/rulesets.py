@@ -29,6 +29,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
                          with one port of a client, by two hosts, are kept apart (clashes.py)
     output (route)       answers are marked likewise, and routed back to the entry host
     output, prerouting   in a privileged one, port 53 of its gateways is the resolver's, too
+    forward              nothing goes from one of its networks into another (crossing.py)
     postrouting          where it has sent to is noted (contacts.py)
 """
 

@@ -83,6 +83,15 @@ def pair(
     yield PortEntry(bridge, port, mac)
 
 
+def answers_all(namespace: str, link: str) -> Sysctl:
+    """For a link whose neighbours ask by ARP from other subnets than its own.
+
+    With arp_ignore at 2, as some VPNs and hardened hosts have it for all interfaces and new
+    namespaces, they would get no answer. The higher value counts, and 3 ignores only 127.0.0.0/8.
+    """
+    return sysctl_of(namespace, link, "ipv4", "arp_ignore", "3")
+
+
 def uplink(
     network: NetworkId, macs: Iterable[str], host_mac: str, mtus_bytes: tuple[int, int]
 ) -> Iterator[Resource]:

@@ -179,6 +179,7 @@ PURE = {
     "overlay/resources.py",
     "overlay/desired.py",
     "overlay/drafts.py",
+    "overlay/crossing.py",
     "overlay/parts.py",
     "overlay/plan.py",
     "overlay/balancing.py",

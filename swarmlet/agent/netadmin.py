@@ -24,8 +24,10 @@ class Rights(Protocol):
 
 def manages_network(container: Rights) -> bool:
     added = {name.upper().removeprefix("CAP_") for name in container.capabilities_add}
+    sysctls = {name.replace("/", "."): value for name, value in container.sysctls.items()}
     return (
         container.privileged
         or not added.isdisjoint(("NET_ADMIN", "ALL"))
-        or any(name.replace("/", ".").startswith(HEALED) for name in container.sysctls)
+        or any(name.startswith(HEALED) for name in sysctls)
+        or sysctls.get("net.ipv4.ip_forward", "0") != "0"
     )

@@ -305,6 +305,8 @@ def test_an_older_task_without_the_port_is_asked_only_while_no_other_has_it(
         ({"capabilities_add": ("CAP_NET_ADMIN",)}, True),
         ({"capabilities_add": ("all",)}, True),
         ({"privileged": True}, True),
+        ({"sysctls": {"net.ipv4.ip_forward": "1"}}, True),
+        ({"sysctls": {"net.ipv4.ip_forward": "0"}}, False),
         ({"sysctls": {"net.ipv4.conf.all.rp_filter": "1"}}, True),
         ({"sysctls": {"net.netfilter.nf_conntrack_tcp_be_liberal": "0"}}, True),
     ],
