@@ -21,10 +21,13 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import field
+from dataclasses import field, replace
 from typing import TypeVar
 
 from swarmlet.model import (
+    ENDS_KEPT,
+    LOG_TAIL_LINE_CHARACTERS,
+    LOG_TAIL_LINES,
     Desired,
     Endpoint,
     GossipKey,
@@ -49,6 +52,8 @@ RECORDS_MAX = 500
 RECORDS_BYTES_MAX = 512 * 1024
 #: What a message has room for beside the reports of tasks: some three thousand images.
 IMAGES_BYTES_MAX = 448 * 1024
+#: Of each text in the report of a task.
+TEXT_CHARACTERS_MAX = 2000
 #: An index that is this far ahead of a node's own is of a restore (daemon/backup.py).
 RESTORE_GAP = 10_000_000
 
@@ -77,6 +82,25 @@ class Report:
         for end in seen.ends:
             texts += (end.container, end.error, end.last_words)
         return 128 + 64 * len(seen.ends) + 4 * sum(map(len, texts))
+
+
+def bounded(seen: Observation) -> Observation:
+    """Return *seen* with its texts cut, so that it fits into a message and into the log."""
+    return replace(
+        seen,
+        message=seen.message[:TEXT_CHARACTERS_MAX],
+        error=seen.error[:TEXT_CHARACTERS_MAX],
+        log_tail=tuple(line[:LOG_TAIL_LINE_CHARACTERS] for line in seen.log_tail[-LOG_TAIL_LINES:]),
+        ends=tuple(
+            replace(
+                end,
+                container=end.container[:TEXT_CHARACTERS_MAX],
+                error=end.error[:TEXT_CHARACTERS_MAX],
+                last_words=end.last_words[:LOG_TAIL_LINE_CHARACTERS],
+            )
+            for end in seen.ends[-ENDS_KEPT:]
+        ),
+    )
 
 
 @dataclass(frozen=True, slots=True)

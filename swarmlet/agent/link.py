@@ -42,6 +42,7 @@ from swarmlet.session import (
     Report,
     Status,
     Welcome,
+    bounded,
     in_pieces,
 )
 from swarmlet.transport import EndOfStream, FrameStream, Peer
@@ -385,7 +386,7 @@ class Link:
         while True:
             rung = self._news.rung
             pending, self._pending = self._pending, {}
-            reports = [Report(task, seen) for task, seen in pending.items()]
+            reports = [Report(task, bounded(seen)) for task, seen in pending.items()]
             facts = self._facts()
             news = facts if facts != self._facts_told else None
             self._facts_told = facts

@@ -46,9 +46,6 @@ from swarmlet.manager.lulls import Lulls
 from swarmlet.manager.roster import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP, Session
 from swarmlet.model import (
-    ENDS_KEPT,
-    LOG_TAIL_LINE_CHARACTERS,
-    LOG_TAIL_LINES,
     ClusterSpec,
     Node,
     NodeFacts,
@@ -73,6 +70,7 @@ from swarmlet.session import (
     Report,
     Status,
     Welcome,
+    bounded,
 )
 from swarmlet.state import Draft
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown
@@ -100,9 +98,8 @@ HEARTBEATS_MISSED_MAX = 3
 
 #: Seconds until a node's state that could not be written is tried again.
 SET_AGAIN = 1.0
-#: What a node may say of itself, and of the end of a task: both go into the log.
+#: What a node may say of itself: it goes into the log.
 FACTS_BYTES_MAX = 16 * 1024
-TEXT_CHARACTERS_MAX = 2000
 
 #: Starts of a node's agent that are remembered, to tell two that run at once.
 LIVES_MAX = 4
@@ -322,7 +319,7 @@ class Dispatcher:
         """What *node* may say: of its own tasks, and no more than fits into the log."""
         tasks = self._leadership.store.state.tasks
         return [
-            Report(report.task, _bounded(self._timed(task, report.seen)))
+            Report(report.task, bounded(self._timed(task, report.seen)))
             for report in reports
             if (task := tasks.get(report.task)) is not None and task.node == node
         ]
@@ -572,22 +569,4 @@ def _liveness_config(settings: ClusterSpec) -> LivenessConfig:
         silent_after=silent,
         down_after=max(silent + 1, _DOWN_AFTER_TICKS),
         daemon_grace=round(settings.daemon_grace / TICK_SECONDS),
-    )
-
-
-def _bounded(seen: Observation) -> Observation:
-    return dataclasses.replace(
-        seen,
-        message=seen.message[:TEXT_CHARACTERS_MAX],
-        error=seen.error[:TEXT_CHARACTERS_MAX],
-        log_tail=tuple(line[:LOG_TAIL_LINE_CHARACTERS] for line in seen.log_tail[-LOG_TAIL_LINES:]),
-        ends=tuple(
-            dataclasses.replace(
-                end,
-                container=end.container[:TEXT_CHARACTERS_MAX],
-                error=end.error[:TEXT_CHARACTERS_MAX],
-                last_words=end.last_words[:LOG_TAIL_LINE_CHARACTERS],
-            )
-            for end in seen.ends[-ENDS_KEPT:]
-        ),
     )

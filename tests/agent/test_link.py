@@ -332,3 +332,19 @@ async def test_only_an_older_leader_is_told_all_images_again(
     await stream.send(replace(WELCOME, takes_some_images=takes_some))
     expected = Images((held[-1],), ("c",)) if takes_some else Images(tuple(held))
     assert await stream.receive() == expected
+
+
+async def test_an_error_larger_than_a_frame_is_cut(autojump_clock: MockClock) -> None:
+    """It may quote a path of the spec, and so may each earlier end."""
+    managers, error = Managers(), "why " * 300_000
+    ends = (End(attempt=0, at=1.0, error=error),)
+    seen = {WEB: Observation(state=TaskState.REJECTED, error=error, ends=ends)}
+    link = make_link(managers, lambda: seen, [LEADER])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        _, stream = await managers.next()
+        await stream.receive()
+        await stream.send(WELCOME)
+        (report,) = (await stream.receive()).reports
+        assert report.seen.error == report.seen.ends[0].error == error[:2000]
+        nursery.cancel_scope.cancel()
