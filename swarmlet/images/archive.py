@@ -32,7 +32,7 @@ from swarmlet.images.compression import (
     sniff,
 )
 from swarmlet.images.config import decode_config_untrusted
-from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, read_json
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, LIST_BYTES_MAX, read_json, read_object
 from swarmlet.images.errors import BadArchive, BadLayer, BadManifest, BadReference
 from swarmlet.images.manifest import (
     INDEXES,
@@ -49,14 +49,14 @@ from swarmlet.images.manifest import (
 )
 from swarmlet.images.placing import Limits
 from swarmlet.images.reference import Digest, Reference, digest_of, is_digest, parse_reference
-from swarmlet.images.table import FULL_NAME, LAYOUT, SHORT_NAME, encode_table
+from swarmlet.images.table import ENTRIES_MAX, FULL_NAME, LAYOUT, SHORT_NAME, encode_table
 from swarmlet.images.tarstream import BLOCK, Blocks, Entry, Kind, TarReader
 from swarmlet.images.unpack import LayerFacts, Readable, check_layer
 from swarmlet.quickclass import dataclass
 
-#: Files in an archive, and images that it may name.
+#: Files in an archive, and images that it may name: as many as a store holds.
 FILES_MAX = 50_000
-IMAGES_MAX = 1_000
+IMAGES_MAX = ENTRIES_MAX
 BLOBS_FOLDER = "blobs/sha256/"
 
 
@@ -152,7 +152,7 @@ class _Contents:
 
     def document(self, path: str) -> bytes:
         digest, _ = self.require(path)
-        return self._blobs.read(digest, DOCUMENT_BYTES_MAX)
+        return self._blobs.read(digest, LIST_BYTES_MAX)
 
     def head(self, digest: Digest) -> bytes:
         with self._blobs.open(digest) as file:
@@ -193,18 +193,17 @@ def _is_index_faulty(contents: _Contents) -> bool:
 
 
 def _read_oci(contents: _Contents) -> list[Loaded]:
-    document = read_document(contents.document("index.json"), what="index.json")
-    images: dict[Digest, Loaded] = {}
+    document = read_object(contents.document("index.json"), what="index.json")
+    images: dict[Digest, tuple[Descriptor, list[Reference]]] = {}
     for entry in document["manifests"].required().items(most=IMAGES_MAX):
         target = read_descriptor(entry)
         if target.media_type not in MANIFESTS | INDEXES or is_attestation(target):
             continue
         if not contents.holds(target.digest):
             raise BadArchive(f"the archive speaks of {target.digest} but does not hold it")
-        known = images.get(target.digest, Loaded(_plain(target), ()))
-        names = dict.fromkeys((*known.names, *_oci_names(target)))
-        images[target.digest] = Loaded(known.target, tuple(names))
-    return list(images.values())
+        _, names = images.setdefault(target.digest, (_plain(target), []))
+        names.extend(_oci_names(target))
+    return [Loaded(target, tuple(dict.fromkeys(names))) for target, names in images.values()]
 
 
 def _oci_names(target: Descriptor) -> Iterator[Reference]:

@@ -14,6 +14,8 @@ from swarmlet.images.errors import BadManifest
 
 #: Bytes of a manifest, an index or a configuration. Registries refuse more than 4 MiB.
 DOCUMENT_BYTES_MAX = 4 * 1024 * 1024
+#: Bytes of an archive's list of images: room for all names that a store can have, however long.
+LIST_BYTES_MAX = 16 * 1024 * 1024
 
 
 def read_document(data: bytes, *, what: str) -> Field:

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from swarmlet.images.manifest import OCI_MANIFEST
-from swarmlet.images.reference import digest_of
+from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.store import ImageStore
+from swarmlet.inventory.archives import read_images
 from tests.images.making import describe, make_image, oci_archive, stream, tar_of
 from tests.images.test_store import open_store
 
@@ -92,3 +93,15 @@ async def test_an_index_that_agrees_or_has_other_images_is_believed(
     store = await open_store(tmp_path)
     await store.load(stream(with_both_lists(indexed)))
     assert [image.digest for image in store.images()] == [*map(digest_of, indexed)]
+
+
+async def test_what_was_saved_is_loaded_however_many_names_it_has(tmp_path: Path) -> None:
+    """More than a thousand, in an index that is larger than a manifest may be."""
+    here, there = await open_store(tmp_path / "here"), await open_store(tmp_path / "there")
+    await here.load(stream(oci_archive(ONE, "x:1")))
+    names = [parse_reference(f"{'x' * 230}:{number:0128}") for number in range(4500)]
+    data = b"".join([part async for part in here.save([ONE.id], names=names)])
+    assert tarfile.TarFile(fileobj=io.BytesIO(data)).getmember("index.json").size > 4 << 20
+    await there.load(stream(data))
+    assert set(there.resolve(ONE.id).names) == set(names)
+    assert len(read_images([data], lambda *_: False)[0].names) == len(names)
