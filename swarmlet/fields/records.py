@@ -19,12 +19,21 @@ from swarmlet.fields.reader import Field, shown
 D = TypeVar("D")
 
 
+class _Stored(Field):
+    """Has any number of entries: a record may join lists that were bounded one by one."""
+
+    __slots__ = ()
+
+    def _count(self, value: list[Any] | dict[str, Any], most: int) -> None:
+        pass
+
+
 def decode(kind: type[D], value: object, *, strict: bool = True) -> D:
     """Return *value* as a *kind*; raise SpecError with the path of the first wrong field.
 
     Not *strict*, fields that are not known are left out: a newer release wrote them.
     """
-    result: D = _decode(kind, Field(value), strict)
+    result: D = _decode(kind, _Stored(value), strict)
     return result
 
 

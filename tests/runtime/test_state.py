@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status, read_state, write_state
@@ -52,3 +53,12 @@ def test_states_of_another_release_are_read(tmp_path: Path, release: str, number
     assert state is not None
     write_state(str(tmp_path), state)
     assert json.loads((tmp_path / "state.json").read_text()) == left
+
+
+def test_a_state_with_more_words_than_a_request_may_have_is_read(tmp_path: Path) -> None:
+    """An entry point and a command add up, as do the variables of an image and of its user."""
+    process = Process(args=("a",) * (ENTRIES_MAX + 1))
+    spec = ContainerSpec(process=process, root=Root(layers=("/",)))
+    state = ContainerState(id="c", spec=spec, status=Status.RUNNING, created_at=0.0)
+    write_state(str(tmp_path), state)
+    assert read_state(str(tmp_path)) == state
