@@ -43,8 +43,9 @@ AHEAD_BYTES, AHEAD_BYTES_MIN = 6 << 20, 16 * 1024
 TURN_BYTES_MIN = 4096
 #: After so much without a wait, a reader's freed pieces are used again and not given back.
 BULK_BYTES = 1 << 20
-#: A line of a log file: 16 KiB of text, each byte at most six in JSON, and the rest.
-ENTRY_BYTES_MAX = 128 * 1024
+#: A line of a log file: 16 KiB of text, each byte at most six in JSON; attributes, which have
+#: fitted into a request to the zygote (64 KiB); and the rest.
+ENTRY_BYTES_MAX = (6 * 16 + 64 + 1) * 1024
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
 LOOKS_MAX = 100
 #: Of preadv2(2). A Python built for an old C library lacks the name, and may refuse the flag.

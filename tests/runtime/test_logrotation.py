@@ -14,9 +14,11 @@ from typing import Any
 import pytest
 
 from swarmlet.runtime import logs
+from swarmlet.runtime.answering import MESSAGE_BYTES_MAX
 from swarmlet.runtime.logentries import parse_entries
-from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logs import _has_exited, _Reader
+from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog
+from swarmlet.runtime.logs import _has_exited, _Reader, read_logs
+from tests.runtime.lab import lines_of
 
 #: Four lines fill a file.
 FILE_BYTES = 260
@@ -143,3 +145,10 @@ async def test_a_follower_needs_no_thread_to_learn_that_no_more_was_written(
         writer.write(2)
     assert len([piece async for piece in logs.read_logs(writer.log.path, follow=True)]) == 1
     assert [] not in found
+
+
+async def test_the_longest_entries_are_read(tmp_path: Path) -> None:
+    log = JsonFileLog(str(tmp_path / "log"), 1 << 30, 1, attributes={"a": "x" * MESSAGE_BYTES_MAX})
+    log.append("stdout", [bytes(LINE_BYTES_MAX - 1) + b"\n"] * 20, 0)
+    log.close()
+    assert len(await lines_of(read_logs(str(tmp_path / "log")))) == 20
