@@ -8,6 +8,9 @@ writable layer is then worth nothing without the very layers that it was written
 
 from __future__ import annotations
 
+import errno
+import os
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,6 +25,7 @@ WHOLE_OF_USERS = "index=off,metacopy=off,redirect_dir=nofollow"
 VOLATILE_MARK = "work/incompat"
 #: For layers that were written with the kernel's own defaults; such a mount writes the same.
 AS_BEGUN = "index=off,metacopy=on,redirect_dir=on"
+PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 def mount_options(
@@ -38,12 +42,17 @@ def mount_options(
     *user_xattrs*: the marks are in user.overlay.*, as in a user namespace they must be.
     *volatile*: nothing in *upper* need outlive a power cut, so it is never synced to the disk.
     Not *whole*: as earlier releases did where the kernel's defaults are on.
+
+    Raises OSError for more than a page: the kernel would cut them, and mount some layers only.
     """
     options = [f"lowerdir={':'.join(layers)}"]
     if upper:
         options += [f"upperdir={upper}", f"workdir={work}"]
     options += ["userxattr", WHOLE_OF_USERS] if user_xattrs else [WHOLE if whole else AS_BEGUN]
-    return ",".join([*options, "volatile"] if volatile else options)
+    data = ",".join([*options, "volatile"] if volatile else options)
+    if len(data) >= PAGE_BYTES:
+        raise OSError(errno.E2BIG, f"{len(layers)} layers are more than can be mounted together")
+    return data
 
 
 def completed(options: str) -> str:

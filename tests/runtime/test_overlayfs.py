@@ -30,3 +30,11 @@ def test_layers_are_whole_under_any_users() -> None:
 def test_an_overlay_of_a_bundle_is_whole_unless_it_says_otherwise(given: str, more: str) -> None:
     document = {"destination": "/x", "type": "overlay", "options": given.split(",")}
     assert read_mount(Field(document, "mounts[0]"), "/bundle").data == given + more
+
+
+def test_options_that_the_kernel_would_cut_are_refused() -> None:
+    """It would mount the first layers only, and `export` would lack the files of the others."""
+    layers = [f"/proc/self/fd/{100_000 + number}" for number in range(4000)]
+    mount_options(layers[:129], *layers[-2:], user_xattrs=True, volatile=True)
+    with pytest.raises(OSError, match="4000 layers"):
+        mount_options(layers)
