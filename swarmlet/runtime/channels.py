@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 SEQPACKET, STREAM = _socket.SOCK_SEQPACKET, _socket.SOCK_STREAM
+#: What is read of the message in which a child says why it failed.
+REPORT_BYTES_MAX = 8192
 
 
 class Channel(_socket.socket):

@@ -172,9 +172,12 @@ class Launcher:
                 self.report(index, 0, f"{type(bug).__name__}: {bug}", "")
 
     def report(self, step: int, code: int, text: str, path: str) -> None:
-        message = {"step": step, "errno": code, "text": text[:2048], "path": path[:1024]}
+        for most in (2048, 1024, 400):  # in JSON a character takes up to 12 bytes
+            message = {"step": step, "errno": code, "text": text[:most], "path": path[: most // 2]}
+            if len(data := dumps(message).encode()) < channels.REPORT_BYTES_MAX:
+                break
         try:
-            self.channel.send(dumps(message).encode())
+            self.channel.send(data)
         finally:  # the container's filter may forbid it to say more
             os._exit(EXIT_FAILED)
 

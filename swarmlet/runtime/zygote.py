@@ -65,7 +65,7 @@ from swarmlet.runtime.birth import (
     Reply,
 )
 from swarmlet.runtime.calls import Call
-from swarmlet.runtime.channels import recv_fd
+from swarmlet.runtime.channels import REPORT_BYTES_MAX, recv_fd
 from swarmlet.runtime.child import GO, MASTER, READY
 from swarmlet.runtime.cloning import PLAIN_CLONE, bear, make_namespace
 from swarmlet.runtime.compressing import Compressions
@@ -332,7 +332,7 @@ class Zygote:
         while container.channel is not None:
             master = -1
             try:
-                data, master = recv_fd(container.channel, 8192)
+                data, master = recv_fd(container.channel, REPORT_BYTES_MAX)
             except BlockingIOError:
                 return
             except OSError:

@@ -122,7 +122,7 @@ class Guest(Relay):
 
     def _hear(self, session: int, channel: channels.Channel) -> None:
         """Take what a child says before its command is executed, as the zygote does."""
-        data, master = channels.recv_fd(channel, 8192)
+        data, master = channels.recv_fd(channel, channels.REPORT_BYTES_MAX)
         if data == MASTER:
             self._terminals[session] = master
             self.write_to(session, 0, os.dup(master))

@@ -318,7 +318,7 @@ def ask(plan: bytes, started: Callable[[], None]) -> int:
                 for kind, data in signals_in(reader):
                     channel.send(bytes([kind]) + data)
                 continue
-            data = channel.recv(8192)
+            data = channel.recv(channels.REPORT_BYTES_MAX)
             if not data:
                 raise LaunchError(0, "the virtual machine has ended")
             if data[0] == relay.ENDED:
