@@ -328,3 +328,19 @@ def test_a_mount_is_seen_at_a_link_to_what_is_not_there_yet(tmp_path: Path) -> N
     binds = (Bind(str(tmp_path / "volume"), "/data"),)
     view = Stored(layers=(str(tmp_path / "layer"),), place=str(tmp_path / "place"), binds=binds)
     assert look(view, lambda root: os.listdir(f"/proc/self/fd/{root}/srv/data")) == ["kept"]
+
+
+def test_no_layer_or_backup_has_a_path_that_could_not_be_unpacked(tmp_path: Path) -> None:
+    top = tmp_path / ("я" * 120)
+    top.mkdir()
+    for _ in range(17):
+        (tmp_path / "above").mkdir()
+        top.rename(tmp_path / "above" / top.name)
+        (tmp_path / "above").rename(top)
+    assert put(tmp_path), "`cp` and `export` are for other programs, too"
+    with pytest.raises(Invalid, match="longer than 4096 bytes"):
+        put_layer(tmp_path)
+    fd = os.open(tmp_path, READ_DIRECTORY)
+    with pytest.raises(Invalid, match="longer than 4096 bytes"):
+        TarOut(len, comes_back=True).add_children(fd)
+    os.close(fd)

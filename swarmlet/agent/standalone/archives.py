@@ -222,7 +222,7 @@ async def send_volume(data: Path, send: Send) -> None:
 
     def work(root: int, write: Write) -> None:
         settle(data)
-        out = TarOut(write, complete=True, keeps=volume_keeps_xattr)
+        out = TarOut(write, complete=True, comes_back=True, keeps=volume_keeps_xattr)
         out.add_top(root)
         out.add_children(root, but=COPYING)
         out.finish()

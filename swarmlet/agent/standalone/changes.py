@@ -149,9 +149,10 @@ def _is_opaque(folder: int, mark: str) -> bool:
 class LayerOut(TarOut):
     """Writes the writable layer as a layer of an image: whiteouts in OCI's words.
 
-    Raises Invalid for a file whose name would be one, or that lies too deep.
+    Raises Invalid for a file whose name would be one, or whose path is too deep or too long.
     """
 
+    comes_back: bool = True
     mark: str = ""
     left_out: Collection[str] = RUNTIME_PLACES
 

@@ -23,7 +23,7 @@ from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
 from swarmlet.files.tarheads import encode_head
 from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
-from swarmlet.images.tarstream import DEPTH_MAX
+from swarmlet.images.tarstream import DEPTH_MAX, PATH_BYTES_MAX
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 
 COPY_BYTES = 256 * 1024
@@ -56,6 +56,7 @@ class TarOut:
     unread: frozenset[int] = frozenset()
     latest: int | None = None  # seconds since 1970: what is newer is said to be of then
     complete: bool = False  # what is not ours to read is a failure, and not left out
+    comes_back: bool = False  # it is we who unpack it: what we would refuse then is a failure
     keeps: Callable[[str], bool] = keeps_xattr  # which xattrs
     _links: dict[tuple[int, int], str] = field(default_factory=dict)
     _seconds_waited: float = 0.0
@@ -175,6 +176,11 @@ class TarOut:
         self.write(bytes(-size % tarfile.BLOCKSIZE))
 
     def _head(self, entry: tarfile.TarInfo, file: int = -1) -> None:
+        if self.comes_back and len(os.fsencode(entry.name)) > PATH_BYTES_MAX:
+            raise Invalid(
+                f"{entry.name[:60]}…: a path longer than {PATH_BYTES_MAX} bytes could not be"
+                " unpacked again; shorten or remove it"
+            )
         if file >= 0:
             entry.pax_headers = _xattrs(file, self.owners, self.keeps)
         if self.latest is not None:
