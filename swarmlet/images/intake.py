@@ -45,6 +45,9 @@ from swarmlet.waiting import for_each
 
 logger = logging.getLogger(__name__)
 
+#: Layers of an image that is made here: the runtime starts no container on more.
+MADE_LAYERS_MAX = 128
+
 Hold = Callable[[Digest], bool]
 """Blobs.hold, where the caller releases the blob: True says that it is here."""
 
@@ -93,6 +96,12 @@ class Intake:
         annotations: Mapping[str, str] | None = None,
     ) -> ImageRecord:
         """Make an image of *layers* that are here, bottom first."""
+        if len(layers) > MADE_LAYERS_MAX:
+            raise BadManifest(
+                f"the image would have {len(layers)} layers, and a container runs on at most"
+                f" {MADE_LAYERS_MAX}: use fewer steps in a build, or make one layer of a"
+                " container's files with `swarmlet export` and `swarmlet import`"
+            )
         data = encode_config(config, extras)
 
         def put() -> ImageRecord:

@@ -254,7 +254,7 @@ class ImageStore:
         annotations: Mapping[str, str] | None = None,
         by_hand: bool = True,
     ) -> ImageRecord:
-        """Make an image of *layers* that are here, bottom first. Raises NoSpace.
+        """Make an image of *layers* that are here, bottom first. Raises NoSpace, BadManifest.
 
         *extras* are further members of its configuration, *annotations* are its manifest's.
         One that a user asked for *by_hand* stays without a tag.
