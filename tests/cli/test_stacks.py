@@ -445,6 +445,17 @@ def test_commands_fetch_only_the_contents_and_services_that_they_need(
     assert shell.type("swarmlet node ps h1")[1].count("_web.1") == 3
 
 
+def test_a_stack_may_have_more_services_than_a_filter_takes(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deploy(shell, "services: {web: {image: a}, db: {image: a}}")
+    shell.type("swarmlet service create -d --name other a")
+    monkeypatch.setattr("swarmlet.api.calls.filters.VALUES_MAX", 1)
+    monkeypatch.setattr("swarmlet.cli.service_show.FILTER_IDS_MAX", 1)
+    _, out, err = shell.type("swarmlet stack ps shop --format '{{.Name}}'")
+    assert (err, out.split()) == ("", ["shop_db.1", "shop_web.1"])
+
+
 def test_filters_narrow_the_tasks_of_what_is_named(shell: Shell) -> None:
     deploy(shell, "services: {web: {image: a, deploy: {mode: global}}, db: {image: a}}")
     shell.type("swarmlet service create -d --name other a")
