@@ -17,12 +17,13 @@ import random
 import zlib
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from functools import cached_property, lru_cache
+from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeAlias
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
+from swarmlet.manager.addresses import packed, parse_subnet
 from swarmlet.manager.hosts import Used, swarm_ports, used_addresses
 from swarmlet.manager.lans import may_share
 from swarmlet.manager.rows import is_away
@@ -150,7 +151,7 @@ class Allocator:
         """
         if ipv6:
             self._check_ipv6(network, ipv6)
-        address, subnets = asked.address, [_subnet(one.subnet) for one in network.subnets]
+        address, subnets = asked.address, [parse_subnet(one.subnet) for one in network.subnets]
         if address:
             parsed = ipaddress.ip_address(address)
             if not any(parsed in subnet and parsed not in _ends(subnet) for subnet in subnets):
@@ -175,10 +176,10 @@ class Allocator:
         name, subnet = network.spec.name, network.subnet_ipv6
         if not subnet:
             raise SpecError("IPv6Address", f"network {name} has no IPv6: create it with --ipv6")
-        if ipaddress.ip_address(asked) not in _subnet(subnet):
+        if ipaddress.ip_address(asked) not in parse_subnet(subnet):
             raise SpecError("IPv6Address", f"{asked} is not in {subnet}: give one that is")
         chosen, place = self._chosen_ipv6.get(network.id, {}), _beside(network, asked)
-        broadcasts = (str(_ends(_subnet(one.subnet))[1]) for one in network.subnets)
+        broadcasts = (str(_ends(parse_subnet(one.subnet))[1]) for one in network.subnets)
         if place in chosen or place in self._taken(network) - {*chosen.values(), *broadcasts}:
             raise SpecError("IPv6Address", f"{asked} is taken on network {name}: ask for another")
 
@@ -201,7 +202,7 @@ class Allocator:
         if row is None:
             raise Exhausted(f"network {network} was removed")
         taken, shunned = self._taken(row), self._chosen_ipv6.get(network, {})
-        pools = [_subnet(one.ip_range or one.subnet) for one in row.subnets]
+        pools = [parse_subnet(one.ip_range or one.subnet) for one in row.subnets]
         for parsed in _next_fit(pools, self._cursor[network]):
             address = str(parsed)
             if address not in taken and address not in shunned:
@@ -279,8 +280,8 @@ class Allocator:
             if port.mode is PublishMode.HOST and service.spec.name != spec.name
         }
         for task in self._state.tasks.values():
-            owner_of = self._state.services.get(task.service)
-            if task.host_ports and task.outcome is None and owner_of is not None:
+            owner_of = self._state.services.get(task.service) if task.host_ports else None
+            if owner_of is not None and task.outcome is None:
                 is_own = owner_of.spec.name == spec.name
                 own = set(self._state.asked_ports_of(task) if is_own else ())
                 for port in self._state.ports_of(task):
@@ -329,14 +330,14 @@ class Allocator:
             chosen = ipaddress.ip_network(self.subnet_ipv6(spec.subnet, spec))
             return str(chosen), gateway_of(spec.subnets[0], spec) if spec.subnet else str(chosen[1])
         taken = [
-            (ipaddress.ip_network(one.subnet), network.spec.name)
+            (parse_subnet(one.subnet), network.spec.name)
             for network in self._networks
             if not may_share(spec, network.spec)
             for one in network.subnets
         ]
         used = list(used_addresses(self._state, self._hosts))
         used += [
-            Used(ipaddress.ip_network(node.facts.address), node, "its own address", is_link=True)
+            Used(parse_subnet(node.facts.address), node, "its own address", is_link=True)
             for node in self._state.nodes.values()
             if node.facts.address
         ]
@@ -439,7 +440,7 @@ class Allocator:
         rows = self._state.rows(Table.CONTAINER_ENDPOINT).values()
         own = (row for row in rows if row.endpoint.network == network.id)
         chosen = {row.endpoint.address: row.address_ipv6 for row in own}
-        subnets = [_subnet(one.subnet) for one in network.subnets]
+        subnets = [parse_subnet(one.subnet) for one in network.subnets]
         return taken | {
             chosen.get(str(at)) or str(ipv6_beside(str(at), network.subnet, network.subnet_ipv6))
             for at in map(ipaddress.ip_address, filter(None, taken))
@@ -453,23 +454,27 @@ class Allocator:
         given = self._given.get(network.id, [])
         taken = {endpoint.address for _, endpoint, live in given if live}
         for one in network.subnets:
-            taken |= {one.gateway, *map(str, _ends(_subnet(one.subnet)))}
+            taken |= {one.gateway, *map(str, _ends(parse_subnet(one.subnet)))}
         taken.update(_beside(network, address) for address in network.spec.reserved.values())
         if network.spec.is_lan:
             taken.update(node.facts.address for node in self._state.nodes.values())
             taken.add(_beside(network, network.spec.gateway_ipv6))
-        newest_at = max([created_at for created_at, _, _ in given], default=0.0)
-        newest = [
-            ipaddress.ip_address(endpoint.address)
-            for created_at, endpoint, _ in given
-            if created_at == newest_at
-        ]
-        for service in self._state.services.values():
-            taken |= {v.address for v in service.virtual_addresses if v.network == network.id}
+        ages = {
+            virtual.address: service.created_at
+            for service in self._state.services.values()
+            for virtual in service.virtual_addresses
+            if virtual.network == network.id
+        }
+        taken.update(ages)
+        newest_at = max([*ages.values(), *[at for at, _, _ in given]], default=0.0)
+        newest = [packed(endpoint.address) for at, endpoint, _ in given if at == newest_at]
+        newest += [packed(address) for address, at in ages.items() if at == newest_at]
         self._addresses[network.id] = taken
-        subnets = [_subnet(one.subnet) for one in network.subnets]
-        in_order = [a for subnet in subnets for a in sorted(newest, key=int) if a in subnet]
-        self._cursor[network.id] = in_order[-1] if in_order else subnets[0].network_address
+        self._cursor[network.id] = parse_subnet(network.subnet).network_address
+        for one in network.subnets:
+            first, last = (end.packed for end in _ends(parse_subnet(one.subnet)))
+            if inside := [address for address in newest if first <= address <= last]:
+                self._cursor[network.id] = ipaddress.ip_address(max(inside))
         return taken
 
     def _mac(self) -> str:
@@ -488,21 +493,17 @@ def _beside(network: Network, reserved: str) -> str:
     IPv6 that of IPv4, if there is any."""
     if ":" not in reserved or not network.subnet_ipv6:
         return reserved
-    ipv6, first = _subnet(network.subnet_ipv6), _subnet(network.subnet).network_address
+    ipv6, first = parse_subnet(network.subnet_ipv6), parse_subnet(network.subnet).network_address
     place = int(ipaddress.ip_address(reserved)) - int(ipv6.network_address)
     # What comes before the first subnet has its place counted from the end (ipv6_beside).
     found = (int(first) + place) % ipv6.num_addresses
     return str(IPv4Address(found)) if found < 1 << first.max_prefixlen else reserved
 
 
-#: To parse one takes as long as all else that an address costs.
-_subnet = lru_cache(256)(ipaddress.ip_network)
-
-
 def gateway_of(one: Subnet, spec: NetworkSpec) -> str:
     """Return the gateway of a subnet of *spec*. That of a LAN is its router, whatever the range."""
     ip_range = "" if spec.is_lan else one.ip_range
-    return one.gateway or usual_gateway(_subnet(one.subnet), ip_range, spec.reserved.values())
+    return one.gateway or usual_gateway(parse_subnet(one.subnet), ip_range, spec.reserved.values())
 
 
 def _ends(subnet: IPNetwork) -> tuple[IPAddress, IPAddress]:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import TypeAlias
 
+from swarmlet.manager.addresses import parse_subnet
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Network,
@@ -229,7 +230,7 @@ def used_addresses(state: ClusterState, hosts: Mapping[NodeId, HostView]) -> Ite
     for id_, host in sorted(hosts.items()):
         if (node := state.nodes.get(id_)) is not None:
             for one in host.surroundings:
-                yield Used(ipaddress.ip_network(one.subnet), node, one.interface, one.is_link)
+                yield Used(parse_subnet(one.subnet), node, one.interface, one.is_link)
 
 
 def address_faults(view: View, network: Network) -> list[Used]:
