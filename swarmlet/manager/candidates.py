@@ -17,8 +17,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from heapq import heappop, heappush, heapreplace
 from typing import TypeAlias
 
-from swarmlet.manager.fitting import Load, Needs, Version, why_full, why_unfit
-from swarmlet.manager.placement import attribute
+from swarmlet.manager.fitting import Load, Needs, Version, why_away, why_full, why_unfit
+from swarmlet.manager.placement import NodeIndex, attribute
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId
 
@@ -34,6 +34,27 @@ _Share: TypeAlias = tuple[bool, int, int]
 _NO_SHARE: _Share = False, 0, 0
 #: Gives a node one more task, unless it is full.
 _Give: TypeAlias = Callable[[Load], bool]
+
+
+class Present:
+    """The nodes that take tasks now, and how many do not for which reason."""
+
+    def __init__(self, view: View, loads: Iterable[Load]) -> None:
+        self._away: Counter[str] = Counter()
+        self._loads: dict[NodeId, Load] = {}
+        for load in loads:
+            if reason := why_away(view, load.node):
+                self._away[reason] += 1
+            else:
+                self._loads[load.node.id] = load
+        self._index = NodeIndex([load.node for load in self._loads.values()])
+
+    def pool(self, view: View, needs: Needs) -> Pool:
+        met, unmet = self._index.sift(needs.placement.constraints)
+        pool = Pool(view, (self._loads[node] for node in met), needs)
+        pool.refused.update(self._away)
+        pool.refused.update({f"constraint {text}": count for text, count in unmet.items()})
+        return pool
 
 
 class Pool:
@@ -89,16 +110,30 @@ class _Order:
 class Candidates:
     """The nodes for the tasks of one version, and how many were refused for which reason."""
 
-    def __init__(self, pool: Pool, version: Version, used: Iterable[NodeId]) -> None:
-        """*used*: the nodes that have tasks of the service."""
+    def __init__(
+        self, pool: Pool, version: Version, used: Iterable[NodeId], like: Candidates | None = None
+    ) -> None:
+        """*used*: the nodes that have tasks of the service.
+
+        *like*: those for a task of the same size in the same pool, if none was placed since.
+        """
         self.version = version
+        self.has_able_nodes = bool(pool.able)
+        self._all: _GroupChoice | _NodeChoice | None = None  # None: all are full
+        self._refused: Counter[str]
+        if like is not None and like._all is None:
+            self._refused = like._refused
+            return
         self._refused = pool.refused.copy()
         loads = [pool.able[node] for node in used if node in pool.able]
         self._all = _choice_of(pool.nodes, version, loads, self._give)
 
     def take(self) -> Load | None:
         """Give the best node one more task, and return it; None: none can take it."""
-        return self._all.take()
+        load = self._all.take() if self._all else None
+        if load is None:
+            self._all = None
+        return load
 
     @property
     def explanation(self) -> str:

@@ -6,7 +6,7 @@ Pure. The cheapest filters come before the others.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import field, replace
 from functools import partial
 from typing import Any, TypeAlias
@@ -214,6 +214,14 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
         for port, protocol in sorted(needs.free_ports & ports_in_use(view, node.id)):
             return f"port {port}/{protocol} in use by another program"
     return None
+
+
+def size_of(version: Version) -> Hashable:
+    """All that why_full() reads of *version*: of equal sizes it says the same."""
+    template = version.template
+    own = version.id if template.placement.max_replicas_per_node else None
+    devices = tuple(version.devices.items())
+    return template.reserved, devices, version.host_ports, version.bridge_ports, own
 
 
 def why_full(load: Load, version: Version) -> str | None:

@@ -96,6 +96,7 @@ class Leadership:
         self.led_from = store.state.index + 1
         self._refused: dict[str, set[str]] = {}  # what was logged already
         self._preset = PresetChoice(round_trips)
+        self._misfits = scheduler.Misfits()
         self._heard_by = math.inf
         self.writing = trio.Lock()  #: held from the look at the state to the commit
         self.time = ClusterTime(wall, time.monotonic, own=own, floor=newest_stamp(store.state))
@@ -232,7 +233,9 @@ class Leadership:
         self._refused[who] = refused
 
     def _schedule(self, view: View, attempt: Attempt) -> Steps[Decisions]:
-        decisions, explanations = yield from scheduler.schedule_in_steps(view, attempt)
+        decisions, explanations = yield from scheduler.schedule_in_steps(
+            view, attempt, self._misfits
+        )
         self.observations.explain(explanations)
         return decisions
 

@@ -7,11 +7,22 @@ from __future__ import annotations
 
 import fnmatch
 import functools
-import ipaddress
+from collections.abc import Callable, Collection, Iterable, Set
+from operator import attrgetter
 
-from swarmlet.model import MACHINES, Availability, Node, NodeState, Placement, TaskTemplate
+from swarmlet.manager.addresses import PARSED_MAX, parse_address, parse_subnet
+from swarmlet.model import MACHINES, Availability, Node, NodeId, NodeState, Placement, TaskTemplate
 from swarmlet.model.validation import CONSTRAINT, EITHER
 from swarmlet.quickclass import dataclass
+
+_FACTS: dict[str, Callable[[Node], str]] = {
+    "node.id": attrgetter("id"),
+    "node.hostname": attrgetter("facts.hostname"),
+    "node.role": attrgetter("role.value"),
+    "node.platform.os": attrgetter("facts.os"),
+    "node.platform.arch": attrgetter("facts.architecture"),
+}
+_NODE_LABEL, _ENGINE_LABEL = "node.labels.", "engine.labels."
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +35,7 @@ class Constraint:
         return f"{self.key}{'==' if self.wanted else '!='}{self.value}"
 
 
-@functools.lru_cache(maxsize=1024)
+@functools.lru_cache(PARSED_MAX)
 def parse(text: str) -> tuple[Constraint, ...]:
     """Return the conditions of which a node has to meet one."""
     found = [CONSTRAINT.match(one) for one in text.split(EITHER)]
@@ -35,51 +46,105 @@ def parse(text: str) -> tuple[Constraint, ...]:
 
 def is_met(constraint: Constraint, node: Node) -> bool:
     """Docker's rules: a label that is missing equals nothing; values compare without case."""
-    key = constraint.key
-    if key == "node.ip":
-        return _address_matches(constraint.value, node.facts.address) is constraint.wanted
-    value = attribute(node, key)
-    names = [] if value is None else [value]
+    return bool(_matching(constraint, _names(node, constraint.key))) is constraint.wanted
+
+
+def _names(node: Node, key: str) -> tuple[str, ...]:
+    """What a constraint on *key* is compared with."""
+    value = node.facts.address if key == "node.ip" else attribute(node, key)
     if key == "node.platform.arch" and value in MACHINES:
-        names.append(MACHINES[value])  # Docker's own example is x86_64
-    pattern = constraint.value.lower().replace("[", "[[]").replace("?", "[?]")  # only * is special
-    matches = any(fnmatch.fnmatchcase(name.lower(), pattern) for name in names)
-    return matches is constraint.wanted
+        return value, MACHINES[value]  # Docker's own example is x86_64
+    return () if value is None else (value.lower(),)
+
+
+def _matching(constraint: Constraint, names: Collection[str]) -> list[str]:
+    """Those of *names* that the value of *constraint* stands for."""
+    value = constraint.value.lower()
+    if constraint.key == "node.ip":
+        return [name for name in names if _address_matches(value, name)]
+    if "*" in value:  # nothing else is special
+        return fnmatch.filter(names, value.replace("[", "[[]").replace("?", "[?]"))
+    return [value] if value in names else []
 
 
 def attribute(node: Node, key: str) -> str | None:
     """The value of *key* (node.labels.x, node.hostname, ...) on *node*; None without one."""
-    match key.split(".", 2):
-        case ["node", "id"]:
-            return node.id
-        case ["node", "hostname"]:
-            return node.facts.hostname
-        case ["node", "role"]:
-            return node.role.value
-        case ["node", "platform", "os"]:
-            return node.facts.os
-        case ["node", "platform", "arch"]:
-            return node.facts.architecture
-        case ["node", "labels", name]:
-            return node.spec.labels.get(name)
-        case ["engine", "labels", name]:
-            return node.facts.engine_labels.get(name)
+    if key in _FACTS:
+        return _FACTS[key](node)
+    if key.startswith(_NODE_LABEL):
+        return node.spec.labels.get(key.removeprefix(_NODE_LABEL))
+    if key.startswith(_ENGINE_LABEL):
+        return node.facts.engine_labels.get(key.removeprefix(_ENGINE_LABEL))
     return None
 
 
 def _address_matches(pattern: str, address: str) -> bool:
     try:
-        return ipaddress.ip_address(address) in ipaddress.ip_network(pattern, strict=False)
+        return parse_address(address) in parse_subnet(pattern, strict=False)
     except ValueError:
         return False
 
 
+class NodeIndex:
+    """Nodes by what constraints ask of them, so that a constraint costs no look at each."""
+
+    def __init__(self, nodes: Collection[Node]) -> None:
+        self._nodes = nodes
+        self._by_key: dict[str, dict[str, set[NodeId]]] = {}
+
+    def sift(self, constraints: Iterable[str]) -> tuple[Set[NodeId], dict[str, int]]:
+        """The nodes that meet all *constraints*, and for how many each is the first unmet one."""
+        left, unmet = self._all, {}
+        for choice in map(parse, constraints):
+            met = set[NodeId]().union(*(self._meeting(one, left) for one in choice))
+            if len(met) < len(left):
+                unmet[_in_words(choice)] = len(left) - len(met)
+            left = met
+        return left, unmet
+
+    def _meeting(self, constraint: Constraint, among: set[NodeId]) -> set[NodeId]:
+        named = self._named(constraint.key)
+        found = set[NodeId]().union(*(named[name] for name in _matching(constraint, named)))
+        return among & found if constraint.wanted else among - found
+
+    def _named(self, key: str) -> dict[str, set[NodeId]]:
+        if key not in self._by_key:
+            named: dict[str, set[NodeId]] = {}
+            is_label = key.startswith((_NODE_LABEL, _ENGINE_LABEL))
+            for node in self._labelled.get(key, ()) if is_label else self._nodes:
+                for name in _names(node, key):
+                    named.setdefault(name, set()).add(node.id)
+            self._by_key[key] = named
+        return self._by_key[key]
+
+    @functools.cached_property
+    def _all(self) -> set[NodeId]:
+        return {node.id for node in self._nodes}
+
+    @functools.cached_property
+    def _labelled(self) -> dict[str, list[Node]]:
+        """Each service may ask for a label of its own."""
+        found: dict[str, list[Node]] = {}
+        for node in self._nodes:
+            for name in node.spec.labels:
+                found.setdefault(_NODE_LABEL + name, []).append(node)
+            for name in node.facts.engine_labels:
+                found.setdefault(_ENGINE_LABEL + name, []).append(node)
+        return found
+
+
+def _in_words(choice: Iterable[Constraint]) -> str:
+    return f" {EITHER} ".join(map(str, choice))
+
+
 def unmet_constraint(placement: Placement, node: Node) -> str | None:
     """The first constraint of *placement* that *node* does not meet; platforms are one, too."""
-    for text in placement.constraints:
-        choice = parse(text)
-        if not any(is_met(constraint, node) for constraint in choice):
-            return f" {EITHER} ".join(map(str, choice))
+    for choice in map(parse, placement.constraints):
+        for constraint in choice:  # not any(), which doubles what each task costs at each look
+            if is_met(constraint, node):
+                break
+        else:
+            return _in_words(choice)
     platforms = placement.platforms
     if platforms and not any(_is_platform(text, node) for text in platforms):
         return f"platform {' or '.join(platforms)}"

@@ -8,12 +8,12 @@ user reads in `service ps`.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterable
+from collections.abc import Container, Hashable, Iterable
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import TypeAlias
 
-from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool
+from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
 from swarmlet.manager.decisions import (
     Attempt,
     Connect,
@@ -34,6 +34,7 @@ from swarmlet.manager.fitting import (
     host_ports,
     is_plain,
     read_version,
+    size_of,
     why_away,
     why_full,
     why_unfit,
@@ -45,6 +46,7 @@ from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     NodeId,
     PublishMode,
+    Service,
     ServiceId,
     Task,
     TaskId,
@@ -53,7 +55,7 @@ from swarmlet.model import (
 
 #: Where a task finds ports that its service does not name; published ones are below (allocator.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)
-#: Tasks that are placed in one step. The first with some needs costs a look at every node.
+#: Tasks that are placed in one step. The first with some needs may cost a look at every node.
 PLACED_A_STEP = 10
 #: After so many failed tasks a slot shuns every node where a recent one failed. FAILURES_MAX alone
 #: may never be reached: the waits between tries grow, and the history is short.
@@ -65,16 +67,48 @@ STREAK_WINDOW = 3600.0
 Placements: TypeAlias = tuple[Decisions, dict[TaskId, str]]
 
 
+class Misfits:
+    """Tasks that no node can run, however little it has to do: kept from one look for the next."""
+
+    def __init__(self) -> None:
+        self._grounds: object = None
+        self._known: dict[TaskId, tuple[Task, Service, str]] = {}
+
+    def recall(self, view: View) -> dict[TaskId, str]:
+        """Return the explanations that still hold in *view*, and forget the others."""
+        state = view.state
+        # All that why_unfit() and read_version() read, beside the task and its service.
+        grounds = state.nodes, state.networks, dict(view.connections), dict(view.hosts)
+        if grounds != self._grounds:
+            self._known = {}
+        self._grounds, tasks, services = grounds, state.tasks, state.services
+        self._known = {
+            id_: known
+            for id_, known in self._known.items()
+            if tasks.get(id_) is known[0] and services.get(known[0].service) is known[1]
+        }
+        return {id_: explanation for id_, (_, _, explanation) in self._known.items()}
+
+    def add(self, task: Task, service: Service, explanation: str) -> None:
+        """Not where more counts: a revision, or the other tasks of a pinned slot."""
+        if task.spec_version == service.spec_version and not is_pinned(service):
+            self._known[task.id] = task, service, explanation
+
+
 def schedule(view: View, attempt: Attempt = straight) -> Placements:
     """Return the placements that can be made, and for the other tasks why they cannot."""
     return at_once(schedule_in_steps(view, attempt))
 
 
-def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
+def schedule_in_steps(
+    view: View, attempt: Attempt, misfits: Misfits | None = None
+) -> Steps[Placements]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
-    explanations: dict[TaskId, str] = {}
-    waiting = [task for task in view.state.tasks.values() if not task.node and is_wanted(task)]
+    misfits = misfits or Misfits()
+    explanations = misfits.recall(view)
+    tasks = view.state.tasks.values()
+    waiting = [t for t in tasks if not t.node and t.id not in explanations and is_wanted(t)]
     if not waiting:
         return decisions, explanations
     places = _Places(view, waiting)
@@ -83,10 +117,10 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
         (task.service, task.slot): [] for task in waiting if is_pinned(services.get(task.service))
     }
     yield from places.count({task.service for task in waiting})
-    for task in view.state.tasks.values() if pinned else ():
+    for task in tasks if pinned else ():
         if (task.service, task.slot) in pinned:
             pinned[task.service, task.slot].append(task)
-    homes = {slot: last for slot, tasks in pinned.items() if (last := last_at_home(tasks))}
+    homes = {slot: last for slot, its in pinned.items() if (last := last_at_home(its))}
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there.
     waiting.sort(
@@ -101,7 +135,8 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     for number, task in enumerate(waiting, 1):
         if number % PLACED_A_STEP == 0:
             yield
-        match attempt(task, partial(_place, places, task, homes.get((task.service, task.slot)))):
+        last = homes.get((task.service, task.slot))
+        match attempt(task, partial(_place, view, places, misfits, task, last)):
             case Place() as place:
                 decisions.append(place)
             case str(explanation):
@@ -109,7 +144,9 @@ def schedule_in_steps(view: View, attempt: Attempt) -> Steps[Placements]:
     return decisions, explanations
 
 
-def _place(places: _Places, task: Task, last: Task | None) -> Place | str | None:
+def _place(
+    view: View, places: _Places, misfits: Misfits, task: Task, last: Task | None
+) -> Place | str | None:
     """The placement of *task*, or why there is none. *last* tells the node that it is pinned to."""
     if last is not None and (at_home := places.at_home(task, last)) is not None:
         return at_home
@@ -118,7 +155,10 @@ def _place(places: _Places, task: Task, last: Task | None) -> Place | str | None
         return None  # the orchestrator retires it
     chosen = candidates.take()
     if chosen is None:
-        return candidates.explanation
+        explanation = candidates.explanation
+        if not candidates.has_able_nodes:
+            misfits.add(task, view.state.services[task.service], explanation)
+        return explanation
     return places.settle(task, chosen, candidates.version)
 
 
@@ -144,6 +184,8 @@ class _Places:
         self._versions: dict[VersionId, Version | None] = {}
         self._candidates: dict[ServiceId, Candidates] = {}
         self._pools: dict[Needs, Pool] = {}
+        #: Since a task was last placed: by the pool and the size.
+        self._tried: dict[tuple[Pool, Hashable], Candidates] = {}
         #: The nodes that have tasks of a service, which are to stay.
         self._used: defaultdict[ServiceId, set[NodeId]] = defaultdict(set)
 
@@ -173,6 +215,8 @@ class _Places:
         siblings: list[tuple[ServiceId, NodeId]] = []
         for task, pause in paced(state.tasks.values()):
             yield from pause
+            if task.outcome is not None and task.service not in asked:
+                continue
             is_like = plain.get(task.service) == task.spec_version and not task.host_ports
             if not (is_like and is_wanted(task)):
                 self._count(task)
@@ -217,16 +261,22 @@ class _Places:
             return Candidates(Pool(self._view, only, version.needs), version, ())
         known = self._candidates.get(task.service)
         if known is None or known.version is not version:
-            known = Candidates(self._pool_for(version.needs), version, self._used[task.service])
-            self._candidates[task.service] = known
+            pool = self._pool_for(version.needs)
+            key = pool, size_of(version)
+            known = Candidates(pool, version, self._used[task.service], self._tried.get(key))
+            self._candidates[task.service] = self._tried[key] = known
         return known
 
     def _pool_for(self, needs: Needs) -> Pool:
         if needs.free_ports:  # each service has others, but most are free on all nodes
             needs = replace(needs, free_ports=needs.free_ports & self._in_use_somewhere)
-        if needs not in self._pools:
-            self._pools[needs] = Pool(self._view, self._loads.values(), needs)
-        return self._pools[needs]
+        if (pool := self._pools.get(needs)) is None:
+            pool = self._pools[needs] = self._present.pool(self._view, needs)
+        return pool
+
+    @cached_property
+    def _present(self) -> Present:
+        return Present(self._view, self._loads.values())
 
     @cached_property
     def _in_use_somewhere(self) -> set[HostPort]:
@@ -256,6 +306,7 @@ class _Places:
     def settle(self, task: Task, load: Load, version: Version) -> Place:
         """The placement of *task* on the node that has taken it."""
         self._used[task.service].add(load.node.id)
+        self._tried.clear()
         return Place(task, load.node.id, self._choose_ports(load, version))
 
     def _choose_ports(self, load: Load, version: Version) -> tuple[int, ...]:
@@ -315,7 +366,9 @@ class Room(_Places):
         """Whether another task *like* this one fits on *node*, or anywhere if that is ""."""
         key = (like.service, like.spec_version), node
         if key not in self._fits:
-            loads = [self._loads.get(node)] if node else self._loads.values()
+            version = self._version_of(like)
+            nodes = self._pool_for(version.needs).able if version and not node else [node]
+            loads = map(self._loads.get, nodes)
             self._fits[key] = any(self._takes(load, like) for load in loads if load)
         return self._fits[key]
 

@@ -14,6 +14,7 @@ import pytest
 
 from swarmlet.manager import scheduler
 from swarmlet.manager.candidates import FAILURES_MAX, Candidates
+from swarmlet.manager.decisions import at_once, straight
 from swarmlet.manager.fitting import Load, Version, why_full, why_unfit
 from swarmlet.manager.placement import attribute
 from swarmlet.manager.view import View
@@ -58,6 +59,16 @@ from tests.seeds import fresh
 
 NOW = 1000.0
 CLUSTERS_A_SEED = 25
+CONSTRAINTS = [
+    "node.labels.zone!=a",
+    "node.labels.rack==1",
+    "node.labels.zone==B || node.hostname==n1*",
+    "node.labels.none!=*",
+    "engine.labels.disk==ssd",
+    "node.platform.arch==x86_64",
+    "node.ip!=10.0.0.0/30",
+    "node.role==manager",
+]
 NETWORKS = [
     Network(id=NetworkId(spec.name), spec=spec, subnet="10.1.0.0/24", gateway="10.1.0.1", vni=1)
     for spec in (
@@ -78,6 +89,7 @@ class PlainCandidates:
         self.version = version
         self._why = {load.node.id: why_unfit(view, load.node, version.needs) for load in loads}
         self._able = [load for load in loads if not self._why[load.node.id]]
+        self.has_able_nodes = bool(self._able)
         #: A spread counts what was there at first, and what was chosen here.
         self._own = Counter({load.node.id: load.versions[version.id] for load in loads})
         self._all = Counter({load.node.id: load.services[version.id[0]] for load in loads})
@@ -154,6 +166,8 @@ class Maker:
         availability = mostly(Availability.ACTIVE, *Availability)
         facts = NodeFacts(
             hostname=name,
+            address=f"10.0.0.{name[1:]}",
+            engine_labels=mostly({"disk": "SSD"}, {}),
             architecture=mostly("amd64", "arm64"),
             nano_cpus=mostly(16, 0, 4, 40),
             memory_bytes=mostly(16, 0, 4, 40),
@@ -185,7 +199,7 @@ class Maker:
             networks=(NetworkAttachment(target=network),),
             reservations=Resources(nano_cpus=choice([0, 0, 1, 3]), memory_bytes=choice([0, 0, 2])),
             placement=Placement(
-                constraints=mostly((), ("node.labels.zone!=a",), ("node.labels.rack==1",)),
+                constraints=tuple(self.rng.choices(CONSTRAINTS, k=mostly(0, 1, 1, 3))),
                 platforms=mostly((), ("linux/amd64",)),
                 spread=mostly(self.spread, (), ("node.labels.rack",)),
                 max_replicas_per_node=mostly(0, 1, 2),
@@ -255,3 +269,25 @@ def test_nodes_and_reasons_are_those_of_a_plain_search(seed: int, monkeypatch) -
     monkeypatch.setattr(scheduler, "_Places", PlainPlaces)
     for view, placements in zip(views, found, strict=True):
         assert placements == scheduler.schedule(view)
+
+
+@pytest.mark.parametrize("seed", [*range(2), *fresh("misfits", 1)])
+def test_reasons_that_are_kept_are_those_of_a_new_look(seed: int) -> None:
+    rng = random.Random(seed)
+    for _ in range(CLUSTERS_A_SEED):
+        maker, misfits = Maker(rng), scheduler.Misfits()
+        maker.oddity = 0.5
+        view = maker.view()
+        for _ in range(8):
+            assert misfits.recall(view).items() <= scheduler.schedule(view)[1].items()
+            at_once(scheduler.schedule_in_steps(view, straight, misfits))
+            other, table = maker.view(), rng.choice([*view.state.tables])
+            rows = dict(other.state.rows(table)) if rng.random() < 0.7 else {}
+            state = ClusterState(1, {**view.state.tables, table: rows})
+            view = rng.choice(
+                [
+                    dataclasses.replace(view, state=state),
+                    dataclasses.replace(view, hosts=other.hosts),
+                    dataclasses.replace(view, connections=other.connections),
+                ]
+            )
