@@ -32,7 +32,7 @@ from swarmlet.manager.decisions import (
     paced,
     straight,
 )
-from swarmlet.manager.placement import may_keep, may_start
+from swarmlet.manager.placement import NodeIndex, may_keep, may_start, unmet_constraint
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import UNDER_WAY, advance, missed_update, order_of
 from swarmlet.manager.view import View, is_wanted
@@ -77,13 +77,14 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     decisions = Decisions()
     groups = by_service(view.state.tasks.values())
     looked_at, room, nodes = 0, Room(view), view.state.nodes
+    index = NodeIndex(nodes.values())
     for service in view.state.services.values():
         tasks = groups.pop(service.id, [])
         before = len(decisions)
         if not attempt(service, partial(_is_settled, nodes, service, tasks)):
-            steps = _service(view, service, tasks, room)
+            steps = _service(view, service, tasks, room, index)
             decisions.add((yield from attempt_steps(attempt, service, steps)))
-        looked_at += len(tasks) + len(decisions) - before
+        looked_at += 1 + len(tasks) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
             yield
@@ -111,19 +112,23 @@ def _is_settled(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task
     return not is_updated and mode.replicas == len(slots) == len(filled) == len(set(filled))
 
 
-def _service(view: View, service: Service, tasks: list[Task], room: Room) -> Steps[Decisions]:
+def _service(
+    view: View, service: Service, tasks: list[Task], room: Room, index: NodeIndex
+) -> Steps[Decisions]:
     decisions = Decisions()
+    constraints = service.spec.task.placement.constraints
     match service.spec.mode:
         case Replicated(replicas):
             decisions.add((yield from _replicated(view, service, tasks, replicas)))
         case Global():
-            decisions.add(_global(view, service, tasks))
+            decisions.add(_global(view, service, tasks, index.sift(constraints)[0]))
         case ReplicatedJob(completions=completions, concurrent=concurrent):
             slots = [(slot, NodeId("")) for slot in range(1, completions + 1)]
             decisions.add((yield from _job(view, service, tasks, slots, concurrent or completions)))
         case GlobalJob():
-            nodes = [(0, node) for node in sorted(view.state.nodes)]
-            decisions.add((yield from _job(view, service, tasks, nodes, len(nodes))))
+            used = view.state.nodes.keys() & {task.only_node for task in tasks}
+            nodes = [(0, node) for node in sorted(used.union(index.sift(constraints)[0]))]
+            decisions.add((yield from _job(view, service, tasks, nodes, len(view.state.nodes))))
     if service.spec.schedule is not None:
         decisions.add(_due(view, service, service.spec.schedule, tasks))
     if len(tasks) >= TASKS_A_STEP:
@@ -190,13 +195,15 @@ def _rests(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task]) ->
 
 
 def _stays(nodes: Mapping[NodeId, Node], service: Service, task: Task) -> bool:
-    node = nodes.get(task.node)
+    if not (task.node or task.only_node):
+        return True  # it waits for the scheduler
+    node, placement = nodes.get(task.node or task.only_node), service.spec.task.placement
     return (
         node is not None
-        and node.state is NodeState.READY
+        and (bool(task.only_node) or node.state is NodeState.READY)  # no other takes its place
         and node.spec.availability is not Availability.DRAIN
         and task.spec_version == service.spec_version
-        and not service.spec.task.placement.constraints
+        and not ((placement.constraints or not task.node) and unmet_constraint(placement, node))
     )
 
 
@@ -236,23 +243,24 @@ def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[l
     return victims
 
 
-def _global(view: View, service: Service, tasks: list[Task]) -> Decisions:
+def _global(view: View, service: Service, tasks: list[Task], met: Iterable[NodeId]) -> Decisions:
+    """*met*: the nodes that meet its constraints."""
     decisions = Decisions()
     template = service.spec.task
-    on_node: dict[str, list[Task]] = {}
+    on_node: dict[NodeId, list[Task]] = {node: [] for node in sorted(met)}
     for task in tasks:
         if task.desired < Desired.REMOVE:
             on_node.setdefault(task.only_node, []).append(task)
-    for node in view.state.nodes.values():
-        mine = on_node.pop(node.id, [])
-        if _rests(view.state.nodes, service, mine):
+    nodes = view.state.nodes
+    for id_, mine in on_node.items():
+        if _rests(nodes, service, mine):
             continue
-        if not may_keep(template, node):
+        if (node := nodes.get(id_)) is None:
+            decisions.extend(_retire(mine, Desired.REMOVE))
+        elif not may_keep(template, node):
             decisions.extend(_retire(filter(is_wanted, mine), Desired.SHUTDOWN))
         elif any(map(is_wanted, mine)) or may_start(template, node):
             decisions.add(_fill(view, service, mine, NewTask(service=service, only_node=node.id)))
-    for gone in on_node.values():
-        decisions.extend(_retire(gone, Desired.REMOVE))
     return decisions
 
 
@@ -268,24 +276,36 @@ def _job(
         tasks = [t for t in tasks if t.spec_version == service.spec_version or t.outcome]
     by_place: dict[tuple[int, NodeId], list[Task]] = {place: [] for place in places}
     earlier: set[tuple[int, NodeId]] = set()  # places where a task of an earlier run goes on
-    for task in tasks:
+    busy: set[tuple[int, NodeId]] = set()
+    done: set[tuple[int, NodeId]] = set()
+    for task, pause in paced(tasks):
+        yield from pause
         if task.desired >= Desired.REMOVE:
             continue
-        if task.place not in by_place:
+        if (place := task.place) not in by_place:
             decisions.extend(_retire([task], Desired.REMOVE))
         elif task.spec_version == service.spec_version:
-            by_place[task.place].append(task)
+            by_place[place].append(task)
+            if is_wanted(task):
+                busy.add(place)
+            elif task.completed:
+                done.add(place)
         elif task.outcome is None:
             decisions.extend(_retire([task], Desired.SHUTDOWN))
-            earlier.add(task.place)
-    free = most - sum(any(map(is_wanted, mine)) for mine in by_place.values())
+            earlier.add(place)
+    free, nodes = most - len(busy), view.state.nodes
     for (place, mine), pause in paced(by_place.items()):
         yield from pause
+        if place not in busy:
+            if free <= 0 or place in done:
+                continue
+        elif place not in done and _rests(nodes, service, mine):
+            continue
         slot, node = place
         wanted = list(filter(is_wanted, mine))
-        if any(task.completed for task in mine) or not _may_run(view, service, node, wanted):
+        if place in done or not _may_run(view, service, node, wanted):
             decisions.extend(_retire(wanted, Desired.SHUTDOWN))
-        elif wanted or free > 0:
+        else:
             desired = Desired.READY if place in earlier else Desired.RUNNING
             new = NewTask(service=service, slot=slot, only_node=node, desired=desired)
             step = _fill(view, service, mine, new)
@@ -394,7 +414,9 @@ def _wait_for_replacing(view: View, service: Service, good: list[Task]) -> Decis
     for task in good:
         node = view.state.nodes.get(task.node)
         if node is not None and node.state is NodeState.DOWN and service.spec.replace_after:
-            decisions.wake(node.state_since + service.spec.replace_after)
+            due = node.state_since + service.spec.replace_after
+            if due > view.now:  # else it is one that is never replaced
+                decisions.wake(due)
     return decisions
 
 

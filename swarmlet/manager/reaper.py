@@ -5,9 +5,12 @@ Pure.
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from functools import partial
+from operator import attrgetter
 
 from swarmlet.manager.decisions import (
+    TASKS_A_STEP,
     Attempt,
     Decisions,
     End,
@@ -39,6 +42,8 @@ ORPHANED_AFTER = 86400.0
 TOKEN_KEPT = 7 * 86400.0
 #: How long an admitted node may take to open a session. It knows no gossip key until then.
 NEWCOMER_PATIENCE = 86400.0
+#: Task.place without a call of Python code: a full history is several times all other tasks.
+_place_of = attrgetter("slot", "only_node")
 
 
 def reap(view: View, attempt: Attempt = straight) -> Decisions:
@@ -49,8 +54,8 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     state = view.state
-    history: dict[tuple[ServiceId, tuple[int, NodeId]], list[Task]] = {}
-    nodes = state.nodes
+    history: defaultdict[ServiceId, list[Task]] = defaultdict(list)
+    nodes, removed = state.nodes, Desired.REMOVE
     for task, pause in paced(state.tasks.values()):
         yield from pause
         if task.outcome is None:
@@ -58,22 +63,16 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
             goes_on = task.desired <= Desired.RUNNING and (not task.node or task.node in nodes)
             if not goes_on or (seen is not None and seen.state.is_terminal):
                 decisions.add(attempt(task, partial(_live, view, task)))
-        elif task.desired >= Desired.REMOVE:
+        elif task.desired >= removed:
             decisions.append(Forget(task))
         else:
-            history.setdefault((task.service, task.place), []).append(task)
-    for (id_, _), ended in history.items():
-        service = state.services.get(id_)
-        run = service.spec_version if service is not None and service.spec.is_job else 0
-        ended.sort(
-            key=lambda task: (task.completed and task.spec_version == run, task.created_at, task.id)
-        )
-        # The last one stays in any case: restarts are counted from it, and a job knows by it that
-        # it was done.
-        kept = max(history_limit(state, id_), 1)
-        if len(ended) > kept:
-            home = last_at_home(ended) if is_pinned(service) else None
-            decisions.extend(Forget(task) for task in ended[:-kept] if task is not home)
+            history[task.service].append(task)
+    looked_at = 0
+    for id_, ended in history.items():
+        if (looked_at := looked_at + len(ended)) >= TASKS_A_STEP:
+            looked_at = 0
+            yield
+        decisions.extend((yield from _beyond_history(state, id_, ended)))
     decisions.add(_revisions(view))
     decisions.extend(map(Forget, unneeded(state)))
     decisions.extend(map(Relist, named_again(state)))
@@ -88,6 +87,33 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
         if never_came and view.now - node.created_at > NEWCOMER_PATIENCE:
             decisions.append(Forget(node))  # its join was broken off
     return decisions
+
+
+def _beyond_history(state: ClusterState, id_: ServiceId, tasks: list[Task]) -> Steps[list[Forget]]:
+    """Forget those of a service's ended *tasks* that their places have too many."""
+    # The last one stays in any case: restarts are counted from it, and a job knows by it that it
+    # was done.
+    kept = max(history_limit(state, id_), 1)
+    if len(tasks) <= kept:
+        return []
+    crowded: dict[tuple[int, NodeId], list[Task]] = {
+        place: [] for place, count in Counter(map(_place_of, tasks)).items() if count > kept
+    }
+    for task, pause in paced(tasks if crowded else ()):
+        yield from pause
+        if task.place in crowded:
+            crowded[task.place].append(task)
+    service = state.services.get(id_)
+    run = service.spec_version if service is not None and service.spec.is_job else 0
+    found: list[Forget] = []
+    for ended, pause in paced(crowded.values()):
+        yield from pause
+        ended.sort(
+            key=lambda task: (task.completed and task.spec_version == run, task.created_at, task.id)
+        )
+        home = last_at_home(ended) if is_pinned(service) else None
+        found += (Forget(task) for task in ended[:-kept] if task is not home)
+    return found
 
 
 def history_limit(state: ClusterState, id_: str) -> int:
@@ -147,6 +173,8 @@ def _orphaned_at(view: View, task: Task) -> float | None:
 
 def _revisions(view: View) -> Decisions:
     """Task templates of versions that no task and no service speaks of."""
+    if not view.state.revisions:
+        return Decisions()
     needed = {(task.service, task.spec_version) for task in view.state.tasks.values()}
     return Decisions(
         Forget(revision)

@@ -439,3 +439,13 @@ def test_only_the_restarts_within_the_window_count(most: int, lasts: int, goes_o
                 world.fail(task.id)
                 failures += 1
     assert failures > most + 1 if goes_on else failures == most + 1
+
+
+@pytest.mark.parametrize("kind", [{"mode": Global()}, {"offline": OfflinePolicy.PIN}])
+def test_a_lost_task_that_is_never_replaced_lets_the_leader_rest(kind) -> None:
+    world = World(3)
+    world.add_service(dataclasses.replace(service_spec(), replace_after=5, **kind))
+    world.tick(5)
+    world.lose("n1")
+    world.tick(10)
+    assert orchestrator.reconcile(world.view).wake_at is None
