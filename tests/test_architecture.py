@@ -241,6 +241,7 @@ PURE = {
     "swarmlet/manager/scheduler.py",
     "swarmlet/manager/fitting.py",
     "swarmlet/manager/candidates.py",
+    "swarmlet/manager/addresses.py",
     "swarmlet/manager/allocator.py",
     "swarmlet/manager/assignments.py",
     "swarmlet/manager/readers.py",

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
 from operator import attrgetter
@@ -18,10 +18,11 @@ from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.codec import pack
-from swarmlet.manager.copies import find_keepers
+from swarmlet.manager.copies import find_keepers, images_of
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.gossippreset import preset_of
+from swarmlet.manager.keptlogs import kept_for_their_logs
 from swarmlet.manager.memo import Memo
 from swarmlet.manager.readers import Readers
 from swarmlet.manager.rootrotation import trust_view
@@ -45,13 +46,14 @@ from swarmlet.model import (
     PortConfig,
     PublishMode,
     Role,
+    Service,
     ServiceId,
     Table,
     Task,
     TaskId,
-    TaskState,
     TaskTemplate,
     endpoint_id,
+    revision_id,
 )
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
@@ -73,6 +75,8 @@ News: TypeAlias = tuple[dict[ItemKey, bytes], list[ItemKey]]
 _Group: TypeAlias = tuple[Items, set[ServiceId]]
 #: The items of a node's tasks, and the networks that those are on.
 _Own: TypeAlias = tuple[Items, set[NetworkId]]
+#: The same without images; a task that needs each of those, by digest; and whether none failed.
+_Placed: TypeAlias = tuple[Items, set[NetworkId], dict[str, Task], bool]
 
 
 def managers_of(view: View) -> tuple[ManagerView, ...]:
@@ -108,8 +112,6 @@ class Plan:
 
 
 NOTHING = Plan({}, {})
-#: Tasks of a job that have ended and whose containers a node keeps.
-JOB_TASKS_KEPT = 10
 #: Nodes that a node is told of as sources of an image.
 SOURCES_MAX = 5
 #: To pack one takes longer than a look at a task.
@@ -143,6 +145,7 @@ class Assignments:
         self._holders = holders
         self._rings: dict[str, list[NodeId]] = {}  # the nodes that have an image, in order
         self._readers: Readers = Readers(view, before._readers if before is not None else None)
+        self._files: dict[int, Items] = {}  # secrets and configs, by id() of a template
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
@@ -177,8 +180,8 @@ class Assignments:
     def prepare(self) -> Steps[None]:
         """Work out what nodes share, in steps: else the first node waits for all."""
         self._part("", self._common)
+        count = ENDPOINTS_A_STEP
         for network in dict.fromkeys((*self._on_network, *self._containers)):
-            count = ENDPOINTS_A_STEP
             for letter, tasks in self._on_network.get(network, {}).items():
                 if (count := count + len(tasks)) > ENDPOINTS_A_STEP:
                     count = len(tasks)
@@ -216,7 +219,7 @@ class Assignments:
     @cached_property
     def _images(self) -> Mapping[str, str]:
         source = tuple(map(self._state.tables.get, (Table.SERVICE, Table.REVISION)))
-        return self._made.find("images", source, lambda: (_images_of(self._state), True))
+        return self._made.find("images", source, lambda: (images_of(self._state), True))
 
     @cached_property
     def _keepers(self) -> Mapping[NodeId, list[str]]:
@@ -244,23 +247,43 @@ class Assignments:
 
     def _own(self, placed: Tasks, node: NodeId, made: Memo) -> tuple[_Own, bool]:
         """The tasks of *node* with what is theirs, and whether none of them failed."""
+        state = self._state
+        services, revisions = made.find(("rows",), (placed,), lambda: (_rows_of(placed), True))
+        source = (
+            placed,
+            self._log_driver,
+            *map(state.tables.get, (Table.SECRET, Table.CONFIG)),
+            *map(state.services.get, services),
+            *map(state.revisions.get, revisions),
+            *self._leaving_on.get(node, ()),
+        )
+        items, networks, images, is_whole = made.find_whole(
+            ("tasks",), source, partial(self._placed, placed)
+        )
+        lacking: dict[ItemKey, bytes] = {}
+        for digest, task in images.items():
+            if digest and node not in self._holders.get(digest, ()):
+                found = self._attempt(task, partial(self._image_items, digest, node))
+                lacking.update(found or {})
+                is_whole &= found is not None
+        return ({**items, **lacking} if lacking else items, networks), is_whole
+
+    def _placed(self, placed: Tasks, made: Memo) -> tuple[_Placed, bool]:
         tasks = [task for task in placed.values() if task.outcome is None]
         networks = {endpoint.network for task in tasks for endpoint in task.endpoints}
-        tasks += _kept_for_their_logs(self._state, placed.values())
+        tasks += kept_for_their_logs(self._state, placed.values())
         items: dict[ItemKey, bytes] = {}
-        needs: dict[int, Items] = {}  # by id() of a template, for this view and node alone
+        images: dict[str, Task] = {}
         is_whole = True
         for task in tasks:
-            mine = self._attempt(task, partial(self._task_items, task, node, made, needs))
+            mine = self._attempt(task, partial(self._task_items, task, made, images))
             for part in mine or ():
                 items.update(part)
             is_whole &= mine is not None
-        return (items, networks), is_whole
+        return (items, networks, images, is_whole), is_whole
 
-    def _task_items(
-        self, task: Task, node: NodeId, made: Memo, needs: dict[int, Items]
-    ) -> list[Items]:
-        """The task, and what *node* needs for it alone; nothing if its template is gone."""
+    def _task_items(self, task: Task, made: Memo, images: dict[str, Task]) -> list[Items]:
+        """The task and its files; nothing if its template is gone. Adds to *images*."""
         state = self._state
         template = state.template_of(task)
         if template is None:
@@ -274,16 +297,12 @@ class Assignments:
         own = made.find(task.id, source, pack_own)
         if task.outcome is not None:
             return [own]  # it is there for its log alone
-        if id(template) not in needs:
-            needs[id(template)] = self._needs(template, node)
-        return [own, needs[id(template)]]
-
-    def _needs(self, template: TaskTemplate, node: NodeId) -> Items:
-        items: dict[ItemKey, bytes] = {}
+        if id(template) not in self._files:
+            files = (item for one in template.containers for item in self._payload_items(one))
+            self._files[id(template)] = dict(files)
         for container in template.containers:
-            items.update(self._image_items(container.image, node))
-            items.update(self._payload_items(container))
-        return items
+            images[container.image.partition("@")[2]] = task
+        return [own, self._files[id(template)]]
 
     def news(self, told: Plan, plan: Plan) -> News:
         """What to put and what to remove to come from *told* to *plan*, which is one of these."""
@@ -357,9 +376,14 @@ class Assignments:
             return _EMPTY
         groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
         containers = self._containers.get(id_, ())
-        services = self._state.tables.get(Table.SERVICE)
-        source = network, services, self.roster.listens, *groups, *containers
+        services = self._services_on.get(id_, ())
+        source = network, self.roster.listens, *services, *groups, *containers
         return self._made.find_whole(id_, source, partial(self._network_items, network, groups))
+
+    @cached_property
+    def _services_on(self) -> Mapping[str, list[Service]]:
+        source = tuple(map(self._state.tables.get, (Table.SERVICE, Table.NETWORK)))
+        return self._made.find(("services",), source, lambda: (_by_network(self._state), True))
 
     def _group(self, network: NetworkId, letter: str) -> _Group:
         """The very object of before, if nothing in it has changed and nothing failed."""
@@ -387,15 +411,15 @@ class Assignments:
         items: dict[ItemKey, bytes] = {}
         view = partial(network_view, network)
         is_whole = self._add(made, items, network, ItemKey(Kind.NETWORK, network.id), view)
-        services: set[ServiceId] = set()
+        services = {service.id for service in self._services_on.get(network.id, ())}
         for endpoints, their_services in groups:
             items.update(endpoints)
             services |= their_services
         for row in self._containers.get(network.id, ()):
             key = ItemKey(Kind.ENDPOINT, row.id)
             is_whole &= self._add(made, items, row, key, partial(container_endpoint_view, row))
-        for service in self._state.services.values():
-            if service.id in services or service.is_on(network):
+        for service in map(self._state.services.get, sorted(services)):
+            if service is not None:
                 key = ItemKey(Kind.SERVICE, service.id)
                 listens = self.roster.listens.get(service.id, 0)
                 found = partial(service_view, service, listens)
@@ -481,13 +505,9 @@ class Assignments:
             drained=bool(drained),
         )
 
-    def _image_items(self, image: str, node: NodeId) -> Mapping[ItemKey, bytes]:
-        """Where *node* can fetch the image of a task from, if it is pinned by digest."""
-        digest = image.partition("@")[2]
-        nodes = self._holders.get(digest, frozenset())
-        if not digest or node in nodes:
-            return {}
-        if nodes:
+    def _image_items(self, digest: str, node: NodeId) -> Items:
+        """Where *node* can fetch an image from that it lacks."""
+        if self._holders.get(digest):
             view = ImageView(digest=digest, nodes=self._places_of(digest, node))
         elif (reader := self._readers.of(digest, node)) != node:
             view = ImageView(digest=digest, reader=reader)
@@ -505,7 +525,9 @@ class Assignments:
             self._rings[digest] = sorted(self._holders[digest])
         ring = self._rings[digest]
         start = bisect(ring, node)
-        return tuple([*ring[start:], *ring[:start]][:SOURCES_MAX])
+        return tuple(
+            [*ring[start : start + SOURCES_MAX], *ring[: min(start, SOURCES_MAX)]][:SOURCES_MAX]
+        )
 
     def _payload_items(self, container: ContainerTemplate) -> Iterator[tuple[ItemKey, bytes]]:
         """The secrets and configs that *container* has as files."""
@@ -522,47 +544,20 @@ class Assignments:
                     yield ItemKey(kind, reference.id), pack(view)
 
 
-def _kept_for_their_logs(state: ClusterState, tasks: Iterable[Task]) -> Iterator[Task]:
-    """Of *tasks* that have ended, those whose containers stay on their nodes for what they wrote.
-
-    That is often what a job was run for: its last ones stay. Of any other service the last one of
-    each place does, if it failed; what was stopped while it ran well goes at once.
-    """
-    ended: dict[tuple[ServiceId, NodeId], list[Task]] = {}
-    failed: dict[tuple[ServiceId, tuple[int, NodeId], NodeId], Task] = {}
-    for task in tasks:
-        if task.outcome is None or not task.node:
-            continue
-        service = state.services.get(task.service)
-        if service is None or task.desired >= Desired.REMOVE:
-            continue
-        if not service.spec.is_job:
-            if task.outcome.error or task.outcome.state is TaskState.COMPLETE:
-                place = service.id, task.place, task.node
-                failed[place] = max(failed.get(place, task), task, key=_age)
-        elif service.spec_version == task.spec_version:
-            ended.setdefault((service.id, task.node), []).append(task)
-    yield from failed.values()
-    for of_job in ended.values():
-        yield from sorted(of_job, key=_age)[-JOB_TASKS_KEPT:]
+def _rows_of(tasks: Tasks) -> tuple[list[ServiceId], list[str]]:
+    """The ids of the services and of the revisions that the items of *tasks* may be made from."""
+    versions = {(task.service, task.spec_version) for task in tasks.values()}
+    return [service for service, _ in versions], [revision_id(*one) for one in versions]
 
 
-def _age(task: Task) -> tuple[float, str]:
-    return task.updated_at, task.id
-
-
-def _images_of(state: ClusterState) -> dict[str, str]:
-    """The images that some spec needs, or would need again after a roll-back: names by digests.
-
-    No node removes them as unused.
-    """
-    templates = [revision.task for revision in state.revisions.values()]
+def _by_network(state: ClusterState) -> dict[str, list[Service]]:
+    found: dict[str, list[Service]] = {}
     for service in state.services.values():
-        templates.append(service.spec.task)
-        if service.previous_spec is not None:
-            templates.append(service.previous_spec.task)
-    images = (c.image.partition("@") for template in templates for c in template.containers)
-    return {digest: name for name, _, digest in images if digest}
+        for attachment in service.spec.task.networks:
+            found.setdefault(attachment.target, []).append(service)
+    if (ingress := state.ingress) is not None:
+        found[ingress.id] = [one for one in state.services.values() if one.is_on(ingress)]
+    return found
 
 
 #: Of a template for a host name that is told to all nodes, each of which fills it in.

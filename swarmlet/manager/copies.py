@@ -8,7 +8,9 @@ them, and may be any that can run it.
 from __future__ import annotations
 
 import hashlib
+from bisect import bisect
 from collections.abc import Mapping
+from itertools import islice
 
 from swarmlet.model import Availability, NodeId, NodeState
 from swarmlet.state import ClusterState
@@ -19,24 +21,42 @@ def find_keepers(
 ) -> dict[NodeId, list[str]]:
     """Say which of *images*, names by their digests, a node shall fetch for a copy.
 
-    *holders* have them whole. Of the other nodes an image always gets the same ones.
+    *holders* have them whole. Of the other nodes an image always gets the same ones: those that
+    follow it in a ring.
     """
     wanted = state.cluster.spec.image_copies if state.cluster is not None else 1
     found: dict[NodeId, list[str]] = {}
-    for digest in images:
-        having = holders.get(digest, frozenset())
-        if not having or len(having) >= wanted:
-            continue
-        kinds = {state.nodes[id_].facts.architecture for id_ in having if id_ in state.nodes}
-        others = [
-            node.id
-            for node in state.nodes.values()
-            if node.state is NodeState.READY
-            and node.spec.availability is not Availability.DRAIN
-            and node.facts.architecture in kinds
-            and node.id not in having
-        ]
-        others.sort(key=lambda id_: hashlib.sha256(f"{digest}{id_}".encode()).digest())
-        for id_ in others[: wanted - len(having)]:
+    scarce = [digest for digest in images if 0 < len(holders.get(digest, ())) < wanted]
+    nodes = state.nodes
+    ring = sorted(
+        (_position(node.id), node.id, node.facts.architecture)
+        for node in (nodes.values() if scarce else ())
+        if node.state is NodeState.READY and node.spec.availability is not Availability.DRAIN
+    )
+    for digest in scarce:
+        having = holders[digest]
+        kinds = {nodes[id_].facts.architecture for id_ in having if id_ in nodes}
+        start = bisect(ring, (_position(digest),))
+        around = (ring[at] for at in range(start - len(ring), start))
+        others = (id_ for _, id_, kind in around if kind in kinds and id_ not in having)
+        for id_ in islice(others, wanted - len(having)):
             found.setdefault(id_, []).append(digest)
     return found
+
+
+def _position(text: str) -> bytes:
+    return hashlib.sha256(text.encode()).digest()
+
+
+def images_of(state: ClusterState) -> dict[str, str]:
+    """The images that some spec needs, or would need again after a roll-back: names by digests.
+
+    No node removes them as unused.
+    """
+    templates = [revision.task for revision in state.revisions.values()]
+    for service in state.services.values():
+        templates.append(service.spec.task)
+        if service.previous_spec is not None:
+            templates.append(service.previous_spec.task)
+    images = (c.image.partition("@") for template in templates for c in template.containers)
+    return {digest: name for name, _, digest in images if digest}

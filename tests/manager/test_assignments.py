@@ -207,7 +207,7 @@ def test_what_is_kept_of_earlier_views_is_what_would_be_made_anew(seed: int) -> 
     for number in range(60):
         act(world, number)
         world.tick(world.rng.randint(0, 3))
-        if number % 5 == 0:  # with other holders nothing of a node's own is kept
+        if number % 5 == 0:
             holders = {DIGEST: frozenset(world.rng.sample(sorted(world.state.nodes), 2))}
         view = stirred(world)
         leaving = {id_: world.rng.random() < 0.5 for id_ in view.state.tasks if id_ < "9"}
