@@ -11,11 +11,13 @@ import dataclasses
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from ipaddress import IPv4Address
 from typing import Any, TypeAlias, TypeVar
 
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.daemon.garbage import look_at_what_is_new
 from swarmlet.manager import orchestrator, reaper, scheduler
+from swarmlet.manager.allocator import INGRESS_NAME
 from swarmlet.manager.assignments import Assignments, Plan
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
@@ -25,8 +27,11 @@ from swarmlet.manager.view import View
 from swarmlet.model import (
     Cluster,
     ClusterId,
+    ClusterSpec,
     Connection,
     ContainerTemplate,
+    Desired,
+    Global,
     Network,
     NetworkAttachment,
     NetworkId,
@@ -35,8 +40,15 @@ from swarmlet.model import (
     NodeFacts,
     NodeId,
     NodeSpec,
+    NodeState,
+    Object,
     Observation,
+    Outcome,
+    Placement,
+    PortConfig,
     Replicated,
+    ReplicatedJob,
+    Resources,
     Role,
     Service,
     ServiceId,
@@ -53,27 +65,29 @@ from swarmlet.state import SCHEMA, ClusterState, apply
 
 T = TypeVar("T")
 Loop: TypeAlias = Callable[[View, Attempt], Steps[Decisions]]
+#: The services for so many nodes.
+Shape: TypeAlias = Callable[[int], list[Service]]
 
-NODES, SERVICES, REPLICAS = 1000, 100, 100
+NODES, REPLICAS = 1000, 100
 NETWORKS = 20
 NOW = 1_000_000.0
-#: Which nodes have an image: nobody tells.
-HOLDERS: dict[str, frozenset[NodeId]] = {}
+DIGEST = "sha256:" + "0" * 64
 
 
 class Scene:
     """A leader's view that goes on as its loops decide."""
 
-    def __init__(self, report: Report, side: str, *, one_service: bool) -> None:
+    def __init__(self, report: Report, side: str, title: str, shape: Shape) -> None:
         self._report, self._side = report, side
-        self._title = "one service, " if one_service else ""
+        self._title = title and f"{title}, "
+        self._misfits = scheduler.Misfits()
         self._rng = random.Random(1)
-        tenth = 1 if side == OURS else 10
-        nodes = [_node(number) for number in range(NODES // tenth)]
-        services = [_service(number, REPLICAS) for number in range(SERVICES // tenth)]
-        if one_service:
-            services = [_service(0, REPLICAS * len(services))]
-        networks = [_network(number) for number in range(NETWORKS)]
+        nodes = [_node(number) for number in range(NODES if side == OURS else NODES // 10)]
+        services = shape(len(nodes))
+        #: All nodes but one have the image.
+        self.holders = {DIGEST: frozenset(node.id for node in nodes[1:])}
+        names = sorted({one.target for row in services for one in row.spec.task.networks})
+        networks = [_network(*pair) for pair in enumerate([INGRESS_NAME, *names])]
         cluster = Cluster(id=ClusterId("c"), level=SCHEMA)
         tables: dict[Table, Mapping[str, Any]] = {
             Table.CLUSTER: {cluster.id: cluster},
@@ -101,7 +115,8 @@ class Scene:
         return results
 
     def _add(self, what: str, seconds: float) -> None:
-        self._report.add(self._side, self._title + what, "ms", 1000 * seconds)
+        if what.partition(":")[0]:  # what has no name only sets the scene
+            self._report.add(self._side, self._title + what, "ms", 1000 * seconds)
 
     def write(self, what: str, decisions: list[Decision]) -> None:
         def changes() -> Iterator[ClusterState]:
@@ -110,7 +125,7 @@ class Scene:
                 state, _ = apply(state, change, index=state.index + 1, entry_term=1)
                 yield state
 
-        state = self.longest(what, changes())[-1]
+        state = [self.view.state, *self.longest(what, changes())][-1]
         self.view = dataclasses.replace(self.view, state=state)
 
     def decide(self, what: str, role: Loop = orchestrator.reconcile_in_steps) -> list[Decision]:
@@ -128,8 +143,9 @@ class Scene:
         found: list[Decision] = []
 
         def steps() -> Iterator[None]:
-            decisions, explanations = yield from scheduler.schedule_in_steps(self.view, straight)
-            assert not explanations
+            decisions, _ = yield from scheduler.schedule_in_steps(
+                self.view, straight, self._misfits
+            )
             found.extend(decisions)
             yield
 
@@ -138,7 +154,7 @@ class Scene:
 
     def run_all(self) -> None:
         """Let every task have been running for a while."""
-        tasks = self.view.state.tasks
+        tasks = [id_ for id_, task in self.view.state.tasks.items() if task.node]
         seen = Observation(state=TaskState.RUNNING, ready=True, at=NOW, listens=1)
         self.view = dataclasses.replace(
             self.view,
@@ -147,10 +163,17 @@ class Scene:
             now=NOW + 60,
         )
 
-    def change_services(self, change: Callable[[Service], Service]) -> None:
-        state = self.view.state
-        services = {row.id: change(row) for row in state.services.values()}
-        tables: dict[Table, Any] = {**state.tables, Table.SERVICE: services}
+    def fill(self) -> None:
+        """Make and run the tasks that are missing."""
+        self.write("", self.decide(""))
+        self.write("", self.place(""))
+        self.run_all()
+
+    def put(self, rows: Iterable[Object]) -> None:
+        """Write *rows*, which are of one table."""
+        state, new = self.view.state, {row.id: row for row in rows}
+        table = next(iter(new.values())).table
+        tables: dict[Table, Any] = {**state.tables, table: {**state.rows(table), **new}}
         self.view = dataclasses.replace(self.view, state=dataclasses.replace(state, tables=tables))
 
     def fail(self, *tasks: TaskId) -> None:
@@ -167,7 +190,7 @@ class Scene:
 
         def steps() -> Iterator[None]:
             roster = yield from roster_of(self.view, before.roster if before else None)
-            assignments = Assignments(self.view, HOLDERS, before=before, roster=roster)
+            assignments = Assignments(self.view, self.holders, before=before, roster=roster)
             made.append(assignments)
             yield from assignments.prepare()
             for number, node in enumerate(self.view.state.nodes, 1):
@@ -184,30 +207,153 @@ class Scene:
 
 async def measure(report: Report, side: str, *, quick: bool) -> None:
     look_at_what_is_new()  # as the daemon does, for which a whole look would be the longest step
-    for one_service in (False, True) * (1 if quick else 3):
-        scene = Scene(report, side, one_service=one_service)
-        scene.write("all tasks: written", scene.decide("all tasks: wanted"))
-        scene.write("all places: written", scene.place("all tasks: placed"))
-        scene.run_all()
-        one_failed(scene, *scene.tell("all tasks: told", {}))
+    runs = 1 if quick else 3
+    shape: Shape
+    for title, shape in [("", _many), ("one service", _one)] * runs:
+        scene = Scene(report, side, title, shape)
+        all_tasks(scene)
+        single_changes(scene)
         running = scene.view
-        scene.change_services(_emptied)
+        scene.put(map(_emptied, running.state.services.values()))
         scene.decide("all tasks: given up")
         scene.view = running
-        scene.change_services(_updated)
+        scene.put(map(_updated, running.state.services.values()))
         scene.write("all replaced: written", scene.decide("all replaced: wanted"))
         scene.decide("all replaced: waiting for the old")
         scene.fail(*running.state.tasks)
         scene.decide("all replaced: the old seen to end", reaper.reap_in_steps)
+    for title, (shape, *events) in [*OTHERS.items()] * runs:
+        scene = Scene(report, side, title, shape)
+        all_tasks(scene)
+        for event in events:
+            event(scene)
+        single_changes(scene)
 
 
-def one_failed(scene: Scene, told: Mapping[NodeId, Plan], before: Assignments) -> None:
-    scene.fail(next(iter(scene.view.state.tasks)))
+def all_tasks(scene: Scene) -> None:
+    scene.write("all tasks: written", scene.decide("all tasks: wanted"))
+    scene.write("all places: written", scene.place("all tasks: placed"))
+    scene.run_all()
+
+
+def single_changes(scene: Scene) -> None:
+    told = scene.tell("all tasks: told", {})
+    state = scene.view.state
+    scene.fail(next(id_ for id_, task in state.tasks.items() if scene.view.is_ready(task)))
     ended = scene.decide("one failed: seen", reaper.reap_in_steps)
     scene.write("one failed: written", ended)
     scene.write("one more: written", scene.decide("one failed: made again"))
-    scene.place("one more: placed")
-    scene.tell("one more: told", told, before)
+    scene.write("one place: written", scene.place("one more: placed"))
+    told = scene.tell("one more: told", *told)
+    scene.put([_service(len(state.services), 0)])
+    told = scene.tell("a new service: told", *told)
+    scene.holders = {DIGEST: frozenset(state.nodes)}
+    told = scene.tell("an image pulled: told", *told)
+    scene.put([_node(len(state.nodes))])
+    scene.decide("a new node: wanted")
+    scene.place("a new node: placed")
+    scene.tell("a new node: told", *told)
+    before, first = scene.view, next(iter(state.services.values()))
+    if not first.spec.is_job:
+        scene.put([_with(_updated(first), update=UpdateConfig())])
+        scene.decide("a step of an update: wanted")
+        scene.view = before
+
+
+def _many(nodes: int) -> list[Service]:
+    return [_service(number, REPLICAS) for number in range(nodes // 10)]
+
+
+def _one(nodes: int) -> list[Service]:
+    return [_service(0, 10 * nodes)]
+
+
+def _global(_: int) -> list[Service]:
+    rows = (_service(number, 0, "node.role==worker") for number in range(10))
+    return [_with(row, mode=Global()) for row in rows]
+
+
+def _pinned(nodes: int) -> list[Service]:
+    return [_service(number, 1, f"node.hostname==n{number:04}") for number in range(nodes)]
+
+
+def _without_a_node(nodes: int) -> list[Service]:
+    rows = (_service(number, 1, f"node.labels.site=={number}") for number in range(1, nodes))
+    return [_service(0, 1), *rows]
+
+
+def _without_room(nodes: int) -> list[Service]:
+    rows = (_service(number, 1, memory=9 << 30) for number in range(1, nodes))
+    return [_service(0, 1), *rows]
+
+
+def _job(nodes: int) -> list[Service]:
+    return [_with(_service(0, 0), mode=ReplicatedJob(completions=10 * nodes, concurrent=0))]
+
+
+def _published(nodes: int) -> list[Service]:
+    return [
+        dataclasses.replace(row, ports=(PortConfig(target=80, published=port),))
+        for port, row in enumerate(_many(nodes), 30_000)
+    ]
+
+
+def _on_one_network(nodes: int) -> list[Service]:
+    return [_with(row, task=_service(0, 0).spec.task) for row in _many(nodes)]
+
+
+def _each_on_its_network(nodes: int) -> list[Service]:
+    task = _service(0, 0).spec.task
+    return [
+        _with(row, task=dataclasses.replace(task, networks=(NetworkAttachment(target=row.id),)))
+        for row in _pinned(nodes)
+    ]
+
+
+def _lose_half(scene: Scene) -> None:
+    nodes = list(scene.view.state.nodes.values())[::2]
+    scene.put(dataclasses.replace(node, state=NodeState.DOWN, state_since=NOW) for node in nodes)
+    scene.write("", scene.decide("lost: wanted"))
+    scene.fill()
+    scene.fill()  # the lost ones are given up, now that others run
+
+
+def _complete_half(scene: Scene) -> None:
+    tasks = list(scene.view.state.tasks.values())[::2]
+    outcome = Outcome(state=TaskState.COMPLETE, at=NOW)
+    scene.put(dataclasses.replace(task, outcome=outcome) for task in tasks)
+
+
+def _fill_history(scene: Scene) -> None:
+    state, outcome = scene.view.state, Outcome(state=TaskState.SHUTDOWN, at=NOW)
+    scene.put(
+        dataclasses.replace(
+            task,
+            id=TaskId(f"{task.id}{age}"),
+            desired=Desired.SHUTDOWN,
+            outcome=outcome,
+            created_at=NOW - 1 - age,
+        )
+        for age in range(ClusterSpec().task_history)
+        for task in state.tasks.values()
+    )
+
+
+#: Clusters of other shapes: their services, and what has happened to them.
+OTHERS: dict[str, tuple[Shape, *tuple[Callable[[Scene], None], ...]]] = {
+    "global": (_global,),
+    "global, half down": (_global, _lose_half),
+    "pinned": (_pinned,),
+    "pinned, half down": (_pinned, _lose_half),
+    "no node": (_without_a_node,),
+    "no room": (_without_room,),
+    "half down": (_many, _lose_half),
+    "job": (_job, _complete_half),
+    "history": (_many, _fill_history),
+    "published": (_published,),
+    "a network each": (_each_on_its_network,),
+    "one network": (_on_one_network,),
+}
 
 
 def _node(number: int) -> Node:
@@ -216,27 +362,36 @@ def _node(number: int) -> Node:
     return Node(id=NodeId(name), spec=NodeSpec(role=Role.WORKER), facts=facts, version=1)
 
 
-def _network(number: int) -> Network:
-    name = f"net{number}"
+def _network(number: int, name: str) -> Network:
+    first = IPv4Address("10.0.0.0") + (number << 14)
     return Network(
         id=NetworkId(name),
-        spec=NetworkSpec(name=name),
-        subnet=f"10.{number}.0.0/16",
-        gateway=f"10.{number}.0.1",
+        spec=NetworkSpec(name=name, ingress=name == INGRESS_NAME),
+        subnet=f"{first}/18",
+        gateway=str(first + 1),
         vni=4096 + number,
         version=1,
     )
 
 
-def _service(number: int, replicas: int) -> Service:
+def _service(number: int, replicas: int, *constraints: str, memory: int = 0) -> Service:
     network = NetworkAttachment(target=NetworkId(f"net{number % NETWORKS}"))
-    template = TaskTemplate(container=ContainerTemplate(image="busybox:1"), networks=(network,))
+    template = TaskTemplate(
+        container=ContainerTemplate(image=f"busybox:1@{DIGEST}"),
+        networks=(network,),
+        placement=Placement(constraints=constraints),
+        reservations=Resources(memory_bytes=memory),
+    )
     spec = ServiceSpec(name=f"s{number}", task=template, mode=Replicated(replicas))
     return Service(id=ServiceId(spec.name), spec=spec, version=1)
 
 
+def _with(row: Service, **changes: Any) -> Service:
+    return dataclasses.replace(row, spec=dataclasses.replace(row.spec, **changes))
+
+
 def _emptied(row: Service) -> Service:
-    return dataclasses.replace(row, spec=dataclasses.replace(row.spec, mode=Replicated(0)))
+    return _with(row, mode=Replicated(0))
 
 
 def _updated(row: Service) -> Service:
