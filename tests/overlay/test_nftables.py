@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace as replace_with
 from pathlib import Path
@@ -194,6 +195,16 @@ def test_a_process_with_many_descriptors_changes_rules_and_lives() -> None:
     )
     assert done.returncode == 0, done.stderr
     assert "tcp dport 249 drop" in done.stdout
+
+
+def test_nobody_waits_for_the_library_to_close_its_socket() -> None:
+    """The kernel takes 12 ms for that, which would be for each sandbox."""
+    answered, closed = threading.Event(), threading.Event()
+    library = Mock(nft_run_cmd_from_buffer=Mock(return_value=0))
+    library.nft_ctx_free.side_effect = lambda _: closed.set() if answered.wait(10) else None
+    nftables._Library(library)("list ruleset")
+    answered.set()
+    assert closed.wait(10)
 
 
 def test_how_full_a_set_is_makes_no_other_table() -> None:
