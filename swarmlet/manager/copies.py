@@ -15,13 +15,16 @@ from itertools import islice
 from swarmlet.model import Availability, NodeId, NodeState
 from swarmlet.state import ClusterState
 
+#: The lot is drawn among so many. A ring's gaps differ: the very next would get uneven shares.
+NEAR = 8
+
 
 def find_keepers(
     state: ClusterState, images: Mapping[str, str], holders: Mapping[str, frozenset[NodeId]]
 ) -> dict[NodeId, list[str]]:
     """Say which of *images*, names by their digests, a node shall fetch for a copy.
 
-    *holders* have them whole. Of the other nodes an image always gets the same ones: those that
+    *holders* have them whole. Of the other nodes an image always gets the same ones: some that
     follow it in a ring.
     """
     wanted = state.cluster.spec.image_copies if state.cluster is not None else 1
@@ -39,7 +42,8 @@ def find_keepers(
         start = bisect(ring, (_position(digest),))
         around = (ring[at] for at in range(start - len(ring), start))
         others = (id_ for _, id_, kind in around if kind in kinds and id_ not in having)
-        for id_ in islice(others, wanted - len(having)):
+        near = sorted((_position(digest + id_), id_) for id_ in islice(others, wanted + NEAR))
+        for _, id_ in near[: wanted - len(having)]:
             found.setdefault(id_, []).append(digest)
     return found
 

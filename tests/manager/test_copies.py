@@ -57,3 +57,10 @@ def test_nothing_is_asked_for_that_is_there_or_nowhere() -> None:
     assert find_keepers(state_of(*nodes), IMAGES, {}) == {}
     one = {"sha256:a": frozenset({NodeId("h1")})}
     assert find_keepers(state_of(*nodes, copies=1), IMAGES, one) == {}
+
+
+def test_a_few_nodes_get_even_shares() -> None:
+    nodes = [node(f"h{number}") for number in range(1, 6)]
+    images = {f"sha256:{number}": "web" for number in range(400)}
+    found = find_keepers(state_of(*nodes), images, dict.fromkeys(images, frozenset({nodes[0].id})))
+    assert [70 < len(share) < 130 for share in found.values()] == [True] * 4
