@@ -161,7 +161,7 @@ async def traffic(arguments: Sequence[str]) -> int:
     """Measure where Docker has IPVS and IPsec, by a clock that other work does not disturb."""
 
     def show(part: bytes) -> None:
-        sys.stdout.buffer.write(part)
+        sys.stdout.buffer.write(part.partition(b"\0")[0])  # behind that is the exit code
         sys.stdout.buffer.flush()
 
     async with Machine() as machine:
