@@ -84,6 +84,11 @@ class Detour:
         """The address and the public key of this end."""
         return (self._end.address, self._end.public_key) if self._end is not None else ("", "")
 
+    def relay_to(self, address: str) -> str:
+        """The address of the end that passes packets on to *address*; "" if none is between."""
+        peers = self._tunnel.peers if self._tunnel is not None else ()
+        return next((peer.address for peer in peers if address in peer.beyond), "")
+
     def hear(self, seen: str, card: str) -> bool:
         """A manager sees this host, whose address is *card*, come from the address *seen*.
 
@@ -103,8 +108,8 @@ class Detour:
         self._bell.ring()
         return self.own_address != before
 
-    def want(self, nodes: Collection[NodeView], silent: Collection[NodeId]) -> None:
-        """Have the device that these *nodes* need. *silent* ones pass nothing on."""
+    def want(self, nodes: Collection[NodeView], alive: Collection[NodeId]) -> None:
+        """Have the device that these *nodes* need. Only the *alive* pass anything on."""
         own = next((node for node in nodes if node.id == self._own), None)
         behind = bool(self.own_address)
         wanted = None
@@ -112,7 +117,7 @@ class Detour:
             if self._end is None or self._end.address != choose_address(self._own, nodes):
                 self._make_end(nodes)
             if self._end is not None:
-                wanted = self._as_tunnel(self._end, own.port, nodes, silent)
+                wanted = self._as_tunnel(self._end, own.port, nodes, alive)
         if wanted != self._tunnel:
             self._tunnel = wanted
             self._bell.ring()
@@ -134,7 +139,7 @@ class Detour:
         return True
 
     def _as_tunnel(
-        self, end: DetourEnd, port: int, nodes: Iterable[NodeView], silent: Collection[NodeId]
+        self, end: DetourEnd, port: int, nodes: Iterable[NodeView], alive: Collection[NodeId]
     ) -> Tunnel:
         device = Device(
             link=Naming().detour_link,
@@ -147,7 +152,7 @@ class Detour:
             devices=(device,),
             gone=(),
             mtu_bytes=DETOUR_MTU_BYTES,
-            peers=detour_peers(nodes, self._own, behind=bool(end.card), silent=silent),
+            peers=detour_peers(nodes, self._own, behind=bool(end.card), alive=alive),
             route=str(DETOURS),
         )
 

@@ -75,7 +75,7 @@ def is_detour(address: IPAddress) -> bool:
 
 
 def detour_peers(
-    nodes: Iterable[NodeView], own: NodeId, *, behind: bool, silent: Collection[NodeId] = ()
+    nodes: Iterable[NodeView], own: NodeId, *, behind: bool, alive: Collection[NodeId] = ()
 ) -> tuple[Peer, ...]:
     """Return the ends of the detour that *own* needs; *behind* a router it is one of two kinds."""
     others = {
@@ -87,7 +87,7 @@ def detour_peers(
     if not behind:
         return tuple(_peer(node, "", 0) for node in hidden)
     known = [node for node in others.values() if not needs_detour(node)]
-    relays = [node for node in known if node.id not in silent] or known
+    relays = [node for node in known if node.id in alive] or known
     beyond: dict[NodeId, list[str]] = {}
     for node in hidden if relays else ():
         pair = sorted((own, node.id))

@@ -238,11 +238,11 @@ class HostNetwork:
     def mask(self, *, alive: Collection[NodeId], dead: Collection[NodeId]) -> None:
         """Take the backends of the *dead* out of every load balancer, until they are not named.
 
-        Until a manager says who is ready only those of the *alive* are in one.
+        Until a manager says who is ready only those of the *alive* are in one. And only the
+        *alive* relay for a host behind a router.
         """
-        if dead != self._needs.masked or (
-            self._needs.assignment.remembered and alive != self._needs.alive
-        ):
+        counts = self._needs.assignment.remembered or self.detour.own_address
+        if dead != self._needs.masked or (counts and alive != self._needs.alive):
             self._wish.ring()
         self._needs.alive, self._needs.masked = frozenset(alive), frozenset(dead)
 
@@ -409,7 +409,7 @@ class HostNetwork:
     async def _pass(self, wish: int) -> None:
         index = self.assignment.index
         with self._boundary.contained("detour"):
-            self.detour.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.masked)
+            self.detour.want(tuple(self.assignment.all(Kind.NODE, NodeView)), self._needs.alive)
         try:
             topology = await self._topology()
             servers = await self._six_servers.update(topology)

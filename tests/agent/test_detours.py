@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
+from unittest.mock import AsyncMock
+
+import trio
 
 from overlay.naming import DETOURS
 from swarmlet.agent import detour
 from swarmlet.agent.detours import choose_address, detour_peers, needs_detour, place_of
 from swarmlet.model import NodeId
-from swarmlet.session import NodeView
+from swarmlet.session import Kind, NodeView
+from tests.agent.test_network import SLOW, SlowKernel, slow_host
+from tests.agent.test_topology import assignment
 
 KNOWN = {f"p{number}": f"198.51.100.{number}" for number in range(1, 6)}
 HIDDEN = ("s1", "s2", "s3")
@@ -32,7 +37,7 @@ PLACES = {one.id: one.detour_address for one in NODES}
 
 def relay_between(one: str, other: str, silent: tuple[str, ...] = ()) -> str:
     """The peer by which *one* sends to *other*, for both are behind routers."""
-    peers = detour_peers(NODES, NodeId(one), behind=True, silent=tuple(map(NodeId, silent)))
+    peers = detour_peers(NODES, NodeId(one), behind=True, alive=PLACES.keys() - silent)
     (relay,) = (peer for peer in peers if PLACES[NodeId(other)] in peer.beyond)
     return relay.key
 
@@ -88,3 +93,18 @@ def test_a_session_by_the_detour_says_nothing_of_the_router(tmp_path, monkeypatc
     assert end.hear("198.51.100.9", "192.168.1.10")
     assert not end.hear(PLACES[NodeId("s1")], "192.168.1.11")
     assert end.own_address == PLACES[NodeId("s1")]
+
+
+async def test_a_node_that_has_left_relays_no_more(tmp_path, monkeypatch, autojump_clock) -> None:
+    """It is listed until `node rm`, and gossip does not call it dead."""
+    monkeypatch.setattr(detour, "can_encrypt", lambda: True)
+    monkeypatch.setattr(detour.Detour, "run", staticmethod(trio.sleep_forever))
+    monkeypatch.setattr("swarmlet.agent.pathmtu.PathMtus.want", lambda *_: None)
+    monkeypatch.setattr(SlowKernel, "converge", AsyncMock())
+    async with slow_host(tmp_path, monkeypatch, "s1") as host:
+        host.detour.hear("198.51.100.9", "192.168.1.10")
+        host.assign(assignment(*((Kind.NODE, one.id, one) for one in NODES)))
+        for last in map(NodeId, KNOWN):
+            host.mask(alive={last}, dead=frozenset())
+            await trio.sleep(SLOW)
+            assert host.detour.relay_to(PLACES[NodeId("s2")]) == PLACES[last]
