@@ -29,6 +29,8 @@ from swarmlet.manager.rootrotation import trust_view
 from swarmlet.manager.roster import Roster, Tasks, roster_of
 from swarmlet.manager.rowviews import (
     container_endpoint_view,
+    displaced,
+    displaced_view,
     network_view,
     node_view,
     of_mode,
@@ -365,8 +367,10 @@ class Assignments:
 
     def _node_items(self, made: Memo) -> tuple[Items, bool]:
         items: dict[ItemKey, bytes] = {}
+        nowhere = displaced(self._state.nodes.values())
         for node in self._state.nodes.values():
-            self._add(made, items, node, ItemKey(Kind.NODE, node.id), partial(node_view, node))
+            view = displaced_view if node.id in nowhere else node_view
+            self._add(made, items, node, ItemKey(Kind.NODE, node.id), partial(view, node), view)
         return items, len(items) == len(self._state.nodes)
 
     def _of_network(self, id_: NetworkId) -> Items:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from swarmlet.model import (
     ContainerEndpoint,
     Network,
     NetworkId,
     Node,
+    NodeId,
+    NodeState,
     PortConfig,
     PublishMode,
     Service,
@@ -41,6 +44,26 @@ def node_view(node: Node) -> NodeView:
         detour_key=node.facts.detour_key,
         data_address=node.facts.data_address,
     )
+
+
+def displaced(nodes: Iterable[Node]) -> set[NodeId]:
+    """The nodes that are down, and whose address another has had since.
+
+    A host that joins again is a new node, and its old one stays until it is removed.
+    """
+    found: set[NodeId] = set()
+    taken: set[str] = set()
+    for node in sorted(nodes, key=lambda n: (n.state is NodeState.DOWN, -n.state_since, n.id)):
+        addresses = {node.facts.address, node.facts.data_address} - {""}
+        if node.state is NodeState.DOWN and addresses & taken:
+            found.add(node.id)
+        taken |= addresses
+    return found
+
+
+def displaced_view(node: Node) -> NodeView:
+    """It is nowhere: else its keys, its tasks and its death would count as the other's."""
+    return replace(node_view(node), address="", data_address="", detour_key="", underlay_mtu=0)
 
 
 def network_view(network: Network) -> NetworkView:

@@ -29,6 +29,7 @@ from swarmlet.session import (
     ImageView,
     ItemKey,
     Kind,
+    NodeView,
     ServiceView,
     TaskAssignment,
 )
@@ -308,3 +309,23 @@ def test_nobody_is_left_waiting_for_a_reader_that_reads_no_more(what: str) -> No
     else:
         world.write(dataclasses.replace(world.state.nodes[first.node], state=NodeState.DOWN))
     assert readers(Assignments(world.view, holders, before=assignments)) == ["itself", second.node]
+
+
+def test_a_node_that_is_down_gives_up_its_address_to_a_later_one() -> None:
+    world, assignments = World(3), None
+
+    def addresses_after(name: str, address: str, state: NodeState) -> list[str]:
+        nonlocal assignments
+        world.now += 1
+        node = world.state.nodes[NodeId(name)]
+        facts = dataclasses.replace(node.facts, address=address)
+        world.write(dataclasses.replace(node, facts=facts, state=state, state_since=world.now))
+        assignments = Assignments(world.view, {}, before=assignments)
+        items = assignments.of(NodeId("n1")).items()
+        bodies = (items[ItemKey(Kind.NODE, id_)] for id_ in ("n1", "n2"))
+        return [unpack_untrusted(NodeView, body).address for body in bodies]
+
+    assert addresses_after("n1", "10.9.0.1", NodeState.DOWN)[0] == "10.9.0.1"
+    assert addresses_after("n2", "10.9.0.1", NodeState.READY) == ["", "10.9.0.1"]
+    assert addresses_after("n2", "10.9.0.1", NodeState.DOWN) == ["", "10.9.0.1"]
+    assert addresses_after("n2", "10.9.0.2", NodeState.READY) == ["10.9.0.1", "10.9.0.2"]
