@@ -51,6 +51,7 @@ MISSING = (
     "this host's kernel has no WireGuard: `apt-get install wireguard-go`, or boot a kernel that "
     "has it, as Debian's"
 )
+RTPROT_STATIC = 4  # linux/rtnetlink.h
 HOST = Path("/proc/self/ns/net")
 
 
@@ -376,6 +377,7 @@ def _connect(tunnel: Tunnel) -> None:
                 dst=tunnel.route,
                 oif=socket.if_nametoindex(first.link),
                 prefsrc=first.address,
+                proto=RTPROT_STATIC,
             )
         for device in tunnel.devices:  # after the host has moved, the old one may be another's
             index, own = socket.if_nametoindex(device.link), ip_address(device.address)

@@ -19,9 +19,11 @@ import trio
 
 from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, Naming
+from overlay.netlink import RTA_OIF, RTM_GETROUTE, RTMSG
 from overlay.netns import run_in_netns
+from overlay.rtnetlink import NetlinkSocket, u32
 from overlay.topology import WIREGUARD_OVERHEAD_BYTES, IPAddress
-from overlay.tunnel import MISSING, PROGRAM, Peer, Tunnel
+from overlay.tunnel import MISSING, PROGRAM, RTPROT_STATIC, Peer, Tunnel
 from swarmlet.agent.errands import ErrandFailed, run_errand
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.tunnelkeys import Listed, TunnelKey, TunnelKeys, advance, devices
@@ -188,8 +190,13 @@ def new_key_pair() -> tuple[str, str]:
 
 
 def is_made(tunnel: Tunnel) -> bool:
+    """Whether the devices are there, and the route, which goes with its link or its address."""
+
     def look() -> bool:
-        return all(socket.if_nametoindex(device.link) for device in tunnel.devices)
+        first, *_ = (socket.if_nametoindex(device.link) for device in tunnel.devices)
+        static = RTMSG.pack(socket.AF_INET, 0, 0, 0, 0, RTPROT_STATIC, 0, 0, 0)
+        with NetlinkSocket() as sock:
+            return bool(sock.dump(RTM_GETROUTE, static + u32(RTA_OIF, first)))
 
     try:
         return run_in_netns(Path(tunnel.namespace), look)

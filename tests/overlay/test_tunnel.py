@@ -25,6 +25,7 @@ from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
 from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Tunnel, _create
+from swarmlet.agent.encryption import is_made
 from swarmlet.runtime.syscalls import pidfd_open, pidfd_send_signal
 from tests.lab import eventually
 from tests.overlay.lab import (
@@ -290,3 +291,21 @@ def test_each_host_has_two_addresses_in_the_tunnel(host: str) -> None:
     assert len(inner) == 2
     assert ip_address(host).version == 6 or ip_address(host) in inner
     assert not any(a.is_multicast or a.is_loopback or a.packed[0] == 0 for a in inner)
+
+
+@needs_wireguard
+async def test_a_route_that_another_program_has_taken_is_missed(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        member = Member(lab.hosts[0])
+        tunnel, link = member.tunnel(), f"{member.name}0"
+        async with reconciling(member.host):
+            await member.host.reconciler.converge(member.topology(lab, lab.hosts[1], 0))
+            try:
+                for harm in f"link set {link} down", f"address flush {link}", "route del default":
+                    await member.make()
+                    assert is_made(tunnel)
+                    run_in(Path(tunnel.namespace), "ip", *harm.split())
+                    assert not is_made(tunnel), harm
+            finally:
+                member.used = ()
+                await member.make()
