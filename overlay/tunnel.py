@@ -30,9 +30,9 @@ import subprocess
 import sys
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Protocol
@@ -43,6 +43,8 @@ PROGRAM = "wireguard-go"
 #: Where it listens for its configuration, in the text format of WireGuard's user-space API.
 SOCKETS = Path("/var/run/wireguard")
 SECONDS = 10.0
+#: So long after a handshake WireGuard drops its keys (Reject-After-Time).
+SESSION_SECONDS = 180
 #: Nothing listens there (RFC 863).
 DISCARD_PORT = 9
 #: Seconds between two questions whether it has begun.
@@ -100,6 +102,7 @@ class Tunnel:
     that are not needed any more. *route* says which packets those are.
 
     Peers with the keys in *again* are removed and added if they have never answered: see greet().
+    In a *review* those are whose session has run out: see changes().
     """
 
     namespace: str
@@ -109,6 +112,7 @@ class Tunnel:
     peers: tuple[Peer, ...]
     route: str = "default"
     again: tuple[str, ...] = ()
+    review: bool = False
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))
@@ -121,8 +125,8 @@ class Engine(Protocol):
         """Return the peers that it has."""
         ...
 
-    def met(self) -> set[str]:
-        """Return the keys of those with which a handshake has succeeded."""
+    def met(self) -> dict[str, int]:
+        """Return by their keys when the last handshake succeeded, in Unix time, if any has."""
         ...
 
     def set_up(self, device: Device, new: Iterable[Peer], gone: Iterable[str]) -> None:
@@ -159,11 +163,11 @@ class Kernel:
             ]
         }
 
-    def met(self) -> set[str]:
+    def met(self) -> dict[str, int]:
         return {
-            _text(peer.get_attr("WGPEER_A_PUBLIC_KEY"))
+            _text(peer.get_attr("WGPEER_A_PUBLIC_KEY")): int(at)
             for peer in self._listed()
-            if (peer.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME") or {}).get("tv_sec")
+            if (at := (peer.get_attr("WGPEER_A_LAST_HANDSHAKE_TIME") or {}).get("tv_sec"))
         }
 
     def _listed(self) -> list[Any]:
@@ -216,9 +220,12 @@ class Program:
                 found[-1].setdefault(name, []).append(value)
         return {b64encode(bytes.fromhex(peer["public_key"][0])).decode(): peer for peer in found}
 
-    def met(self) -> set[str]:
-        listed = self._listed().items()
-        return {key for key, peer in listed if peer.get("last_handshake_time_sec", ["0"]) != ["0"]}
+    def met(self) -> dict[str, int]:
+        return {
+            key: at
+            for key, peer in self._listed().items()
+            if (at := int(peer.get("last_handshake_time_sec", ["0"])[0]))
+        }
 
     def peers(self) -> set[Peer]:
         return {
@@ -299,17 +306,36 @@ def make(tunnel: Tunnel) -> None:
     for device in tunnel.devices:
         is_program = (SOCKETS / f"{device.link}.sock").exists()
         engine: Engine = Program(device.link) if is_program else Kernel(device.link)
-        known = {peer.key: peer for peer in engine.peers()}
-        gone = known.keys() - {peer.key for peer in tunnel.peers}
-        if tunnel.again and device is tunnel.devices[0]:
-            gone |= (known.keys() & tunnel.again) - engine.met()
-        kept = {key: peer for key, peer in known.items() if key not in gone}
-        new = [peer for peer in tunnel.peers if not peer.is_like(kept.get(peer.key))]
+        again = tunnel.again if device is tunnel.devices[0] else ()
+        new, gone = changes(engine, tunnel.peers, again, review=tunnel.review)
         # An address is one peer's at a time: it goes from the old one to the new one.
         engine.set_up(device, new, gone)
         greeted.update(new)
     _connect(tunnel)
     greet(peer.address for peer in greeted)
+
+
+def changes(
+    engine: Engine, peers: Collection[Peer], again: Iterable[str], *, review: bool
+) -> tuple[list[Peer], set[str]]:
+    """Return the peers to add or change, and the keys to remove before that.
+
+    A *review* removes and adds the peers whose session has run out. Only so WireGuard forgets the
+    time in their last handshake, and takes those of a host whose clock has gone back.
+    """
+    known, met, now = {peer.key: peer for peer in engine.peers()}, engine.met(), time.time()
+    gone = known.keys() - {peer.key for peer in peers}
+    gone |= (known.keys() & again) - met.keys()
+    if review:
+        gone |= {key for key, at in met.items() if abs(now - at) > SESSION_SECONDS}
+    new = []
+    for peer in peers:
+        before = known.get(peer.key)
+        if peer.key in gone or not peer.is_like(before):
+            # One that is found by its packets is greeted where it was last.
+            place = peer if peer.endpoint or before is None else before
+            new.append(replace(peer, endpoint=place.endpoint, port=place.port))
+    return new, gone
 
 
 def is_there(link: str) -> bool:
@@ -416,6 +442,7 @@ def read(document: Mapping[str, Any]) -> Tunnel:
         peers=tuple(Peer(**{**p, "beyond": tuple(p["beyond"])}) for p in document["peers"]),
         route=document["route"],
         again=tuple(document.get("again", ())),  # an older daemon may still run after an upgrade
+        review=document.get("review", False),
     )
 
 

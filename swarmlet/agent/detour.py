@@ -25,7 +25,7 @@ from swarmlet.agent.detours import (
     is_detour,
     needs_detour,
 )
-from swarmlet.agent.encryption import LOOK, can_encrypt, is_made, make_tunnel, new_key_pair
+from swarmlet.agent.encryption import LOOK, Review, can_encrypt, is_made, make_tunnel, new_key_pair
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.files.trees import remove_all
 from swarmlet.model import NodeId, detour_port
@@ -61,6 +61,7 @@ class Detour:
         self._made: Tunnel | None = None
         self._bell = Bell()
         self._greeted_at = -math.inf
+        self._review = Review()
         #: Why this host cannot take part, though it should; "" if it can.
         self.fault = ""
 
@@ -203,6 +204,7 @@ class Detour:
             if self._made == tunnel or not is_there(link):
                 return
         elif tunnel == self._made and await trio.to_thread.run_sync(is_made, tunnel):
+            await self._review.if_due(tunnel)
             return
         if fault := await make_tunnel(tunnel):
             if fault != self.fault:

@@ -7,6 +7,7 @@ none, or something is missing, nothing of these networks leaves the host.
 from __future__ import annotations
 
 import logging
+import random
 import shutil
 import socket
 import time
@@ -38,6 +39,8 @@ KEYS_FILE = "wireguard"
 LOOK = 5.0
 #: Seconds after which a host that is new in the tunnel is greeted again, if it has not answered.
 AGAIN = 1.0
+#: The least and most seconds between two reviews: the greetings of hosts in step would cross.
+REVIEW = 120.0, 170.0
 BEGINS = "this host's encryption is being set up"
 
 
@@ -49,6 +52,20 @@ class Wanted:
     port: int  # where other nodes reach this one
     mtu_bytes: int  # of the underlay
     peers: tuple[Peer, ...]
+
+
+class Review:
+    """Has a tunnel made again now and then, for the sessions that have run out (tunnel.changes)."""
+
+    def __init__(self) -> None:
+        self._due: float | None = None
+
+    async def if_due(self, tunnel: Tunnel) -> None:
+        if self._due is None:
+            self._due = trio.current_time() + random.uniform(*REVIEW)
+        elif trio.current_time() >= self._due:
+            self._due = None
+            await make_tunnel(replace(tunnel, review=True))  # if that fails, it stays as it is
 
 
 class Encryption:
@@ -65,6 +82,7 @@ class Encryption:
         self._made: Tunnel | None = None
         self._strangers: set[str] = set()  # the keys of such hosts
         self._again_at = 0.0
+        self._review = Review()
         self._bell = Bell()
         #: Why encrypted networks do not work here; "" if they do.
         self.fault = BEGINS
@@ -148,6 +166,7 @@ class Encryption:
             if self._strangers and trio.current_time() >= self._again_at:
                 again, self._strangers = tuple(sorted(self._strangers)), set()
                 await make_tunnel(replace(tunnel, again=again))  # else WireGuard goes on trying
+            await self._review.if_due(tunnel)
             return
         before, self._made = self._made, None
         if fault := await make_tunnel(tunnel):

@@ -95,6 +95,7 @@ class Host:
         self.folder = folder
         self.links = {}  # their private keys
         self.sends_by = ""
+        self.reviews = 0
         self.again = []  # the keys of peers that were greeted again
         self.told = []  # the numbers of the keys, each time that other nodes are told of them
 
@@ -103,6 +104,7 @@ class Host:
         self.links = {link: key for link, key in self.links.items() if link not in tunnel.gone}
         self.sends_by = tunnel.devices[0].link
         self.again += tunnel.again
+        self.reviews += tunnel.review
         return ""
 
     def is_made(self, tunnel):
@@ -225,3 +227,12 @@ async def test_a_full_disk_is_named_as_the_reason_until_there_is_room(
         monkeypatch.setattr(encryption, "write_record", write_record)
         await trio.sleep(2 * LOOK)
         assert daemon.fault == ""
+
+
+async def test_a_tunnel_is_reviewed_every_few_minutes(host, autojump_clock):
+    least, most = encryption.REVIEW
+    async with host.daemon(epoch=1):
+        await trio.sleep(least - LOOK)
+        assert host.reviews == 0
+        await trio.sleep(most - least + 3 * LOOK)
+        assert host.reviews == 1

@@ -9,12 +9,14 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, ip_address
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -24,7 +26,7 @@ from overlay import netns
 from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
-from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Tunnel, _create
+from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Tunnel, _create, changes
 from swarmlet.agent.encryption import is_made
 from swarmlet.runtime.syscalls import pidfd_open, pidfd_send_signal
 from tests.lab import eventually
@@ -309,3 +311,13 @@ async def test_a_route_that_another_program_has_taken_is_missed(tmp_path: Path) 
             finally:
                 member.used = ()
                 await member.make()
+
+
+@pytest.mark.parametrize(("age", "is_over"), [(0, False), (150, False), (200, True), (-3600, True)])
+def test_a_peer_begins_anew_when_its_session_has_run_out(age: int, is_over: bool) -> None:
+    told = Peer(key="key", endpoint="", port=0, address="240.0.0.1")
+    found = replace(told, endpoint="198.51.100.1", port=40000)
+    engine = Mock(peers=lambda: {found}, met=lambda: {"key": time.time() - age})
+    assert changes(engine, [told], (), review=False) == ([], set())
+    expected = ([found], {"key"}) if is_over else ([], set())
+    assert changes(engine, [told], (), review=True) == expected
