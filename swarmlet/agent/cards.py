@@ -27,7 +27,12 @@ def card_toward(address: IPAddress) -> IPAddress | None:
     """
     if not address.is_global or is_own(str(address)):
         return None
-    with _probe(str(address)) as probe, suppress(OSError):  # without a route there is none
+    return source_toward(address)
+
+
+def source_toward(address: IPAddress) -> IPAddress | None:
+    """Return the address that this host's route to *address* sends from; None without a route."""
+    with _probe(str(address)) as probe, suppress(OSError):
         probe.connect((str(address), 9))  # of UDP: no packet is sent
         return ipaddress.ip_address(probe.getsockname()[0])
     return None

@@ -14,7 +14,9 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 
 import trio
@@ -26,7 +28,8 @@ from overlay.naming import overlay_namespace
 from overlay.netns import run_in_netns
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
 from overlay.topology import IPAddress, Network, Protocol, Topology
-from swarmlet.agent.detours import needs_detour, place_of
+from swarmlet.agent.cards import source_toward
+from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.echo import open_echo
 from swarmlet.agent.errands import ErrandFailed, run_errand
 from swarmlet.agent.network import HostNetwork
@@ -90,9 +93,12 @@ class NetCheck:
         self._ways = 0
         self._faults: list[Fault] = []
         self._silent: dict[str, str] = {}  # hosts that do not answer at all, and how
+        self._undialled: set[str] = set()  # hosts that answer, but not by the detour
+        self._misrouted: set[IPAddress] = set()  # this host's addresses that no route sends from
 
     async def run(self) -> Checked:
         await self._check_kernel()
+        self._check_routes()
         hosts = [partial(self._check_host, vtep, node) for vtep, node in self._nodes.items()]
         await self._at_once(hosts)
         ways, of_hosts = self._ways, self._faults
@@ -104,7 +110,8 @@ class NetCheck:
                 break
             # The container that asked, or one that was asked, may have ended meanwhile.
             self._topology = now
-        in_order = sorted(self._faults, key=lambda f: (not f.network, f.network, f.to))
+        once = dict.fromkeys(self._faults)  # a container may have an address of each version
+        in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
         return Checked(self._ways, (*of_hosts, *in_order))
 
     async def _check_networks(self) -> None:
@@ -145,6 +152,23 @@ class NetCheck:
         if healed and not before:
             text = f"{healed} entries were missing or wrong, and are right again: {MEDDLING}"
             self._fault("", "this host", "kernel", text)
+
+    def _check_routes(self) -> None:
+        """The host's ways to its containers, which a table ahead of the main one may take."""
+        topology = self._topology
+        links = {topology.gateway_address: topology.gateway}
+        if topology.ingress and topology.own_ingress:
+            subnet = next(n.subnet for n in topology.networks if n.id == topology.ingress.network)
+            links[topology.own_ingress.address] = subnet
+        for own, subnet in links.items():
+            other = next(address for address in subnet.hosts() if address != own)
+            if source_toward(other) != own:
+                self._misrouted.add(own)
+                advice = (
+                    f"another route, as of a VPN, comes before ours (`ip route get {other}`): "
+                    f"leave the subnet out of it, or `ip rule add to {subnet} lookup main`"
+                )
+                self._fault("", str(subnet), "route", advice)
 
     async def _missing(self) -> frozenset[Resource]:
         """What the networks' bridges should have, and a second reader does not find there."""
@@ -192,18 +216,33 @@ class NetCheck:
             cause = "the host is off, its cable is out, or a firewall is between"
             if failure == REFUSED:
                 cause = "its daemon does not run"
+            elif needs_detour(node) and (relay := self._relay_to(vtep)):
+                cause = (
+                    f"it is off, or {relay.name}, which relays between the two routers, does not: "
+                    f"open UDP {detour_port(relay.port)} there, and let it forward on swl-detour"
+                )
             elif needs_detour(node):
                 port = detour_port(node.port)
                 cause = f"it is off, or cannot dial UDP {port} of this host: it is behind a router"
             self._fault(
                 "", node.name, "underlay", f"{node.address}:{node.port} (TCP) {failure}: {cause}"
             )
+        elif (
+            vtep != node.address
+            and is_detour(end := ip_address(vtep))
+            and not await _ping(HOST, end)
+        ):
+            self._undialled.add(vtep)
+
+    def _relay_to(self, vtep: str) -> NodeView | None:
+        return self._nodes.get(self._host.detour.relay_to(vtep))
 
     def _source_on(self, network: Network) -> Path | None:
         """A namespace of this host that is on the network; None if none is."""
         ingress = self._topology.ingress
         if ingress is not None and ingress.network == network.id:
-            return HOST if self._topology.own_ingress is not None else None
+            own = self._topology.own_ingress
+            return HOST if own is not None and own.address not in self._misrouted else None
         for sandbox in self._topology.sandboxes:
             if any(attachment.network == network.id for attachment in sandbox.attachments):
                 return Path(self._host.path_of(sandbox.id))
@@ -233,11 +272,9 @@ class NetCheck:
         await self._at_once(partial(ask, vtep, address) for address, vtep in remote.items())
         for vtep, address in silent:
             self._explain(network, vtep, address, any(answered[vtep]))
-        reached = {
-            vtep: address
-            for address, vtep in remote.items()
-            if address.version == 4 and all(answered[vtep])
-        }
+        # By IPv6 where a host has both: its packets may be the larger ones.
+        in_order = sorted(remote, key=lambda address: address.version)
+        reached = {remote[one]: one for one in in_order if all(answered[remote[one]])}
         reached.pop(self._own, None)
         checks = [partial(self._check_size, network, source, v, a) for v, a in reached.items()]
         lost = {address for _, address in silent}
@@ -252,6 +289,9 @@ class NetCheck:
         if others or vtep == self._own:
             advice = "others on that host answer: it has just ended, or drops pings itself"
             self._fault(network.name, to, "container", advice)
+        elif node is not None and vtep in self._undialled:
+            advice = f"this host is behind a router: open UDP {detour_port(node.port)} on {name}"
+            self._fault(network.name, to, "detour", advice)
         elif network.encrypted:
             port = tunnel_port(node.port, 0) if node is not None else 0
             advice = f"open UDP {port} and {port + 1} between the hosts"
@@ -270,6 +310,8 @@ class NetCheck:
     async def _check_size(
         self, network: Network, source: Path, vtep: str, address: IPAddress
     ) -> None:
+        if address.version == 4:  # where IPv6 needs fragments, the kernel asks IPv4 to send less
+            network = replace(network, subnet_ipv6=None)
         mtu_bytes = overlay_mtu_bytes(self._host.common_mtu_bytes, network)
         if not await _ping(source, address, size_bytes=mtu_bytes):
             node = self._nodes.get(vtep)

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import socket
 from dataclasses import replace
+from ipaddress import ip_address
 from itertools import groupby
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from swarmlet.agent import netcheck
-from tests.agent.test_topology import INGRESS, SHOP, built, usual
+from swarmlet.session import Kind
+from tests.agent.test_topology import INGRESS, SHOP, built, network, node, usual
 
 
 class Host:
@@ -19,8 +22,8 @@ class Host:
 
     common_mtu_bytes = 1400
 
-    def __init__(self):
-        self.assignment = usual()
+    def __init__(self, *more):
+        self.assignment = usual(*more)
         self.topology = built(self.assignment)
 
     def path_of(self, sandbox):
@@ -31,6 +34,16 @@ class Host:
 
     async def heal(self):
         return 0
+
+
+@pytest.fixture(autouse=True)
+def routes(monkeypatch):
+    made = Host().topology
+
+    def source(to):
+        return made.gateway_address if to in made.gateway else made.own_ingress.address
+
+    monkeypatch.setattr(netcheck, "source_toward", source)
 
 
 @pytest.mark.parametrize("ends", [True, False])
@@ -56,11 +69,11 @@ async def test_a_container_that_ends_meanwhile_is_not_a_fault(monkeypatch, ends)
     assert len(set(faults)) == len(faults)
 
 
-async def faults_with(monkeypatch, silent, failure=""):
+async def faults_with(monkeypatch, silent, failure="", host=None, fits=1500):
     """What is found where the addresses *silent* answer no ping, and connections end so."""
 
-    async def ping(_, address, **__):
-        return str(address) not in silent
+    async def ping(_, address, size_bytes=0):
+        return str(address) not in silent and size_bytes <= fits
 
     async def resolves(*_):
         return True
@@ -71,7 +84,7 @@ async def faults_with(monkeypatch, silent, failure=""):
     monkeypatch.setattr(netcheck, "_ping", ping)
     monkeypatch.setattr(netcheck, "_resolves", resolves)
     monkeypatch.setattr(netcheck, "_connect", connect)
-    return (await netcheck.check(Host(), SHOP)).faults
+    return (await netcheck.check(host or Host(), SHOP)).faults
 
 
 @pytest.mark.parametrize(
@@ -120,3 +133,31 @@ async def test_a_broken_hop_is_waited_for_once_for_all_networks_and_ports(
     faults = (await netcheck.check(Host())).faults
     assert [name for name, _ in groupby(fault.network for fault in faults)] == [INGRESS, SHOP, ""]
     assert trio.current_time() == 3
+
+
+async def test_a_vpn_that_takes_the_ways_to_containers_is_named(monkeypatch):
+    monkeypatch.setattr(netcheck, "source_toward", lambda _: ip_address("100.64.0.1"))
+    assert [fault.hop for fault in await faults_with(monkeypatch, set())] == ["route", "route"]
+
+
+async def test_ipv4_need_not_carry_the_least_size_of_ipv6(monkeypatch):
+    host = Host((Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00::/64")))
+    host.common_mtu_bytes = 1280
+    host.topology = replace(host.topology, endpoints=Host().topology.endpoints)
+    assert await faults_with(monkeypatch, set(), host=host, fits=1230) == ()
+    (fault,) = await faults_with(monkeypatch, set(), host=host, fits=1229)
+    assert fault.hop == "MTU"
+
+
+async def test_behind_a_router_the_detour_and_the_relay_are_named(monkeypatch):
+    a, b, c = (
+        replace(node(id_, n), detour_address=f"240.0.0.{n}") for n, id_ in enumerate("abc", 1)
+    )
+    a, c = (replace(one, address=one.detour_address) for one in (a, c))
+    host = Host(*((Kind.NODE, one.id, one) for one in (a, b, c)))
+    host.topology = built(host.assignment, address=a.address)
+    host.detour = SimpleNamespace(relay_to={c.address: b.detour_address}.get)
+    faults = await faults_with(monkeypatch, {"240.0.0.2", "10.128.0.6", "10.128.0.7"}, host=host)
+    assert {fault.hop for fault in faults} == {"detour"}
+    faults = await faults_with(monkeypatch, set(), netcheck.SILENT, host)
+    assert [fault.to for fault in faults if "b, which relays" in fault.advice] == ["c"]

@@ -131,12 +131,14 @@ def usual(*extra: tuple[Kind, str, Any], internal: bool = False) -> Assignment:
     )
 
 
-def built(given: Assignment, *, masked: tuple[str, ...] = (), **more: Any) -> Topology:
+def built(
+    given: Assignment, *, masked: tuple[str, ...] = (), address: str = "10.0.0.1", **more: Any
+) -> Topology:
     sandboxes = ["t5"]
     return build(
         given,
         own=NodeId("a"),
-        address="10.0.0.1",
+        address=address,
         gateway=GATEWAY,
         sandboxes=sandboxes,
         masked=[NodeId(name) for name in masked],
