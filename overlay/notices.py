@@ -48,7 +48,7 @@ ALL_INTERFACES = 0xFFFFFFFF
 # linux/netfilter/nfnetlink.h, nf_tables.h: the table's name is the first attribute of everything
 NFNLGRP_NFTABLES = 7
 NFNL_SUBSYS_NFTABLES = 10
-NFT_MSG_NEWTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE = 0, 3, 6
+NFT_MSG_NEWTABLE, NFT_MSG_DELTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE = 0, 2, 3, 6
 #: NFT_MSG_DELTABLE, DELCHAIN, DELRULE, DELSET, DELSETELEM
 DELETIONS = (2, 5, 8, 11, 14)
 TABLE, RULE_CHAIN, CHAIN_NAME = 1, 2, 3
@@ -155,8 +155,8 @@ class Notices:
         table = string(found.get(TABLE))
         if table == self._naming.prefix:
             return kind in DELETIONS
-        if kind == NFT_MSG_NEWTABLE:
-            return True  # a firewall, perhaps the first (underlay.vxlan_rules)
+        if kind in (NFT_MSG_NEWTABLE, NFT_MSG_DELTABLE):
+            return True  # a firewall, perhaps the first or the last (underlay.vxlan_rules)
         if table not in {name.split()[1] for name in TABLES}:
             return False
         named = {string(found.get(RULE_CHAIN)), string(found.get(CHAIN_NAME))}

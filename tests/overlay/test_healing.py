@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import shlex
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -329,3 +330,16 @@ async def test_notices_that_cannot_be_read_end_nothing_and_come_again(
         await rest(host)
         run_in(host.namespace, "nft", "flush", "ruleset")
         await eventually(lambda: picture(host), until=lambda now: now == before)
+
+
+async def test_the_end_of_the_last_firewall_is_noticed(cluster: Lab) -> None:
+    host = cluster.hosts[0]
+    rules = partial(run_in, host.namespace, "nft", "list", "ruleset")
+    for change, is_tracked in ("add", True), ("delete", False):
+        await rest_until_told(host)
+        run_in(host.namespace, "nft", f"{change} table inet firewall")
+        await eventually(rules, until=partial(tracks, is_tracked))
+
+
+def tracks(expected: bool, rules: str) -> bool:
+    return ("notrack" not in rules) == expected
