@@ -29,7 +29,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from ipaddress import IPv4Address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_network
 
 from overlay import contacts, crossing, internal, naming, shutin, wiring
 from overlay.clashes import Care
@@ -86,6 +86,8 @@ MAIN_TABLE = 254
 #: multicast themselves, do not meet ours there.
 LOCAL_TABLE = 255
 MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32")
+#: In halves, which come before the route for the whole that each interface has.
+MULTICAST_6 = tuple(ip_network("ff00::/8").subnets())
 #: Modes of ipvlan in which the host's interface routes for those on it.
 ROUTED_MODES = "l3", "l3s"
 #: The host's switch for forwarding IPv6; kernel.py sees to what else it changes.
@@ -400,6 +402,8 @@ class _Builder:
                 # By the way out, which programs would take else, nobody hears them.
                 for group in MULTICAST, BROADCAST:
                     yield Route(namespace, LOCAL_TABLE, group, IPv4Address(0), interface)
+                for group in MULTICAST_6 if attachment.has_ipv6 else ():
+                    yield Route(namespace, LOCAL_TABLE, group, IPv6Address(0), interface)
             if attachment.address_ipv6 and network.subnet_ipv6:
                 length = network.subnet_ipv6.prefixlen
                 yield InterfaceAddress(namespace, interface, attachment.address_ipv6, length)

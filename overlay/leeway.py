@@ -137,6 +137,7 @@ def _line_of(resource: Resource) -> str:
     match resource:
         case InterfaceAddress(link=link) | Sysctl(link=link) | LinkSettings(name=link):
             return f"{link} {resource!r}"
-        case Route(table=table, link=link) if table == MAIN_TABLE:
+        # Where it turns IPv6 off, the kernel takes no route of that in any table.
+        case Route(_, table, to, link=link) if table == MAIN_TABLE or to.version == 6:
             return f"{link} {resource!r}"
     return ""

@@ -17,6 +17,7 @@ from overlay.naming import Naming, link_local_of
 from overlay.resources import InterfaceAddress, Route
 from overlay.topology import IPAddress, Network, NetworkId, Topology, VirtualIp
 from tests.overlay.lab import (
+    INGRESS,
     PATIENCE,
     Host,
     Lab,
@@ -24,6 +25,7 @@ from tests.overlay.lab import (
     laboratory,
     reconciling,
     run_in,
+    settle,
     topology_of,
 )
 
@@ -216,3 +218,36 @@ async def test_tasks_go_out_by_ipv6_under_the_address_of_their_host(tmp_path: Pa
         assert run_in(*listening) == "1\n"
         assert run_in(host.namespace, "sysctl", "-n", "net.ipv6.conf.all.forwarding") == "0\n"
         assert Naming().table not in run_in(host.namespace, "nft", "list", "tables")
+
+
+async def test_a_group_of_ipv6_is_on_the_network_for_multicast(tmp_path: Path) -> None:
+    """The kernel gives every interface a route for all groups, and takes the oldest."""
+    group, loud = "ff05::77", replace(DUAL, multicast=True)
+    with laboratory(tmp_path, hosts=2) as lab:
+        async with reconciling(*lab.hosts):
+            for host in lab.hosts:
+                topology = replace(wanted(lab, host), networks=(INGRESS, loud))
+                alone = tuple(replace(box, attachments=()) for box in topology.sandboxes)
+                for step in replace(topology, sandboxes=alone), topology:
+                    await host.reconciler.converge(step)
+                    settle(*host.namespaces)
+                assert await host.reconciler.heal() == 0
+            one, two = lab.hosts[0].sandbox("one"), lab.hosts[1].sandbox("two")
+            with socket_in(one) as speaker, socket_in(two) as member, trio.fail_after(PATIENCE):
+                await member.bind(("::", PORT))
+                anywhere = IPv6Address(group).packed + bytes(4)
+                member.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, anywhere)
+                await speaker.sendto(b"hello", (group, PORT))
+                assert await member.recv(100) == b"hello"
+            run_in(one, "busybox", "ping", "-c1", str(GATEWAY[1]))  # it is found by multicast, too
+
+
+async def test_a_vpn_client_on_such_a_network_may_turn_ipv6_off(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        host = lab.hosts[0]
+        topology = replace(wanted(lab, host), networks=(INGRESS, replace(DUAL, multicast=True)))
+        boxes = tuple(replace(box, manages_itself=True) for box in topology.sandboxes)
+        async with reconciling(host):
+            await host.reconciler.converge(replace(topology, sandboxes=boxes))
+            run_in(host.sandbox("one"), "sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1")
+            assert await host.reconciler.heal() == 0
