@@ -40,7 +40,7 @@ class Calls(Kept):
             raise Unavailable(f"The swarm does not have a leader; {why}")
         row = node.manager.store.state.nodes.get(target) if node.manager is not None else None
         place = row.facts if row is not None else node.agent.find_node(target)
-        if place is None:
+        if place is None or not place.address:
             raise Unavailable(f"the address of node {target} is not known here yet; try again")
         own = node.credentials
         return Way(target, (place.address, place.port), (own.certificate, own.trust, node.address))
