@@ -88,6 +88,18 @@ async def test_connection_is_kept_and_requests_may_wait_in_it(nursery: trio.Nurs
     await wire.ended.wait()
 
 
+@pytest.mark.parametrize("line", [b"200 OK", b"404 Not Found", b"409 Conflict", b"499 "])
+async def test_a_status_has_its_words(nursery: trio.Nursery, line: bytes) -> None:
+    async def respond(request: Request) -> Answer:
+        return Response(int(line[:3]), b"")
+
+    wire = Wire(nursery, respond)
+    await wire.send(GET)
+    assert (await wire.read_until(b"\r\n\r\n")).startswith(b"HTTP/1.1 " + line + b"\r\n")
+    await wire.send(b"no request\r\n\r\n")
+    assert (await wire.read_all()).startswith(b"HTTP/1.1 400 Bad Request\r\n")
+
+
 async def test_http_1_0_and_close_end_the_connection(nursery: trio.Nursery) -> None:
     for head in (
         b"GET /a HTTP/1.0\r\n\r\n",
@@ -336,7 +348,7 @@ async def test_upgrade_hands_the_stream_over(nursery: trio.Nursery, upgrades: bo
     head = b"POST /x HTTP/1.1\r\nHost: x\r\n" + asked + b"Content-Length: 2\r\n\r\n{}early"
     await wire.send(head)
     text = await wire.read_until(b"EARLY")
-    assert text.startswith(b"HTTP/1.1 101" if upgrades else b"HTTP/1.1 200 OK")
+    assert text.startswith(b"HTTP/1.1 101 UPGRADED\r\n" if upgrades else b"HTTP/1.1 200 OK")
     assert b"vnd.docker.raw-stream" in text
     await wire.send(b"late")
     assert await wire.read_until(b"LATE") == b"LATE"

@@ -18,6 +18,7 @@ import sys
 import termios
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from http import HTTPStatus
 from typing import TypeAlias
 
 import h11
@@ -43,6 +44,8 @@ from swarmlet.h11stream import read_headers, write_headers
 
 logger = logging.getLogger(__name__)
 
+#: HTTP lets a status go without its words, but clients put them into their errors.
+REASONS = {status.value: status.phrase for status in HTTPStatus}
 Respond: TypeAlias = Callable[[Request], Awaitable[Answer]]
 #: The same for a proxy, too.
 RespondOrRelay: TypeAlias = Callable[[Request], Awaitable[Answer | Relayed]]
@@ -251,7 +254,7 @@ class _Connection:
 
     async def _invite_body(self) -> None:
         if self._wire.they_are_waiting_for_100_continue:
-            await self._send(h11.InformationalResponse(status_code=100, headers=[]))
+            await self._send(_head(100, ()))
 
     async def _drain(self) -> bool:
         """Read away what is left of the body; False if it is too much or broken."""
@@ -291,8 +294,7 @@ class _Connection:
     async def _send_whole(self, request: Request, answer: Response) -> None:
         bare = answer.status in (204, 304)
         length = () if bare else (("Content-Length", str(len(answer.body))),)
-        head = write_headers((*answer.headers, *length))
-        data = self._wire.send(h11.Response(status_code=answer.status, headers=head)) or b""
+        data = self._wire.send(_head(answer.status, (*answer.headers, *length))) or b""
         if answer.body and not bare and request.method != "HEAD":
             data += self._wire.send(h11.Data(data=answer.body)) or b""
         data += self._wire.send(h11.EndOfMessage()) or b""
@@ -397,9 +399,9 @@ class _Connection:
         if self._wire.their_state is MIGHT_SWITCH_PROTOCOL:
             headers = [("Connection", "Upgrade"), ("Upgrade", answer.protocol), *answer.headers]
             headers += [type_] if answer.content_type else []
-            await self._send(
-                h11.InformationalResponse(status_code=101, headers=write_headers(headers))
-            )
+            # Some clients compare the whole line, and Docker has its own word for its own upgrade.
+            reason = "UPGRADED" if answer.protocol == "tcp" else ""
+            await self._send(_head(101, tuple(headers), reason))
         else:
             # As Docker does for clients that ask for no upgrade; h11 knows no such answer.
             head = f"HTTP/1.1 200 OK\r\nContent-Type: {answer.content_type}\r\n\r\n"
@@ -424,7 +426,7 @@ class _Connection:
         await self._send(h11.EndOfMessage())
 
     async def _send_head(self, status: int, headers: Headers) -> None:
-        await self._send(h11.Response(status_code=status, headers=write_headers(headers)))
+        await self._send(_head(status, headers))
 
     async def _send(self, event: h11.Event) -> None:
         data = self._wire.send(event)
@@ -476,3 +478,9 @@ def split_version(path: str) -> tuple[tuple[int, int], str]:
     if not (numbers and major.isdigit() and minor.isdigit() and len(head) <= 8):
         return (0, 0), path
     return (int(major), int(minor)), f"/{rest}"
+
+
+def _head(status: int, headers: Headers, reason: str = "") -> h11.Event:
+    kind = h11.InformationalResponse if status < 200 else h11.Response
+    reason = reason or REASONS.get(status, "")
+    return kind(status_code=status, headers=write_headers(headers), reason=reason)
