@@ -16,7 +16,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.agent.network import ATTACH_AT_ONCE, HostNetwork
 from swarmlet.agent.standalone import recordfiles
-from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.container import Attacher, Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.lifecycle import Stage, Tie
@@ -411,3 +411,36 @@ async def test_a_link_waits_for_the_owner_of_a_network_but_not_in_a_cycle(engine
     assert engine.sandboxes.tie_of(web) is Tie.AWAITED
     vpn.record = vpn.record.changed(config=replace(vpn.record.config, links=("web:web",)))
     assert engine.sandboxes.tie_of(web) is Tie.NONE
+
+
+@pytest.mark.parametrize("attached", [False, True])
+async def test_a_short_run_is_not_removed_before_its_client_can_ask_for_it(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch, attached: bool
+) -> None:
+    """docker-py asks for the log and the exit code after the start; Docker's client before it."""
+    monkeypatch.setattr("swarmlet.agent.standalone.loops.SHORTEST_STAY", 1000.0)
+    config = ContainerConfig(image="busybox", command=("id",), network="none", auto_remove=True)
+    container = await engine.create(config, name="web")
+    attacher = Attacher(container) if attached else None
+    await engine.start(container)
+    if attacher is not None:
+        await attacher.aclose()
+        await eventually(lambda: container.stage is Stage.GONE)
+        return
+    await engine.supervisor.wait(container.id)
+    await wait_all_tasks_blocked(0.05)
+    assert not container.rests
+    assert [piece async for piece in await engine.logs(container)]
+    await engine.remove(container)
+    assert container.stage is Stage.GONE
+
+
+async def test_a_log_that_is_being_removed_is_not_shown_as_empty(engine: Engine) -> None:
+    container = await create(engine)
+    visitor = container.admit(writes=False)  # holds the removal up
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(engine.remove, container)
+        await container.wait_until(lambda: container.stage is Stage.REMOVING)
+        container.part(visitor)
+        with pytest.raises(Conflict, match="marked for removal"):
+            await engine.logs(container)

@@ -79,6 +79,7 @@ class Container:
     streak: Streak = field(default_factory=Streak)
     kill_at: float = float("inf")  # when the grace of a stop runs out
     restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set
+    stays_until: float = 0.0  # before that its end is noted only for a call that changes it
     returns: bool = False  # it is ended only to be started again
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
     exits: int = 0

@@ -227,6 +227,7 @@ class Engine(Holdings):
             if container.rests:
                 return False
             container.record = container.record.changed(stopped=True)
+            container.stays_until = 0.0
             if container.stage is Stage.WAITING:
                 await self.loops.rest(container)
             else:
@@ -310,12 +311,14 @@ class Engine(Holdings):
     ) -> AsyncGenerator[list[Entries], None]:
         """Return what its runs have written; with *follow*, also what the present one will.
 
-        *chosen* is read_logs'. Raises NoSuch, RuntimeFailure when nothing is kept.
+        *chosen* is read_logs'. Raises NoSuch, Conflict, RuntimeFailure when nothing is kept.
         """
         # A start moves the log from the last run to the next.
         await container.wait_until(lambda: container.stage is not Stage.STARTING)
         if container.stage is Stage.GONE:
             raise NoSuch("container", container.name)
+        if container.stage is Stage.REMOVING:  # clients look for these words
+            raise Conflict(f"container {container.name} is dead or marked for removal: no log")
         if self.supervisor.state_of(container.id) is not None:
             return self.supervisor.logs(container.id, follow=follow, **chosen)
         require_file(container.id, log_of(container.record, ""))

@@ -58,6 +58,9 @@ logger = logging.getLogger(__name__)
 STARTS_MAX = 4
 #: Seconds until what could not be stopped is tried again.
 LOOK_AGAIN = 10.0
+#: Seconds from its start that a container with `--rm` stays if nobody was attached. Clients that
+#: ask for its log and exit code only after the start count on the time that Docker takes.
+SHORTEST_STAY = 0.2
 #: Of a container whose record is damaged: a digest that no image has.
 NO_IMAGE = "sha256:" + "0" * 64
 
@@ -280,6 +283,7 @@ class Loops:
         if self._own.starter.has_log(record):
             await trio.to_thread.run_sync(self._own.starter.restore_log, record)
         await self._own.supervisor.create(container.id, spec)
+        stays = record.config.auto_remove and not container.attachers
         while container.attachers:
             session = await self._own.supervisor.attach(container.id)
             if container.attachers:
@@ -287,6 +291,7 @@ class Loops:
             else:  # the client that asked for it has given up meanwhile
                 await session.aclose()
         await self._own.supervisor.start(container.id)
+        container.stays_until = trio.current_time() + SHORTEST_STAY if stays else 0.0
         state = container.state
         assert state is not None, "only who has the lock removes it"
         container.record = container.record.changed(started_at=state.started_at)
@@ -338,6 +343,9 @@ class Loops:
         match self._next(container):
             case Operation.WATCH:
                 await self._watch(container, rung)
+            case Operation.SETTLE if trio.current_time() < container.stays_until:
+                with trio.move_on_at(container.stays_until):
+                    await container.bell.wait_beyond(rung)
             case Operation.SETTLE:
                 async with container.lock:
                     await self.settle(container)
