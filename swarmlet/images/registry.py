@@ -286,6 +286,9 @@ class Registry:
         found: list[str] = []
         while path and len(found) < most:
             async with self.ask("GET", path, {}) as response:
+                if response.status == 404:
+                    of = f" of {self._reference.familiar_name}" if what == "tags" else ""
+                    raise ImageNotFound(f"list of {what}{of} not found at {self._host}")
                 await self._check(response, what)
                 data = await response.read(DOCUMENT_BYTES_MAX)
                 onward = NEXT_PAGE.search(response.headers.get("link", ""))

@@ -63,6 +63,9 @@ async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -
         assert "error" not in told(reply.text)[-1]
         for tag in ("1", "2"):
             assert (await api.call("GET", f"/images/{name}:{tag}/json")).json["Id"] == IMAGE.id
+        reply = await api.call("POST", f"/images/create?fromImage={name}s")
+        assert reply.status == 404
+        assert reply.message.startswith(f"list of tags of {name}s not found")
         # The tags are asked of mirrors first, too; of the registry if none of them answers.
         off = f"127.0.0.1:{free_port()}"
         mirrors = {off: (off, registry.host), registry.host: (off,)}
