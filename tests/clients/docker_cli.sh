@@ -36,7 +36,8 @@ printf 'FROM busybox\nRUN echo built > /file\nCMD cat /file\n' | DOCKER_BUILDKIT
 is "$(d run --rm built)" built
 d update --memory 64m --memory-swap 64m web
 d pause web && d unpause web && d restart -t 0 web && d rename web site
-d stop -t 0 site && d wait site && d start site && d kill site
+d stop -t 0 /site  # as `inspect` prints its name
+d wait site && d start site && d kill site
 d inspect -f '{{.State.Status}} {{json .HostConfig.PortBindings}}' site
 d events --since 10m --until "$(date +%s)" --filter container=site >/dev/null
 is "$(d system df --format '{{.Type}} {{.TotalCount}} {{.Active}}' | grep Volumes)" 'Local Volumes 1 1'
