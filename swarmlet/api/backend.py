@@ -90,6 +90,7 @@ class LocalStatus:
     state: LocalState
     name: str  # the host's
     version: str  # swarmlet's
+    engine_version: str = ""  # what Docker's clients are told in its place
     node_id: NodeId = NO_NODE
     cluster_id: ClusterId = NO_CLUSTER
     role: Role = Role.WORKER

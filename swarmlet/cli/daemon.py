@@ -47,6 +47,7 @@ DEFAULTS: Mapping[str, Any] = {
     "tlskey": "",
     "registry_port": 5000,
     "keep_images": "whole",
+    "engine_version": "",
 }
 TLS_FILES = ("tlscacert", "tlscert", "tlskey")
 #: A registry's host, and what stands before a mirror's.
@@ -54,6 +55,8 @@ HOST = re.compile(r"[A-Za-z0-9._\[\]-]+(:[0-9]+)?")
 #: Another OCI runtime by a name.
 RUNTIME = re.compile(r"[\w.-]+=/[^,]+")
 API_ADDRESS = re.compile(r"tcp://(?P<host>[0-9.]+|\[[0-9a-fA-F:.]+\]):(?P<port>[0-9]{1,5})")
+#: Some programs read nothing but three numbers.
+ENGINE_VERSION = re.compile(r"([0-9]{1,4}\.){2}[0-9]{1,4}")
 KEPT = ("whole", "unpacked")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 #: A smaller subnet has no room for containers.
@@ -111,6 +114,8 @@ def check_settings(settings: Mapping[str, Any]) -> None:
     for name, known in (("log_level", LOG_LEVELS), ("keep_images", KEPT)):
         if settings[name] not in known:
             raise ValueError(f"{name}: {settings[name]!r} is not one of {', '.join(known)}")
+    if (text := settings["engine_version"]) and not ENGINE_VERSION.fullmatch(text):
+        raise ValueError(f"engine_version: {text!r} is not a version such as 29.0.0")
     for text in settings["runtimes"]:
         if not RUNTIME.fullmatch(text):
             raise ValueError(f"runtimes: {text!r} is not NAME=PATH, such as mine=/opt/mine")
@@ -306,6 +311,11 @@ REGISTRIES, REMOTE = "Registry options", "Options for clients on other hosts"
     is_flag=True,
     help="Accepted for compatibility with Docker: over TLS clients always need a certificate.",
     group=REMOTE,
+)
+@option(
+    "--engine-version",
+    metavar="VERSION",
+    help="Docker version to report to tools that check it, such as 29.0.0 (default: swarmlet's).",
 )
 @option(
     "--log-level",

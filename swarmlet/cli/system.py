@@ -25,6 +25,9 @@ def version(app: App, format_: str) -> None:
     if not format_:
         emit(f"Client: swarmlet {VERSION}")
     server = app.client.get("/version")
+    # The last component is swarmlet itself; a daemon of version 0.1 has no other.
+    own = server["Components"][-1]
+    server["Version"] = own["Version"]
     if format_:
         # Client and daemon meet at a socket of one machine.
         client = {"Version": VERSION, **{key: server[key] for key in ("ApiVersion", "Os", "Arch")}}
@@ -33,9 +36,7 @@ def version(app: App, format_: str) -> None:
     emit(f"Daemon: swarmlet {server['Version']}")
     emit(f"  API:    {server['ApiVersion']} (Docker Engine API, from {server['MinAPIVersion']})")
     emit(f"  System: {server['Os']}/{server['Arch']}, kernel {server['KernelVersion']}")
-    # A daemon of version 0.1 has all its details in one component.
-    details = server["Components"][-1]["Details"]
-    emit(f"  Python: {details['Python']}")
+    emit(f"  Python: {own['Details']['Python']}")
 
 
 @command()
@@ -47,6 +48,8 @@ def info(app: App, format_: str) -> None:
     swarmlet info --format '{{.Swarm.NodeID}}'
     """
     document = app.client.get("/info")
+    if own := document.get("Swarmlet"):  # a daemon of version 0.1 has only its own version
+        document["ServerVersion"] = own["Version"]
     if format_:
         show_documents([document], format_)
         return

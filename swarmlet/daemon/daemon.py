@@ -205,6 +205,7 @@ class Daemon:
             state=LocalState.INACTIVE,
             name=self.settings.host_name,
             version=VERSION,
+            engine_version=self.settings.engine_version,
             state_dir=str(self.settings.state_dir),
             cgroup_version=1 if self.supervisor.host.hybrid else 2,
             registry_fault=self.registry.fault,

@@ -106,15 +106,19 @@ async def version(call: Call) -> Answer:
         "MinAPIVersion": oldest,
         "Os": "linux",
     }
-    parts = {"Engine": details, "swarmlet": {"Python": platform.python_version()}}
+    own = {"Python": platform.python_version()}
     return json_response(
         {
             "Platform": {"Name": "swarmlet"},
             "Components": [
-                {"Name": name, "Version": here.version, "Details": details}
-                for name, details in parts.items()
+                {
+                    "Name": "Engine",
+                    "Version": here.engine_version or here.version,
+                    "Details": details,
+                },
+                {"Name": "swarmlet", "Version": here.version, "Details": own},
             ],
-            "Version": here.version,
+            "Version": here.engine_version or here.version,
             "ApiVersion": newest,
             "MinAPIVersion": oldest,
             "GitCommit": "",
@@ -150,7 +154,8 @@ async def info(call: Call) -> Answer:
     document: dict[str, Any] = {
         "ID": here.node_id or _engine_id(here.state_dir),
         "Name": here.name,
-        "ServerVersion": here.version,
+        "ServerVersion": here.engine_version or here.version,
+        "Swarmlet": {"Version": here.version},
         "Driver": "overlayfs",
         "DriverStatus": [
             ["Backing Filesystem", await trio.to_thread.run_sync(file_system_of, here.state_dir)],
