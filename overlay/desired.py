@@ -87,7 +87,7 @@ MAIN_TABLE = 254
 LOCAL_TABLE = 255
 MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32")
 #: In halves, which come before the route for the whole that each interface has.
-MULTICAST_6 = tuple(ip_network("ff00::/8").subnets())
+MULTICAST_6 = ip_network("ff00::/9"), ip_network("ff80::/9")
 #: Modes of ipvlan in which the host's interface routes for those on it.
 ROUTED_MODES = "l3", "l3s"
 #: The host's switch for forwarding IPv6; kernel.py sees to what else it changes.
