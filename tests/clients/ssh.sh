@@ -33,6 +33,7 @@ mkfifo heard
 for waiting in 'logs -f box' 'events --since 1'; do
   docker $waiting >heard &
   { read -r line; kill -KILL $!; } <heard
+  wait # while it holds the pipe, the next reader would get its end in place of a line
   [ -n "$line" ]
 done
 

@@ -289,7 +289,9 @@ class Host:
         assert code is not None
         completed = Completed(argv, code, stdout, stderr)
         if scope.cancelled_caught:
-            raise LabError(f"{self.name}: no end within {within:g} s: {completed}")
+            # Summaries show only the beginning of an error, and a script's last line says most.
+            last = stderr.rstrip().rpartition("\n")[2][-200:]
+            raise LabError(f"{self.name}: no end within {within:g} s, after {last!r}: {completed}")
         if check and code:
             raise LabError(f"{self.name}: {completed}")
         return completed
