@@ -7,15 +7,18 @@ and timestamps that do not follow each other).
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import IntEnum
 from typing import NamedTuple
 
 from overlay.tables import Chain, Memory
+from overlay.topology import IPAddress
 
 #: As long as conntrack remembers a silent connection.
 SILENT_SECONDS = 5 * 86_400
 #: Longer than a socket is in TIME_WAIT (60), and shorter than conntrack keeps its port free (120).
 ENDED_SECONDS = 90
+_ZONELESS = "zoneless"
 
 
 class Care(IntEnum):
@@ -50,6 +53,16 @@ def example(care: Care) -> tuple[Chain, ...]:
     return *found.chains, Chain("arrived", found.arrived), Chain("answered", found.answered)
 
 
+def has_zones(chains: Iterable[Chain]) -> bool:
+    return any(chain.name == _ZONELESS for chain in chains)
+
+
+def leave_alone(table: str, clients: Iterable[tuple[IPAddress, int, str]]) -> str:
+    """Return the command by which *clients* get no zone: address, port and entry host's MAC."""
+    keys = ", ".join(f"{address} . {port} . {mac}" for address, port, mac in clients)
+    return f"add element {table} {_ZONELESS} {{ {keys} }}"
+
+
 def _zones(link: str) -> Rules:
     """Put each connection into a zone of its host, the end of its MAC. The kernel then gives one
     that clashes another port of the client.
@@ -58,7 +71,7 @@ def _zones(link: str) -> Rules:
     rule notices that and drops the packet; from the next on the chain leaves it alone. Datagrams
     just go on from another port. No release had SCTP without the chain.
     """
-    name, client = "zoneless", "ip saddr . tcp sport . ether saddr"
+    name, client = _ZONELESS, "ip saddr . tcp sport . ether saddr"
     zone = "ct original zone set @ll,80,16"
     zoning = (
         f"iifname != {link} return",

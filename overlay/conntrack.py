@@ -23,10 +23,11 @@ from overlay.topology import IPAddress
 _CTNETLINK = 1 << 8
 CT_GET, CT_DELETE = _CTNETLINK | 1, _CTNETLINK | 2
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ID, CTA_STATUS_MASK = 1, 2, 3, 12, 26
-CTA_TUPLE_IP, CTA_TUPLE_PROTO = 1, 2
+CTA_MARK = 8
+CTA_TUPLE_IP, CTA_TUPLE_PROTO, CTA_TUPLE_ZONE = 1, 2, 3
 CTA_IP_V4_SRC, CTA_IP_V4_DST, CTA_IP_V6_SRC, CTA_IP_V6_DST = 1, 2, 3, 4
 CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_PROTO_DST_PORT = 1, 2, 3
-IPS_SEEN_REPLY, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 4, 1 << 5
+IPS_SEEN_REPLY, IPS_ASSURED, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 2, 1 << 4, 1 << 5
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 _NFGENMSG = struct.Struct("=BBH")  # family, version, resource id
 _OF_UDP = u8(CTA_PROTO_NUM, socket.IPPROTO_UDP)
@@ -42,6 +43,19 @@ def destinations(version: int) -> frozenset[bytes]:
     with NetlinkSocket(NETFILTER) as sock:
         entries = sock.dump(CT_GET, _NFGENMSG.pack(FAMILIES[version], 0, 0))
     return frozenset(address for entry in entries for address in _asked_and_backend(_parts(entry)))
+
+
+def zoneless_handshakes() -> Iterator[tuple[IPAddress, int, int]]:
+    """Return client, port and mark of the TCP connections that are not set up and have no zone."""
+    with NetlinkSocket(NETFILTER) as sock:
+        entries = _dump(sock, _NFGENMSG.pack(socket.AF_INET, 0, 0), 0, IPS_ASSURED)
+    for found in map(_parts, entries):
+        asked = attributes(found[CTA_TUPLE_ORIG])
+        ports = attributes(asked[CTA_TUPLE_PROTO])
+        is_tcp = ports[CTA_PROTO_NUM][0] == socket.IPPROTO_TCP
+        if is_tcp and CTA_TUPLE_ZONE not in asked and not _number(found, CTA_STATUS) & IPS_ASSURED:
+            client = ip_address(attributes(asked[CTA_TUPLE_IP])[CTA_IP_V4_SRC])
+            yield client, _number(ports, CTA_PROTO_SRC_PORT), _number(found, CTA_MARK)
 
 
 def forget(
@@ -79,10 +93,10 @@ def end_flows(
     return _end(sock, head, _over(_dump(sock, head, IPS_DST_NAT), is_over, family))
 
 
-def _dump(sock: NetlinkSocket, head: bytes, status: int) -> Iterable[bytes]:
-    """Return the entries that have IPS_DST_NAT as *status* has; before Linux 5.15, all."""
+def _dump(sock: NetlinkSocket, head: bytes, status: int, bit: int = IPS_DST_NAT) -> Iterable[bytes]:
+    """Return the entries that have *bit* as *status* has; before Linux 5.15, all."""
     wanted = attribute(CTA_STATUS, status.to_bytes(4, "big"))
-    mask = attribute(CTA_STATUS_MASK, IPS_DST_NAT.to_bytes(4, "big"))
+    mask = attribute(CTA_STATUS_MASK, bit.to_bytes(4, "big"))
     return sock.dump(CT_GET, head + wanted + mask)
 
 
@@ -147,6 +161,10 @@ def _parts(entry: bytes) -> dict[int, bytes]:
     return attributes(entry[_NFGENMSG.size :])
 
 
+def _number(found: Mapping[int, bytes], kind: int) -> int:
+    return int.from_bytes(found.get(kind, b""), "big")
+
+
 def _end(sock: NetlinkSocket, head: bytes, entries: Iterable[bytes]) -> int:
     """Delete *entries*; return how many."""
     requests = []
@@ -187,7 +205,7 @@ def asked_port(
     )
     body = sock.ask(Message(CT_GET, 0, _NFGENMSG.pack(socket.AF_INET6, 0, 0) + reply))
     asked = attributes(attributes(body[_NFGENMSG.size :])[CTA_TUPLE_ORIG])
-    return int.from_bytes(attributes(asked[CTA_TUPLE_PROTO])[CTA_PROTO_DST_PORT], "big")
+    return _number(attributes(asked[CTA_TUPLE_PROTO]), CTA_PROTO_DST_PORT)
 
 
 def _is_astray(survivors: Survivors, own: Set[IPAddress], found: dict[int, bytes]) -> bool:
@@ -197,13 +215,13 @@ def _is_astray(survivors: Survivors, own: Set[IPAddress], found: dict[int, bytes
         return False
     answer_ports = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_PROTO])
     addresses = attributes(asked[CTA_TUPLE_IP])
-    status = int.from_bytes(found.get(CTA_STATUS, b""), "big")
+    status = _number(found, CTA_STATUS)
     sender = ip_address(addresses.get(CTA_IP_V4_SRC) or addresses[CTA_IP_V6_SRC])
     receiver = ip_address(addresses.get(CTA_IP_V4_DST) or addresses[CTA_IP_V6_DST])
     flow = Datagrams(
         sender=sender,
-        port=int.from_bytes(ports[CTA_PROTO_DST_PORT], "big"),
-        answer_port=int.from_bytes(answer_ports[CTA_PROTO_DST_PORT], "big"),
+        port=_number(ports, CTA_PROTO_DST_PORT),
+        answer_port=_number(answer_ports, CTA_PROTO_DST_PORT),
         is_sent_on=bool(status & IPS_DST_NAT),
         is_hidden=bool(status & IPS_SRC_NAT),
         is_to_host=receiver in own or receiver.is_loopback,
@@ -213,7 +231,7 @@ def _is_astray(survivors: Survivors, own: Set[IPAddress], found: dict[int, bytes
 
 
 def _flow(found: dict[int, bytes]) -> Flow | None:
-    status = int.from_bytes(found.get(CTA_STATUS, b""), "big")
+    status = _number(found, CTA_STATUS)
     if not status & IPS_DST_NAT:
         return None
     asked, backend = _asked_and_backend(found)
@@ -223,7 +241,7 @@ def _flow(found: dict[int, bytes]) -> Flow | None:
         backend=ip_address(backend),
         is_datagram=ports[CTA_PROTO_NUM][0] == socket.IPPROTO_UDP,
         is_answered=bool(status & IPS_SEEN_REPLY),
-        backend_port=int.from_bytes(ports.get(CTA_PROTO_SRC_PORT, b""), "big"),
+        backend_port=_number(ports, CTA_PROTO_SRC_PORT),
     )
 
 

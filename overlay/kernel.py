@@ -16,8 +16,9 @@ from types import TracebackType
 from typing import assert_never
 
 from overlay import forgetting, netlink, netlinkwrites, netns, nftables, passage, shaping
-from overlay.clashes import Care, example
+from overlay.clashes import Care, example, has_zones
 from overlay.faults import Faults
+from overlay.handshakes import keep_out_of_zones
 from overlay.indexes import index_in_order, new_index
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
 from overlay.plan import Create, Delete, Operation, link_of
@@ -441,6 +442,9 @@ class Pass:
             self._memory.rulesets[key] = made
             if made.generation == nftables.NEVER:
                 self.doubted.add(namespace)  # another program changed rules as well
+            if known and not has_zones(known.chains) and has_zones(chains):
+                self.doubted.add(namespace)  # for the generation after that
+                keep_out_of_zones(self._visits, namespace)
 
     def _request(self, operation: Operation) -> Message:
         create = isinstance(operation, Create)

@@ -60,9 +60,18 @@ class Ends:
         for host in self.cluster.hosts:
             await host.reconciler.converge(wanted(self.cluster, host, published_ports=(port,)))
 
-    async def connect(self, host: int, port: int = CLIENT_PORT) -> tuple[SocketType, SocketType]:
+    async def design(self, *, zones: bool) -> None:
+        designer = self.cluster.hosts[0].reconciler._designer
+        designer.care = max(Care) if zones else Care.NONE
+        designer._drafts = type(designer._drafts)()
+        await self.publish()
+        assert ("zone set" in run_in(self.task, "nft", "list", "ruleset")) is zones
+
+    async def connect(
+        self, host: int, port: int = CLIENT_PORT, within: float = PATIENCE
+    ) -> tuple[SocketType, SocketType]:
         client = self._bound(self.cluster.client, port)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(within):
             await client.connect((str(OUTSIDE[host]), PUBLISHED_PORT))
             served, _ = await self._server.accept()
         self.stack.callback(served.close)
@@ -134,23 +143,36 @@ async def test_a_port_that_another_connection_has_taken_is_given_up(ends: Ends) 
 
 async def test_a_connection_from_before_the_zones_goes_on(ends: Ends) -> None:
     """The first release had none."""
-    designer = ends.cluster.hosts[0].reconciler._designer
-
-    async def design(*, zones: bool) -> None:
-        designer.care, designer._drafts = (
-            max(Care) if zones else Care.NONE,
-            type(designer._drafts)(),
-        )
-        await ends.publish()
-        assert ("zone set" in run_in(ends.task, "nft", "list", "ruleset")) is zones
-
-    await design(zones=False)
+    await ends.design(zones=False)
     old = await ends.connect(2)
-    await design(zones=True)
+    await ends.design(zones=True)
     new = await ends.connect(3)
     for word in (b"a", b"b"):
         await talk(*old, word)
         await talk(*new, word)
+
+
+async def test_a_handshake_from_before_the_zones_goes_on_though_its_answer_was_lost(
+    ends: Ends,
+) -> None:
+    def lose(namespace: Path) -> None:
+        chain = "chain c { type filter hook input priority 0; meta l4proto tcp drop; }"
+        run_in(namespace, "nft", f"table ip lossy {{ {chain}; }}")
+
+    async def connect() -> None:
+        client, served = await ends.connect(2, within=60)
+        assert served.getpeername()[1] == CLIENT_PORT
+        await talk(client, served, b"a")
+
+    await ends.design(zones=False)
+    lose(ends.cluster.client)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(connect)
+        await eventually(lambda: run_in(ends.task, "ss", "-Htn", "state", "syn-recv"))
+        lose(ends.task)  # so that the SYN comes again after the change, however long that takes
+        await ends.design(zones=True)
+        for namespace in (ends.task, ends.cluster.client):
+            run_in(namespace, "nft", "delete table ip lossy")
 
 
 @also_by_sctp
