@@ -11,8 +11,6 @@ from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, Images
 
 logger = logging.getLogger(__name__)
 
-LIST_BYTES_MAX = IMAGES_BYTES_MAX
-
 
 class _Row(NamedTuple):
     source: object  #: the record of the store that it was made from
@@ -43,7 +41,7 @@ class HeldImages:
         self._rows = self._make_rows(self._rows if losses == self._losses else {})
         self._losses = losses
         held = every = tuple(row.image for row in self._rows.values())
-        if is_cut := sum(row.size for row in self._rows.values()) > LIST_BYTES_MAX:
+        if is_cut := sum(row.size for row in self._rows.values()) > IMAGES_BYTES_MAX:
             held = newest_that_fit(every)
         if is_cut and not self._is_cut:
             count = len(every) - len(held)
@@ -81,7 +79,7 @@ def news_of(told: tuple[HeldImage, ...], held: tuple[HeldImage, ...]) -> Images:
 
 def newest_that_fit(held: Sequence[HeldImage]) -> tuple[HeldImage, ...]:
     """With a list that is too long for a message the node would get no session at all."""
-    room, left_out = LIST_BYTES_MAX, set()
+    room, left_out = IMAGES_BYTES_MAX, set()
     for image in sorted(held, key=lambda image: -image.tagged_at):
         if (size := image.bytes_max) <= room:
             room -= size

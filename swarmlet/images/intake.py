@@ -16,6 +16,7 @@ from functools import partial
 
 import trio
 
+from swarmlet.fields.limits import ROOT_LAYERS_MAX
 from swarmlet.images.archive import Loaded, import_layer, load_archive
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.catalog import ImageRecord
@@ -44,9 +45,6 @@ from swarmlet.quickclass import dataclass
 from swarmlet.waiting import for_each
 
 logger = logging.getLogger(__name__)
-
-#: Layers of an image that is made here: the runtime starts no container on more.
-MADE_LAYERS_MAX = 128
 
 Hold = Callable[[Digest], bool]
 """Blobs.hold, where the caller releases the blob: True says that it is here."""
@@ -96,10 +94,10 @@ class Intake:
         annotations: Mapping[str, str] | None = None,
     ) -> ImageRecord:
         """Make an image of *layers* that are here, bottom first."""
-        if len(layers) > MADE_LAYERS_MAX:
+        if len(layers) > ROOT_LAYERS_MAX:
             raise BadManifest(
                 f"the image would have {len(layers)} layers, and a container runs on at most"
-                f" {MADE_LAYERS_MAX}: use fewer steps in a build, or make one layer of a"
+                f" {ROOT_LAYERS_MAX}: use fewer steps in a build, or make one layer of a"
                 " container's files with `swarmlet export` and `swarmlet import`"
             )
         data = encode_config(config, extras)

@@ -7,6 +7,7 @@ kernel could not keep.
 from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.limits import ROOT_LAYERS_MAX
 from swarmlet.fields.paths import plain_path
 from swarmlet.runtime import defaults
 from swarmlet.runtime.light import LETTERS, consists_of, fits, signal
@@ -187,8 +188,11 @@ def signal_number(name: str, path: str = "signal") -> int:
 
 def validate_root(root: Root) -> None:
     require(bool(root.layers), "root.layers", "must not be empty")
-    # overlayfs: OVL_MAX_STACK is 500, but 128 is where Docker stops and images stay below.
-    require(len(root.layers) <= 128, "root.layers", "has more than 128 layers")
+    require(
+        len(root.layers) <= ROOT_LAYERS_MAX,
+        "root.layers",
+        f"has more than {ROOT_LAYERS_MAX} layers",
+    )
     for index, layer in enumerate(root.layers):
         absolute(f"root.layers[{index}]", layer)
     require(

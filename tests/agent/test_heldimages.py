@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.heldimages import LIST_BYTES_MAX, HeldImages, newest_that_fit, news_of
+from swarmlet.agent.heldimages import HeldImages, newest_that_fit, news_of
 from swarmlet.codec import BadMessage, pack
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.observations import Observations
 from swarmlet.model import NodeId
-from swarmlet.session import HeldImage, Images
+from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, Images
 from tests.images.making import make_image, oci_archive, stream, tar_of
 
 IMAGE = make_image(tar_of(("a", b"1")))
@@ -82,7 +82,7 @@ async def test_the_leader_follows_by_the_changes_alone(store: ImageStore) -> Non
 
 
 def test_changes_do_not_add_up_to_more_than_a_list() -> None:
-    leader, names = Observations(), ("x" * (LIST_BYTES_MAX // 2),)
+    leader, names = Observations(), ("x" * (IMAGES_BYTES_MAX // 2),)
     for _ in range(3):
         leader.hold_images(NodeId("n"), [HeldImage("a", names)], ["a"])
     with pytest.raises(BadMessage):
@@ -96,7 +96,7 @@ def test_of_too_many_images_the_newest_are_told() -> None:
     told = newest_that_fit(held)
     assert len(told) > 3000
     assert list(told) == held[-len(told) :]
-    assert len(pack(Images(told))) <= LIST_BYTES_MAX
+    assert len(pack(Images(told))) <= IMAGES_BYTES_MAX
 
 
 @pytest.mark.parametrize("harm", ["removed", "damaged"])
