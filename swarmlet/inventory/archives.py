@@ -6,13 +6,15 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from swarmlet.fields.jsontext import parse_json
-from swarmlet.images.document import LIST_BYTES_MAX
+from swarmlet.images.document import DOCUMENT_BYTES_MAX, LIST_BYTES_MAX
 from swarmlet.images.errors import BadArchive, BadLayer
 from swarmlet.images.tarstream import Blocks, Kind, TarReader
 from swarmlet.inventory.trees import Layer, Tree, Wanted, merge, read_layer
 from swarmlet.quickclass import dataclass
 
 FILES_MAX = 50_000
+#: The documents that name all images of an archive.
+LISTS = ("manifest.json", "index.json", "repositories")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +63,7 @@ def read_images(pieces: Iterable[bytes], wanted: Wanted, *, digests: bool = Fals
 
 
 def _document(name: str, size: int, read: Callable[[int], bytes]) -> Any:
-    if size > LIST_BYTES_MAX:
+    if size > (LIST_BYTES_MAX if name in LISTS else DOCUMENT_BYTES_MAX):
         raise BadArchive(f"{name} is too long for a document of an image")
     try:
         return parse_json(b"".join(iter(lambda: read(size), b"")))

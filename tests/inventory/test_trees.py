@@ -7,6 +7,7 @@ import io
 
 import pytest
 
+from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BadArchive, BadLayer
 from swarmlet.images.tarstream import show
 from swarmlet.inventory.archives import read_images
@@ -101,3 +102,11 @@ def test_an_archive_of_docker_save() -> None:
 def test_a_document_that_is_nested_without_end_is_named() -> None:
     with pytest.raises(BadLayer, match=r"manifest\.json of the archive cannot be read"):
         read_images([tar_of(("manifest.json", b"[" * 200_000))], is_wanted)
+
+
+def test_only_the_lists_of_an_archive_may_be_longer_than_a_document() -> None:
+    long = b"[]".ljust(DOCUMENT_BYTES_MAX + 1)
+    with pytest.raises(BadArchive, match="holds no image"):
+        read_images([tar_of(("manifest.json", long), ("index.json", long))], is_wanted)
+    with pytest.raises(BadArchive, match="too long"):
+        read_images([tar_of(("config.json", long))], is_wanted)
