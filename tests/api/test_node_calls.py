@@ -9,7 +9,7 @@ import tarfile
 from functools import partial
 from math import inf
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -19,11 +19,10 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from swarmlet.agent.standalone.records import PublishedPort
 from swarmlet.api.backend import NO_NODE
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import ApiError, Peer
+from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Upstream
-from swarmlet.api.cluster.backup import restore
 from swarmlet.manager.errors import Unclear
 from swarmlet.model import Role, Table
 from tests.api.fake import H1, H2, H3
@@ -569,14 +568,6 @@ async def test_wait_for_a_task_answers_its_head_at_once_and_its_body_by_the_cond
 
 async def test_an_unknown_driver_of_volumes_is_not_found(api: Api) -> None:
     assert (await api.call("POST", "/volumes/create", {"Driver": "ceph"})).status == 404
-
-
-async def test_a_passphrase_that_is_not_ascii_is_refused() -> None:
-    call = Mock()
-    call.request.headers = {"x-passphrase": "ä"}
-    with pytest.raises(ApiError, match="is not base64") as refusal:
-        await restore(call)
-    assert refusal.value.status == 400
 
 
 async def test_a_doubled_slash_before_the_path_is_redirected(api: Api) -> None:

@@ -13,7 +13,8 @@ from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_respons
 from swarmlet.api.calls.rights import Right
 from swarmlet.fields.reader import Fields
 
-FILE_BYTES_MAX = 512 * 1024 * 1024
+#: As much as a manager takes from its leader (raft/snapshots.py).
+FILE_BYTES_MAX = 1 << 30
 PASSPHRASE_HEADER = "x-passphrase"
 
 
@@ -24,6 +25,12 @@ async def make_backup(call: Call) -> Answer:
     if not phrase:
         raise ApiError(400, "Passphrase: is missing; the backup holds all secrets of the swarm")
     data, doubt = await call.node.backup(phrase)
+    if len(data) > FILE_BYTES_MAX:
+        raise ApiError(
+            409,
+            f"the backup would have {len(data)} bytes, and `swarmlet restore` takes at most"
+            f" {FILE_BYTES_MAX}: remove configs, secrets or services that are not needed",
+        )
     answer = Response(200, data, (("Content-Type", "application/octet-stream"),))
     return maybe_old(answer, call.node.status.name, doubt) if doubt else answer
 
