@@ -120,7 +120,7 @@ class HeldImage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hello:
-    """*complete* reports hold every task that the agent knows of.
+    """*reports* hold every task that the agent knows of; what does not fit comes before any Ack.
 
     *life*: a random number of this start of the agent, which tells two with one identity apart.
     """
@@ -369,6 +369,8 @@ class TrustView:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterView:
+    """*images* that one item has no room for are in further ones, whose ids sort after its own."""
+
     id: str
     epoch: int
     managers: tuple[ManagerView, ...]

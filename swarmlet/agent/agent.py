@@ -38,7 +38,6 @@ from swarmlet.session import (
     ManagerView,
     NetworkView,
     NodeView,
-    TaskAssignment,
     Welcome,
 )
 from swarmlet.transport import FrameStream, Peer
@@ -166,15 +165,6 @@ class Agent:
     def _has_running_tasks(self) -> bool:
         of_tasks = by_task(self._supervisor.containers.values()).values()
         return any(state.status.running for states in of_tasks for state in states)
-
-    @property
-    def needed_images(self) -> frozenset[str]:
-        """Digests that this node's tasks, or any spec of the cluster, need."""
-        cluster = self.cluster()
-        needed = set(cluster.images if cluster is not None else ())
-        for task in self.assignment.all(Kind.TASK, TaskAssignment):
-            needed |= {c.image.partition("@")[2] for c in task.template.containers}
-        return frozenset(needed)
 
     def _report(self, task: TaskId, seen: Observation) -> None:
         self.network.serve(task, seen.ready)

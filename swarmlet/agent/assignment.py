@@ -18,7 +18,16 @@ from typing import Any, TypeVar
 
 from swarmlet.codec import BadMessage, unpack_untrusted
 from swarmlet.quickclass import dataclass
-from swarmlet.session import RECORDS, RESTORE_GAP, Assign, EndpointView, ItemKey, Kind
+from swarmlet.session import (
+    RECORDS,
+    RESTORE_GAP,
+    Assign,
+    ClusterView,
+    EndpointView,
+    ItemKey,
+    Kind,
+    TaskAssignment,
+)
 
 R = TypeVar("R")
 
@@ -60,6 +69,14 @@ class Assignment:
         return {
             key.id: one for key, one in records if key.kind is Kind.ENDPOINT and not one.service
         }
+
+    @property
+    def needed_images(self) -> frozenset[str]:
+        """Digests that this node's tasks, or any spec of the cluster, need."""
+        needed = {one for cluster in self.all(Kind.CLUSTER, ClusterView) for one in cluster.images}
+        for task in self.all(Kind.TASK, TaskAssignment):
+            needed |= {c.image.partition("@")[2] for c in task.template.containers}
+        return frozenset(needed)
 
     def find(self, kind: Kind, id_: str, cls: type[R]) -> R | None:
         record = self.records.get(ItemKey(kind, id_))

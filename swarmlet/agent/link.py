@@ -62,8 +62,8 @@ REPORT_INTERVAL = 0.05
 REPORT_BURST = 8
 #: Seconds for the answer to a Hello, beyond its own time on a line of so many bytes a second.
 WELCOME_PATIENCE, SLOW_LINE = 15.0, 2000
-#: Characters of a task's error that a Hello keeps at most, if its reports are too large.
-ERROR_CHARACTERS_MAX = 2048
+#: Characters of a task's error that a Hello keeps, tried in turn if its reports are too large.
+ERROR_LENGTHS = (2048, 1024, 256)
 #: A session without a word from the leader for so many heartbeats is given up.
 HEARTBEATS_MISSED_MAX = 3
 REDIRECTS_MAX = 3
@@ -344,8 +344,9 @@ class Link:
 
     async def _live(self, stream: FrameStream, welcome: Welcome) -> None:
         stream.idle_timeout = welcome.heartbeat * HEARTBEATS_MISSED_MAX
+        reported = trio.Event()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._tell_forever, stream, welcome)
+            nursery.start_soon(self._tell_forever, stream, welcome, reported)
             nursery.start_soon(self._beat_forever, stream, welcome.heartbeat)
             nursery.start_soon(self._end_when_moved, self._moved.rung)
             limit = trio.CapacityLimiter(PROBES_MAX)
@@ -355,6 +356,8 @@ class Link:
                     case Assign():
                         index = await self._assign(message)
                         if index is not None:
+                            # After an Ack, a task without a report counts as never started.
+                            await reported.wait()
                             await stream.send(Ack(message.sequence, index))
                     case Heartbeat(now):
                         self._hear_time(now, stream.peer)
@@ -381,7 +384,9 @@ class Link:
         await self._moved.wait_beyond(rung)
         raise OSError("this host has another address now")
 
-    async def _tell_forever(self, stream: FrameStream, welcome: Welcome) -> None:
+    async def _tell_forever(
+        self, stream: FrameStream, welcome: Welcome, reported: trio.Event
+    ) -> None:
         due = 0.0
         while True:
             rung = self._news.rung
@@ -394,6 +399,7 @@ class Link:
                 for some in in_pieces(reports, lambda report: report.bytes_max):
                     await stream.send(Status(reports=some, facts=news))
                     news = None
+            reported.set()
             if (host := self._host()) != self._host_told:
                 await stream.send(Status(host=host))
                 self._host_told = host
@@ -412,15 +418,27 @@ class Link:
 
 
 def _shortened(reports: tuple[Report, ...]) -> tuple[Report, ...]:
-    """Return *reports* so that one message holds them all. What is left out follows as news."""
+    """Return as much of *reports* as one message holds. What is left out follows as news."""
     if sum(report.bytes_max for report in reports) <= RECORDS_BYTES_MAX:
         return reports
-    reports = tuple(Report(r.task, replace(r.seen, log_tail=())) for r in reports)
+    # A task that the leader does not hear of leaves the load balancers until it does.
+    ranked = sorted(reports, key=lambda r: (not r.seen.ready, r.seen.state.is_terminal))
+    kept = _first_that_fit(Report(r.task, replace(r.seen, log_tail=())) for r in ranked)
     # Errors are cut no more than needed: the leader may store a task's end before the rest comes.
-    length = ERROR_CHARACTERS_MAX
-    while length and sum(len(pack(report)) for report in reports) > RECORDS_BYTES_MAX:
-        reports = tuple(
-            Report(r.task, replace(r.seen, ends=(), error=r.seen.error[:length])) for r in reports
+    for length in ERROR_LENGTHS:
+        if len(kept) == len(reports):
+            break
+        kept = _first_that_fit(
+            Report(r.task, replace(r.seen, log_tail=(), ends=(), error=r.seen.error[:length]))
+            for r in ranked
         )
-        length //= 2
-    return reports
+    return kept
+
+
+def _first_that_fit(reports: Iterable[Report]) -> tuple[Report, ...]:
+    kept, room = [], RECORDS_BYTES_MAX
+    for report in reports:
+        if (room := room - len(pack(report))) < 0:
+            break
+        kept.append(report)
+    return tuple(kept)

@@ -255,7 +255,7 @@ class Daemon:
     def needed_images(self) -> set[Digest]:
         needed = set(self.standalone.images_in_use)
         if self.node is not None:
-            needed |= self.node.agent.needed_images
+            needed |= self.node.agent.assignment.needed_images
         else:
             needed |= self._images_under_tasks()
         return {Digest(digest) for digest in needed if digest}

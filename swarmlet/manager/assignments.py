@@ -18,7 +18,7 @@ from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.codec import pack
-from swarmlet.manager.copies import find_keepers, images_of
+from swarmlet.manager.copies import cluster_items, find_keepers, images_of
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.gossippreset import preset_of
@@ -359,11 +359,10 @@ class Assignments:
             gossip_knobs=cluster.spec.gossip_knobs,
             data_path_port=cluster.data_path_port,
             heartbeat=cluster.spec.heartbeat,
-            images=tuple(sorted(self._images)),
             trust=trust_view(cluster),
         )
         nodes = self._made.find_whole(("nodes",), (self._state.nodes,), self._node_items)
-        return {ItemKey(Kind.CLUSTER, cluster.id): pack(view), **nodes}
+        return {**cluster_items(view, self._images), **nodes}
 
     def _node_items(self, made: Memo) -> tuple[Items, bool]:
         items: dict[ItemKey, bytes] = {}

@@ -9,14 +9,21 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from itertools import islice
 
+from swarmlet.codec import pack
 from swarmlet.model import Availability, NodeId, NodeState
+from swarmlet.session import ClusterView, ItemKey, Kind
 from swarmlet.state import ClusterState
 
 #: The lot is drawn among so many. A ring's gaps differ: the very next would get uneven shares.
 NEAR = 8
+#: Digests in one item: 730 KB of a frame's 1 MiB. Older nodes read the first item alone.
+DIGESTS_AN_ITEM = 10_000
+#: A spec may name anything; no node has an image with a longer digest.
+DIGEST_BYTES_MAX = len("sha256:") + 64
 
 
 def find_keepers(
@@ -64,3 +71,13 @@ def images_of(state: ClusterState) -> dict[str, str]:
             templates.append(service.previous_spec.task)
     images = (c.image.partition("@") for template in templates for c in template.containers)
     return {digest: name for name, _, digest in images if digest}
+
+
+def cluster_items(view: ClusterView, images: Iterable[str]) -> dict[ItemKey, bytes]:
+    """Return *view* with the digests of *images*, in as many items as those need."""
+    digests = tuple(sorted(one for one in images if len(one.encode()) <= DIGEST_BYTES_MAX))
+    items = {}
+    for at in range(0, len(digests) or 1, DIGESTS_AN_ITEM):
+        key = ItemKey(Kind.CLUSTER, f"{view.id}+{at}" if at else view.id)
+        items[key] = pack(replace(view, images=digests[at : at + DIGESTS_AN_ITEM]))
+    return items

@@ -42,7 +42,7 @@ class Observations:
     def report(
         self, node: NodeId, reports: Iterable[Report], *, complete: bool, now: float
     ) -> None:
-        """Take what *node* says of its tasks; *complete*: it has no others."""
+        """Take what *node* says of its tasks; *complete*: a session begins with these alone."""
         reports = list(reports)
         if complete:
             named = {report.task for report in reports}
@@ -50,6 +50,7 @@ class Observations:
                 if task not in named:
                     self._forget(task)
             self._reported.add(node)
+            self._acknowledged.pop(node, None)  # in a session that this one has replaced
         for report in reports:
             seen = report.seen
             known = self._seen.get(report.task)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -26,6 +27,7 @@ from swarmlet.boundary import Boundary
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
 from swarmlet.model.status import End
 from swarmlet.session import (
+    Ack,
     Assign,
     Farewell,
     HeldImage,
@@ -348,3 +350,25 @@ async def test_an_error_larger_than_a_frame_is_cut(autojump_clock: MockClock) ->
         (report,) = (await stream.receive()).reports
         assert report.seen.error == report.seen.ends[0].error == error[:2000]
         nursery.cancel_scope.cancel()
+
+
+async def test_reports_that_a_hello_has_no_room_for_come_before_the_first_ack(
+    nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    managers, failed = (
+        Managers(),
+        Observation(state=TaskState.FAILED, error="e" * 200, message="m" * 200),
+    )
+    seen = {TaskId(f"{number:025}"): failed for number in range(5000)}
+    seen[WEB] = replace(failed, state=TaskState.RUNNING, ready=True)
+    link = make_link(managers, lambda: seen, [LEADER])
+    link._assign = AsyncMock(return_value=1)
+    nursery.start_soon(link.run)
+    _, stream = await managers.next()
+    heard = {report.task: report.seen for report in (await stream.receive()).reports}
+    assert WEB in heard
+    await stream.send(WELCOME)
+    await stream.send(Assign(sequence=1, epoch=1, index=1, full=True))
+    while not isinstance(message := await stream.receive(), Ack):
+        heard |= {report.task: report.seen for report in message.reports}
+    assert heard == seen
