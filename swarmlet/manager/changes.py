@@ -191,7 +191,7 @@ def _new_task(draft: Draft, new: NewTask, now: float, rng: random.Random) -> Non
         Task(
             id=TaskId(new_id(rng)),
             service=service.id,
-            spec_version=service.spec_version,
+            spec_version=new.spec_version or service.spec_version,
             slot=new.slot,
             only_node=new.only_node,
             desired=new.desired,

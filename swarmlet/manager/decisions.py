@@ -87,6 +87,7 @@ class NewTask:
     desired: Desired = Desired.RUNNING
     not_before: float = 0.0
     attempt: int = 0
+    spec_version: int = 0  # 0: the service's
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,9 +32,10 @@ from swarmlet.manager.decisions import (
     paced,
     straight,
 )
+from swarmlet.manager.outages import is_halted, spare_hosts
 from swarmlet.manager.placement import NodeIndex, may_keep, may_start, unmet_constraint
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.updater import UNDER_WAY, advance, missed_update, order_of
+from swarmlet.manager.updater import SETTLED, UNDER_WAY, advance, missed_update, order_of
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Availability,
@@ -108,7 +109,7 @@ def _is_settled(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task
             if task.desired is not Desired.RUNNING or not _stays(nodes, service, task):
                 return False
             filled.append(task.slot)
-    is_updated = update is not None and update.phase in UNDER_WAY
+    is_updated = update is not None and update.phase not in SETTLED
     return not is_updated and mode.replicas == len(slots) == len(filled) == len(set(filled))
 
 
@@ -136,6 +137,7 @@ def _service(
     decisions.add((yield from _promote(view, service, tasks)))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
     decisions.add((yield from advance(view, service, tasks, room, coming=coming)))
+    spare_hosts(view, service, tasks, decisions)
     return decisions
 
 
@@ -432,7 +434,8 @@ def _start_again(
         return Decisions([new])
     last = ended[-1]
     assert last.outcome
-    current = last.spec_version == service.spec_version
+    stands_in = is_halted(service.update) and last.created_at > service.spec_version_at
+    current = last.spec_version == service.spec_version or stands_in
     orphaned = last.outcome.state is TaskState.ORPHANED  # its node failed, not the task
     if last.desired > Desired.RUNNING or orphaned or not current:
         return Decisions([dataclasses.replace(new, desired=Desired.READY)])

@@ -2,14 +2,36 @@
 
 A host that stays down tells nothing, and one alone may have lost its power. So the hosts are judged
 together. The log is enough for that, since the leader may be one of them.
+
+An update that has paused for this reason is halted: no further host gets its version.
 """
 
 from __future__ import annotations
 
-from swarmlet.manager.decisions import Steps, paced
+from dataclasses import replace
+
+from swarmlet.manager.decisions import (
+    Decision,
+    Decisions,
+    NewTask,
+    RollBack,
+    SetDesired,
+    SetUpdate,
+    Steps,
+    paced,
+)
 from swarmlet.manager.hosts import NAMED_MAX, name_of
-from swarmlet.manager.view import View
-from swarmlet.model import NodeId, NodeState, Service, Task, UpdateOrder
+from swarmlet.manager.view import View, is_wanted
+from swarmlet.model import (
+    Desired,
+    NodeId,
+    NodeState,
+    Service,
+    Task,
+    UpdateOrder,
+    UpdatePhase,
+    UpdateStatus,
+)
 
 #: Seconds until a host that has crashed is DOWN, with the grace for its daemon and the leader's
 #: doubt of itself (liveness.py).
@@ -18,6 +40,10 @@ NOTICED_WITHIN = 120.0
 #: got it: in a large fleet a few go down during any update.
 HOSTS_MIN = 2
 PART_BY_CHANCE = 0.1
+#: An update's message is all that the log keeps of why it paused: these words are never changed.
+SEVERAL_HOSTS = "hosts went down soon after they got the new version"
+SEVERAL_TIMES = "times just after the new version started there"
+PAUSED = {UpdatePhase.PAUSED, UpdatePhase.ROLLBACK_PAUSED}
 
 
 def taken_down(
@@ -49,7 +75,7 @@ def taken_down(
     if len(names) < HOSTS_MIN or len(names) <= PART_BY_CHANCE * len(reached):
         return {}
     named = ", ".join(names[:NAMED_MAX]) + (", …" if len(names) > NAMED_MAX else "")
-    why = f"{len(names)} hosts went down soon after they got the new version ({named})"
+    why = f"{len(names)} {SEVERAL_HOSTS} ({named})"
     return {task.place: f"task {task.id}: {why}" for task in lost}
 
 
@@ -64,3 +90,45 @@ def _may_be_cause(view: View, task: Task, good_if_before: float, order: UpdateOr
     else:
         return False  # its node would have told of it while the old task stopped
     return began + NOTICED_WITHIN >= good_if_before
+
+
+def blames_hosts(reason: str) -> bool:
+    return SEVERAL_HOSTS in reason or SEVERAL_TIMES in reason
+
+
+def is_halted(status: UpdateStatus | None) -> bool:
+    return status is not None and status.phase in PAUSED and blames_hosts(status.message)
+
+
+def spare_hosts(view: View, service: Service, tasks: list[Task], decisions: Decisions) -> None:
+    """Change *decisions* so that a version that takes hosts down gets to no other one.
+
+    An earlier version stands in only while a task of it serves: else it may not work any more.
+    """
+    gives_up = any(map(_gives_up, decisions))
+    if not gives_up and not is_halted(service.update):
+        return
+    new = [one for one in decisions if isinstance(one, NewTask)]
+    unplaced = {
+        task.id: SetDesired(task, Desired.SHUTDOWN)
+        for task in tasks
+        if not task.node and task.spec_version == service.spec_version and is_wanted(task)
+    }
+    decisions[:] = [
+        one
+        for one in decisions
+        if not isinstance(one, NewTask)
+        and not (isinstance(one, SetDesired) and one.task.id in unplaced)
+    ]
+    decisions.extend(unplaced.values())
+    if gives_up or not new:
+        return  # the service changes: the next look fills its places
+    older = (t for t in tasks if t.spec_version != service.spec_version and view.is_ready(t))
+    if (proven := min(older, key=lambda task: task.created_at, default=None)) is not None:
+        decisions.extend(replace(one, spec_version=proven.spec_version) for one in new)
+
+
+def _gives_up(decision: Decision) -> bool:
+    if isinstance(decision, RollBack):
+        return blames_hosts(decision.reason)
+    return isinstance(decision, SetUpdate) and is_halted(decision.status)

@@ -23,7 +23,14 @@ from swarmlet.manager.decisions import (
     paced,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
-from swarmlet.manager.outages import NOTICED_WITHIN, taken_down
+from swarmlet.manager.outages import (
+    NOTICED_WITHIN,
+    PAUSED,
+    SEVERAL_TIMES,
+    blames_hosts,
+    is_halted,
+    taken_down,
+)
 from swarmlet.manager.placement import may_keep
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.view import View, is_wanted
@@ -73,6 +80,8 @@ def advance(
     *coming* tasks are being made in places that have none: those do not serve either.
     """
     status = service.update
+    if status is not None and status.phase in PAUSED and not is_halted(status):
+        return (yield from _watch_paused(view, service, tasks, status))
     if status is None or status.phase not in UNDER_WAY:
         return _reopen(view, service, tasks)
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
@@ -86,7 +95,8 @@ def advance(
     failures |= {key: place.failed for key, place in by_place.items() if place.failed}
     too_many = len(failures) > config.max_failure_ratio * count
     if too_many and config.failure_action is not FailureAction.CONTINUE:
-        return _on_failure(service, config, failures[min(failures)])
+        first = min(failures, key=lambda key: (not blames_hosts(failures[key]), key))
+        return _on_failure(service, config, failures[first])
     if away and not places:
         return Decisions()  # the new version has not been tried anywhere
     decisions = Decisions()
@@ -145,6 +155,18 @@ def advance(
         yield from pause
         decisions.add(_replace(service, place, order))
     return decisions
+
+
+def _watch_paused(
+    view: View, service: Service, tasks: list[Task], status: UpdateStatus
+) -> Steps[Decisions]:
+    """Tasks that end are replaced by the new version, which may yet take hosts down."""
+    config = service.spec.update if status.phase is UpdatePhase.PAUSED else service.spec.rollback
+    lost = yield from taken_down(view, service, tasks, config.monitor, order_of(service, config))
+    if not lost:
+        return Decisions()
+    message = f"{status.message}; then of {lost[min(lost)]}"
+    return Decisions([SetUpdate(service, dataclasses.replace(status, message=message))])
 
 
 def missed_update(service: Service, task: Task, node: Node) -> bool:
@@ -366,7 +388,7 @@ def _failures(
         elif lost := _losses(view, task, service.update.started_at, config.monitor):
             count = losses[task.place] = losses.get(task.place, 0) + lost
             if count >= LOSSES_THAT_FAIL:
-                why = f"a host went down {count} times just after the new version started there"
+                why = f"a host went down {count} {SEVERAL_TIMES}"
                 failed[task.place] = f"task {task.id}: {why}"
     return failed
 

@@ -14,6 +14,7 @@ from swarmlet.model import (
     NodeId,
     OfflinePolicy,
     Replicated,
+    ServiceId,
     UpdateOrder,
     UpdatePhase,
 )
@@ -80,7 +81,7 @@ def test_hosts_that_are_back_after_the_rollback_get_the_old_version(mode: Any) -
     update(world, web)
     crash(world, after=2)
     assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
-    assert len(world.silent) <= 3
+    assert len(world.silent) == 2
     for node in sorted(world.silent):
         world.find_again(node)
     world.tick(20)
@@ -116,3 +117,55 @@ def test_hosts_that_were_gone_before_their_turn_do_not_count() -> None:
     world.lose("n2")
     world.tick(30)
     assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+def halted(mode: Any, **config: Any) -> tuple[World, ServiceId]:
+    world = World(8)
+    web = started(world, mode=mode, update=rolling(**config))
+    update(world, web)
+    crash(world, after=2)
+    assert world.phase(web) is UpdatePhase.PAUSED
+    return world, web
+
+
+def serving(world: World) -> list[int]:
+    return [task.spec_version for task in world.state.tasks.values() if world.view.is_ready(task)]
+
+
+@pytest.mark.parametrize("order", UpdateOrder)
+def test_replicas_that_the_new_version_took_down_come_back_in_the_old_one(order) -> None:
+    world, web = halted(Replicated(4), order=order)
+    assert (len(world.silent), serving(world)) == (2, [1] * 4)
+    world.update(web, world.state.services[web].spec)
+    world.tick(80)
+    assert (world.phase(web), serving(world)) == (UpdatePhase.COMPLETED, [2] * 4)
+
+
+def test_without_a_task_of_the_old_version_lost_replicas_wait_for_the_user() -> None:
+    world, web = halted(Replicated(1))
+    assert (len(world.silent), serving(world)) == (2, [])
+    world.roll_back(web)
+    world.tick(30)
+    assert len(serving(world)) == 1
+
+
+def test_a_task_that_stands_in_for_the_new_version_keeps_to_the_restart_policy() -> None:
+    world, _ = halted(Replicated(4))
+    last = max(world.state.tasks.values(), key=lambda task: task.created_at)
+    world.fail(last.id)
+    world.tick()
+    again = max(world.state.tasks.values(), key=lambda task: task.created_at)
+    assert (again.spec_version, again.attempt) == (1, 1)
+
+
+def test_hosts_are_watched_in_an_update_that_has_paused_for_another_reason() -> None:
+    world = World(8)
+    web = started(world, mode=Replicated(4), update=rolling(order=UpdateOrder.STOP_FIRST))
+    update(world, web)
+    world.tick(2)
+    world.fail(next(task.id for task in world.state.tasks.values() if task.spec_version == 2))
+    world.tick()
+    assert world.phase(web) is UpdatePhase.PAUSED
+    crash(world, after=8)
+    assert len(world.silent) <= 3
+    assert serving(world) == [1] * 4
