@@ -237,6 +237,7 @@ PURE = {
     "swarmlet/swim/core.py",
     "swarmlet/manager/view.py",
     "swarmlet/manager/orchestrator.py",
+    "swarmlet/manager/resting.py",
     "swarmlet/manager/updater.py",
     "swarmlet/manager/scheduler.py",
     "swarmlet/manager/fitting.py",

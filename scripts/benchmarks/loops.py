@@ -23,7 +23,7 @@ from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
 from swarmlet.manager.roster import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Cluster,
     ClusterId,
@@ -49,6 +49,7 @@ from swarmlet.model import (
     Replicated,
     ReplicatedJob,
     Resources,
+    Revision,
     Role,
     Service,
     ServiceId,
@@ -60,6 +61,7 @@ from swarmlet.model import (
     UpdateConfig,
     UpdatePhase,
     UpdateStatus,
+    revision_id,
 )
 from swarmlet.state import SCHEMA, ClusterState, apply
 
@@ -255,8 +257,14 @@ def single_changes(scene: Scene) -> None:
     scene.tell("a new node: told", *told)
     before, first = scene.view, next(iter(state.services.values()))
     if not first.spec.is_job:
+        id_ = revision_id(first.id, first.spec_version)
+        scene.put([Revision(id=id_, service=first.id, spec_version=1, task=first.spec.task)])
         scene.put([_with(_updated(first), update=UpdateConfig())])
         scene.decide("a step of an update: wanted")
+        _replace_half(scene, first)
+        scene.write("", scene.decide("amid an update: wanted"))
+        scene.place("amid an update: placed")
+        scene.decide("amid an update: seen", reaper.reap_in_steps)
         scene.view = before
 
 
@@ -316,6 +324,16 @@ def _lose_half(scene: Scene) -> None:
     scene.write("", scene.decide("lost: wanted"))
     scene.fill()
     scene.fill()  # the lost ones are given up, now that others run
+
+
+def _replace_half(scene: Scene, row: Service) -> None:
+    tasks = [t for t in scene.view.state.tasks.values() if t.service == row.id and is_wanted(t)][
+        ::2
+    ]
+    outcome, version = Outcome(state=TaskState.SHUTDOWN, at=NOW), row.spec_version + 1
+    scene.put(dataclasses.replace(t, desired=Desired.SHUTDOWN, outcome=outcome) for t in tasks)
+    scene.put(dataclasses.replace(t, id=TaskId(f"{t.id}n"), spec_version=version) for t in tasks)
+    scene.run_all()
 
 
 def _complete_half(scene: Scene) -> None:

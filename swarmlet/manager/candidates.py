@@ -52,8 +52,10 @@ class Present:
     def pool(self, view: View, needs: Needs) -> Pool:
         met, unmet = self._index.sift(needs.placement.constraints)
         pool = Pool(view, (self._loads[node] for node in met), needs)
-        pool.refused.update(self._away)
-        pool.refused.update({f"constraint {text}": count for text, count in unmet.items()})
+        for reason, count in self._away.items():
+            pool.refused[reason] += count
+        for text, count in unmet.items():
+            pool.refused[f"constraint {text}"] += count
         return pool
 
 
@@ -120,7 +122,9 @@ class Candidates:
         self.version = version
         self.has_able_nodes = bool(pool.able)
         self._all: _GroupChoice | _NodeChoice | None = None  # None: all are full
-        self._refused: Counter[str]
+        self._refused: Counter[str] = pool.refused
+        if not pool.able:
+            return
         if like is not None and like._all is None:
             self._refused = like._refused
             return

@@ -15,9 +15,10 @@ a node that comes back before that keeps them, and the replacement goes.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Set
 from functools import partial
 from heapq import heapify, heappop, heapreplace
+from itertools import islice
 
 from swarmlet.manager.decisions import (
     TASKS_A_STEP,
@@ -33,16 +34,15 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.outages import is_halted, spare_hosts
-from swarmlet.manager.placement import NodeIndex, may_keep, may_start, unmet_constraint
+from swarmlet.manager.placement import NodeIndex, may_keep, may_start
+from swarmlet.manager.resting import Resting
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.updater import SETTLED, UNDER_WAY, advance, missed_update, order_of
+from swarmlet.manager.updater import UNDER_WAY, advance, missed_update, order_of
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
-    Availability,
     Desired,
     Global,
     GlobalJob,
-    Node,
     NodeId,
     NodeState,
     OfflinePolicy,
@@ -77,13 +77,13 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     groups = by_service(view.state.tasks.values())
-    looked_at, room, nodes = 0, Room(view), view.state.nodes
-    index = NodeIndex(nodes.values())
+    looked_at, room, resting = 0, Room(view), Resting(view.state)
+    index = NodeIndex(view.state.nodes.values())
     for service in view.state.services.values():
         tasks = groups.pop(service.id, [])
         before = len(decisions)
-        if not attempt(service, partial(_is_settled, nodes, service, tasks)):
-            steps = _service(view, service, tasks, room, index)
+        if not attempt(service, partial(resting.is_settled, service, tasks)):
+            steps = _service(view, service, tasks, room, index, resting)
             decisions.add((yield from attempt_steps(attempt, service, steps)))
         looked_at += 1 + len(tasks) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
@@ -94,42 +94,26 @@ def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     return decisions
 
 
-def _is_settled(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task]) -> bool:
-    """Whether a service plainly needs nothing: then _service(), which costs more, is not asked.
-
-    Every change of one service has all others looked at several times.
-    """
-    mode, update = service.spec.mode, service.update
-    if len(tasks) >= TASKS_A_STEP or not isinstance(mode, Replicated) or service.spec.schedule:
-        return False
-    slots, filled = set(), []
-    for task in tasks:
-        slots.add(task.slot)
-        if task.outcome is None:
-            if task.desired is not Desired.RUNNING or not _stays(nodes, service, task):
-                return False
-            filled.append(task.slot)
-    is_updated = update is not None and update.phase not in SETTLED
-    return not is_updated and mode.replicas == len(slots) == len(filled) == len(set(filled))
-
-
 def _service(
-    view: View, service: Service, tasks: list[Task], room: Room, index: NodeIndex
+    view: View, service: Service, tasks: list[Task], room: Room, index: NodeIndex, resting: Resting
 ) -> Steps[Decisions]:
     decisions = Decisions()
     constraints = service.spec.task.placement.constraints
+    rests = yield from resting.places(service, tasks)
     match service.spec.mode:
         case Replicated(replicas):
-            decisions.add((yield from _replicated(view, service, tasks, replicas)))
+            decisions.add((yield from _replicated(view, service, tasks, replicas, rests)))
         case Global():
-            decisions.add(_global(view, service, tasks, index.sift(constraints)[0]))
+            decisions.add(_global(view, service, tasks, index.sift(constraints)[0], rests))
         case ReplicatedJob(completions=completions, concurrent=concurrent):
             slots = [(slot, NodeId("")) for slot in range(1, completions + 1)]
-            decisions.add((yield from _job(view, service, tasks, slots, concurrent or completions)))
+            most = concurrent or completions
+            decisions.add((yield from _job(view, service, tasks, slots, most, rests)))
         case GlobalJob():
             used = view.state.nodes.keys() & {task.only_node for task in tasks}
             nodes = [(0, node) for node in sorted(used.union(index.sift(constraints)[0]))]
-            decisions.add((yield from _job(view, service, tasks, nodes, len(view.state.nodes))))
+            most = len(view.state.nodes)
+            decisions.add((yield from _job(view, service, tasks, nodes, most, rests)))
     if service.spec.schedule is not None:
         decisions.add(_due(view, service, service.spec.schedule, tasks))
     if len(tasks) >= TASKS_A_STEP:
@@ -166,47 +150,26 @@ def _retire(tasks: Iterable[Task], desired: Desired) -> list[SetDesired]:
     return [SetDesired(task, desired) for task in tasks if task.desired < desired]
 
 
-def _replicated(view: View, service: Service, tasks: list[Task], replicas: int) -> Steps[Decisions]:
-    decisions = Decisions()
-    slots: dict[int, list[Task]] = {}
-    for task in tasks:
-        if task.desired < Desired.REMOVE:
-            slots.setdefault(task.slot, []).append(task)
+def _replicated(
+    view: View, service: Service, tasks: list[Task], replicas: int, rests: Set[int | NodeId]
+) -> Steps[Decisions]:
+    decisions, removed = Decisions(), Desired.REMOVE
+    used = {task.slot for task in tasks if task.desired < removed}
+    slots: dict[int, list[Task]] = {
+        slot: [] for slot in (used if len(used) > replicas else used - rests)
+    }
+    for task in tasks if slots else ():
+        if task.slot in slots and task.desired < removed:
+            slots[task.slot].append(task)
     for slot, pause in paced((yield from _surplus(view, slots, replicas))):
         yield from pause
-        decisions.extend(_retire(slots.pop(slot), Desired.REMOVE))
-    number = 0
-    while len(slots) < replicas:
-        number += 1
-        slots.setdefault(number, [])
-    nodes = view.state.nodes
-    for slot, pause in paced(sorted(slots)):
+        decisions.extend(_retire(slots.pop(slot), removed))
+    free = (slot for slot in range(1, replicas + 1) if slot not in used)
+    slots |= {slot: [] for slot in islice(free, max(0, replicas - len(used)))}
+    for slot, pause in paced(sorted(slot for slot in slots if slot not in rests)):
         yield from pause
-        if not _rests(nodes, service, slots[slot]):
-            decisions.add(_fill(view, service, slots[slot], NewTask(service=service, slot=slot)))
+        decisions.add(_fill(view, service, slots[slot], NewTask(service=service, slot=slot)))
     return decisions
-
-
-def _rests(nodes: Mapping[NodeId, Node], service: Service, tasks: list[Task]) -> bool:
-    """Whether a place plainly needs nothing: then _fill(), which costs more, is not asked.
-
-    That is so of almost all places at almost every look.
-    """
-    live = [task for task in tasks if task.outcome is None]
-    return len(live) == 1 and live[0].desired <= Desired.RUNNING and _stays(nodes, service, live[0])
-
-
-def _stays(nodes: Mapping[NodeId, Node], service: Service, task: Task) -> bool:
-    if not (task.node or task.only_node):
-        return True  # it waits for the scheduler
-    node, placement = nodes.get(task.node or task.only_node), service.spec.task.placement
-    return (
-        node is not None
-        and (bool(task.only_node) or node.state is NodeState.READY)  # no other takes its place
-        and node.spec.availability is not Availability.DRAIN
-        and task.spec_version == service.spec_version
-        and not ((placement.constraints or not task.node) and unmet_constraint(placement, node))
-    )
 
 
 def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[list[int]]:
@@ -245,18 +208,18 @@ def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[l
     return victims
 
 
-def _global(view: View, service: Service, tasks: list[Task], met: Iterable[NodeId]) -> Decisions:
+def _global(
+    view: View, service: Service, tasks: list[Task], met: Set[NodeId], rests: Set[int | NodeId]
+) -> Decisions:
     """*met*: the nodes that meet its constraints."""
     decisions = Decisions()
     template = service.spec.task
-    on_node: dict[NodeId, list[Task]] = {node: [] for node in sorted(met)}
+    on_node: dict[NodeId, list[Task]] = {node: [] for node in sorted(met - rests)}
     for task in tasks:
-        if task.desired < Desired.REMOVE:
+        if task.only_node not in rests and task.desired < Desired.REMOVE:
             on_node.setdefault(task.only_node, []).append(task)
     nodes = view.state.nodes
     for id_, mine in on_node.items():
-        if _rests(nodes, service, mine):
-            continue
         if (node := nodes.get(id_)) is None:
             decisions.extend(_retire(mine, Desired.REMOVE))
         elif not may_keep(template, node):
@@ -267,7 +230,12 @@ def _global(view: View, service: Service, tasks: list[Task], met: Iterable[NodeI
 
 
 def _job(
-    view: View, service: Service, tasks: list[Task], places: list[tuple[int, NodeId]], most: int
+    view: View,
+    service: Service,
+    tasks: list[Task],
+    places: list[tuple[int, NodeId]],
+    most: int,
+    rests: Set[int | NodeId],
 ) -> Steps[Decisions]:
     """See that a task ends well in each of *places*, in *most* of them at a time."""
     decisions = Decisions()
@@ -295,15 +263,15 @@ def _job(
         elif task.outcome is None:
             decisions.extend(_retire([task], Desired.SHUTDOWN))
             earlier.add(place)
-    free, nodes = most - len(busy), view.state.nodes
+    free = most - len(busy)
     for (place, mine), pause in paced(by_place.items()):
         yield from pause
+        slot, node = place
         if place not in busy:
             if free <= 0 or place in done:
                 continue
-        elif place not in done and _rests(nodes, service, mine):
+        elif place not in done and (slot or node) in rests:
             continue
-        slot, node = place
         wanted = list(filter(is_wanted, mine))
         if place in done or not _may_run(view, service, node, wanted):
             decisions.extend(_retire(wanted, Desired.SHUTDOWN))
@@ -501,7 +469,10 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
     decisions = Decisions()
     template = service.spec.task
     patience = OLD_TASK_TIMEOUT + template.drain + template.container.stop_grace
-    others = [t for t in tasks if t.desired is not Desired.RUNNING and t.outcome is None]
+    running = Desired.RUNNING
+    others = [t for t in tasks if t.outcome is None and t.desired is not running]
+    if all(task.desired > running for task in others):
+        return decisions
     awaited: dict[tuple[int, NodeId], float] = {}  # until when, for the old tasks of a place
     for old, pause in paced(others):
         yield from pause

@@ -73,20 +73,26 @@ class Misfits:
     def __init__(self) -> None:
         self._grounds: object = None
         self._known: dict[TaskId, tuple[Task, Service, str]] = {}
+        self._networks: object = None
+        #: What tasks need. A change of the nodes has all misfits tried again, but leaves this.
+        self.versions: dict[VersionId, Version | None] = {}
 
     def recall(self, view: View) -> dict[TaskId, str]:
         """Return the explanations that still hold in *view*, and forget the others."""
         state = view.state
-        # All that why_unfit() and read_version() read, beside the task and its service.
-        grounds = state.nodes, state.networks, dict(view.connections), dict(view.hosts)
-        if grounds != self._grounds:
-            self._known = {}
-        self._grounds, tasks, services = grounds, state.tasks, state.services
+        tasks, services = state.tasks, state.services
         self._known = {
             id_: known
-            for id_, known in self._known.items()
+            for id_, known in (self._known.items() if state.networks == self._networks else ())
             if tasks.get(id_) is known[0] and services.get(known[0].service) is known[1]
         }
+        kept = {(task.service, task.spec_version) for task, _, _ in self._known.values()}
+        self.versions = {id_: version for id_, version in self.versions.items() if id_ in kept}
+        # All that why_unfit() reads, beside what a task needs.
+        grounds = state.nodes, dict(view.connections), dict(view.hosts)
+        if grounds != self._grounds:
+            self._known = {}
+        self._grounds, self._networks = grounds, state.networks
         return {id_: explanation for id_, (_, _, explanation) in self._known.items()}
 
     def add(self, task: Task, service: Service, explanation: str) -> None:
@@ -111,7 +117,7 @@ def schedule_in_steps(
     waiting = [t for t in tasks if not t.node and t.id not in explanations and is_wanted(t)]
     if not waiting:
         return decisions, explanations
-    places = _Places(view, waiting)
+    places = _Places(view, waiting, misfits.versions)
     services = view.state.services
     pinned: dict[tuple[ServiceId, int], list[Task]] = {
         (task.service, task.slot): [] for task in waiting if is_pinned(services.get(task.service))
@@ -173,7 +179,9 @@ def connect_nodes(view: View, _: Attempt = straight) -> Decisions:
 class _Places:
     """The nodes with what is on them, while tasks are placed one after the other."""
 
-    def __init__(self, view: View, waiting: Iterable[Task] = ()) -> None:
+    def __init__(
+        self, view: View, waiting: Iterable[Task], versions: dict[VersionId, Version | None]
+    ) -> None:
         self._view = view
         #: The slots that are to try other nodes.
         self._failing = {
@@ -181,7 +189,7 @@ class _Places:
             for task in waiting
             if task.attempt >= TRIES_BEFORE_MOVING
         }
-        self._versions: dict[VersionId, Version | None] = {}
+        self._versions = versions
         self._candidates: dict[ServiceId, Candidates] = {}
         self._pools: dict[Needs, Pool] = {}
         #: Since a task was last placed: by the pool and the size.
@@ -345,7 +353,7 @@ class Room(_Places):
     """Where tasks would fit, for updates to ask. It places none, and serves one look."""
 
     def __init__(self, view: View) -> None:
-        super().__init__(view)
+        super().__init__(view, (), {})
         self._fits: dict[tuple[VersionId, NodeId], bool] = {}
         #: A task of each version that waits for a node, by the node that it has to be.
         self._waiting: dict[NodeId, dict[VersionId, Task]] = {}

@@ -88,10 +88,17 @@ def advance(
     config = service.spec.rollback if rolling_back else service.spec.update
     order = order_of(service, config)
     away = yield from _slots_away(view, service, tasks)
-    by_place = yield from _places(view, service, [t for t in tasks if t.slot not in away], config)
+    present = [task for task in tasks if task.slot not in away] if away else tasks
+    if isinstance(service.spec.mode, Global):
+        # An update waits for no node that is away, perhaps for months, and takes no task from a
+        # paused one, which would get no other. Those are replaced later (orchestrator.py).
+        present = [task for task in present if _takes_tasks(view, task.node or task.only_node)]
+    passed = yield from _passed_over(view, service, present, config)
+    present = [task for task in present if (task.slot or task.only_node) not in passed]
+    by_place = yield from _places(view, service, present, config)
     places = [by_place[key] for key in sorted(by_place)]
     failures = yield from taken_down(view, service, tasks, config.monitor, order)
-    count = len(places) + sum(key not in by_place for key in failures)
+    count = len(places) + len(passed) + sum(key not in by_place for key in failures)
     failures |= {key: place.failed for key, place in by_place.items() if place.failed}
     too_many = len(failures) > config.max_failure_ratio * count
     if too_many and config.failure_action is not FailureAction.CONTINUE:
@@ -141,7 +148,7 @@ def advance(
         message = "rollback completed" if rolling_back else "update completed"
         done = dataclasses.replace(status, phase=phase, completed_at=view.now, message=message)
         return Decisions([SetUpdate(service, done)])
-    parallelism = config.parallelism or len(places)
+    parallelism = config.parallelism or len(places) + len(passed)
     if crowded_out and busy < parallelism:
         dirty = yield from _with_room(view, dirty, next(iter(crowded_out.values())), order, room)
     # First places that serve no client, as the tasks of an update that this one takes the place of:
@@ -274,31 +281,79 @@ def is_current(service: Service, task: Task) -> bool:
 def _may_stay(view: View, service: Service, old: list[Task]) -> bool:
     """Whether the update only says where tasks may run, and the one in *old* serves there.
 
-    As in Docker it goes on running. But a lower limit of tasks a node is met only by new ones.
+    As in Docker it goes on running.
     """
-    if len(old) != 1:
-        return False
-    (task,), new = old, service.spec.task
-    template, node = view.state.template_of(task), view.state.nodes.get(task.node)
-    if template is None or node is None or template.placement == new.placement:
+    return (
+        len(old) == 1
+        and _only_moves(view, service, old[0])
+        and view.is_ready(old[0])
+        and may_keep(service.spec.task, view.state.nodes[old[0].node])
+    )
+
+
+def _only_moves(view: View, service: Service, task: Task) -> bool:
+    """Of the version of *task*. A lower limit of tasks a node is met only by new ones."""
+    template, new = view.state.template_of(task), service.spec.task
+    if template is None or template.placement == new.placement:
         return False
     most = new.placement.max_replicas_per_node
     return (
         (not most or 0 < template.placement.max_replicas_per_node <= most)
         and dataclasses.replace(template, placement=new.placement) == new
         and view.state.asked_ports_of(task) == service.ports
-        and view.is_ready(task)
-        and may_keep(new, node)
     )
+
+
+def _passed_over(
+    view: View, service: Service, tasks: list[Task], config: UpdateConfig
+) -> Steps[set[int | NodeId]]:
+    """The slots, or else the nodes, that are plainly done or far from their turn.
+
+    The next step is the same without them, and costs much less. The first of each kind are not
+    among them: those stand for the others.
+    """
+    done: list[int | NodeId] = []
+    serving: list[int | NodeId] = []
+    idle: list[int | NodeId] = []
+    filled: set[int | NodeId] = set()
+    unclear: set[int | NodeId] = set()
+    older: dict[int, Task] = {}  # one of each version
+    steady = {
+        node
+        for node in {task.node for task in tasks}
+        if view.is_up(node) and view.connections.get(node) is not Connection.DISCONNECTED
+    }
+    version, running, now = service.spec_version, Desired.RUNNING, view.now
+    goes_in_order = config.parallelism > 0
+    for task, pause in paced([t for t in tasks if t.outcome is None or t.spec_version == version]):
+        yield from pause
+        place = task.slot or task.only_node
+        if task.outcome is not None or task.desired > running:
+            if task.spec_version == version and task.created_at >= service.spec_version_at:
+                unclear.add(place)  # it may have failed
+            continue
+        (unclear if place in filled else filled).add(place)
+        seen = view.observations.get(task.id) if task.node in steady else None
+        if task.spec_version != version:
+            older[task.spec_version] = task
+            (serving if (seen.ready if seen else view.is_ready(task)) else idle).append(place)
+        elif seen and seen.ready and not seen.ends:
+            if view.ready_since.get(task.id, now) + config.monitor + config.delay < now:
+                done.append(place)
+        elif task.id in view.explanations:
+            goes_in_order = False  # the next may have to be one that has room
+    kinds = [(done, 1)]
+    if goes_in_order and not any(_only_moves(view, service, task) for task in older.values()):
+        kinds += [(sorted(serving), config.parallelism), (sorted(idle), config.parallelism)]
+    passed: set[int | NodeId] = set()
+    for places, first in kinds:
+        passed.update([place for place in places if place not in unclear][first:])
+    return passed
 
 
 def _places(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
 ) -> Steps[dict[tuple[int, NodeId], _PlaceUnderUpdate]]:
-    if isinstance(service.spec.mode, Global):
-        # An update waits for no node that is away, perhaps for months, and takes no task from a
-        # paused one, which would get no other. Those are replaced later (orchestrator.py).
-        tasks = [task for task in tasks if _takes_tasks(view, task.node or task.only_node)]
     failed = yield from _failures(view, service, tasks, config)
     by_place = {key: _PlaceUnderUpdate([], [], reason) for key, reason in failed.items()}
     for task, pause in paced(tasks):

@@ -13,6 +13,7 @@ from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import TASKS_A_STEP, straight
 from swarmlet.manager.orchestrator import reconcile_in_steps
 from swarmlet.manager.placement import is_met, parse
+from swarmlet.manager.resting import Resting
 from swarmlet.model import (
     Availability,
     Desired,
@@ -394,7 +395,7 @@ def test_a_service_that_is_passed_over_as_settled_needs_nothing(seed: int, monke
         act(world, number)
         quick = orchestrator.reconcile(world.view)
         with monkeypatch.context() as patch:
-            patch.setattr(orchestrator, "_is_settled", lambda *_: False)
+            patch.setattr(Resting, "is_settled", lambda *_: False)
             thorough = orchestrator.reconcile(world.view)
         assert (quick, quick.wake_at) == (thorough, thorough.wake_at)
         world.tick(world.rng.randint(0, 6))

@@ -10,6 +10,7 @@ from collections import Counter
 
 import pytest
 
+from swarmlet.manager import orchestrator, updater
 from swarmlet.model import (
     FailureAction,
     Global,
@@ -125,3 +126,22 @@ def test_no_order_of_updates_takes_more_out_of_service_than_was_allowed(
     before = world.changes
     world.tick(400)
     assert world.changes == before
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_update_takes_the_same_steps_if_it_passes_over_no_place(seed: int, monkeypatch) -> None:
+    def none(*_):
+        yield
+        return set()
+
+    story = Story(seed, Replicated(8))
+    for number in range(200):
+        if number % 20 == 0:
+            story.act(number // 20)
+        view = dataclasses.replace(story.world.view, now=story.world.now + 1)
+        quick = orchestrator.reconcile(view)
+        with monkeypatch.context() as patch:
+            patch.setattr(updater, "_passed_over", none)
+            thorough = orchestrator.reconcile(view)
+        assert (quick, quick.wake_at) == (thorough, thorough.wake_at)
+        story.world.tick()

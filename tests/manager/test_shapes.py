@@ -12,7 +12,7 @@ from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.copies import find_keepers
-from swarmlet.manager.decisions import straight
+from swarmlet.manager.decisions import at_once, straight
 from swarmlet.model import (
     Global,
     GlobalJob,
@@ -22,6 +22,7 @@ from swarmlet.model import (
     ReplicatedJob,
     Resources,
     ServiceSpec,
+    UpdateConfig,
 )
 from tests.manager.test_costs import calls_in
 from tests.manager.world import World, on_network, service_spec, with_task
@@ -155,3 +156,34 @@ def test_a_new_subnet_parses_no_other_again(monkeypatch) -> None:
     monkeypatch.setattr(IPv4Network, "__init__", lambda own, *more: made(own, *more))
     world.add_network("more")
     assert made.call_count < 10
+
+
+def test_a_new_node_has_no_spec_of_a_waiting_task_read_again(monkeypatch) -> None:
+    world, misfits = waiting(10, "node.labels.site=={}"), scheduler.Misfits()
+    list(scheduler.schedule_in_steps(world.view, straight, misfits))
+    world.add_node("n11")
+    expected = scheduler.schedule(world.view)
+    monkeypatch.delattr(scheduler, "read_version")
+    assert at_once(scheduler.schedule_in_steps(world.view, straight, misfits)) == expected
+
+
+def test_an_update_costs_no_call_for_places_that_are_done_or_far_from_their_turn() -> None:
+    world, config = World(2, start_ticks=0), UpdateConfig(parallelism=250, monitor=1.0)
+    web = world.add_service(service_spec(replicas=500))
+    world.tick()
+    spec = service_spec(replicas=500, image="busybox:2")
+    world.update(web, dataclasses.replace(spec, update=config))
+    world.look()
+    world.update(web, dataclasses.replace(spec, update=UpdateConfig(monitor=1.0)))
+    world.tick(8)
+    assert 250 < world.images(web).count("busybox:2") < 300
+    assert calls_of(orchestrator.reconcile, world.view) < 500
+
+
+def test_tasks_that_were_given_up_with_their_node_cost_no_call_each() -> None:
+    world = World(2, start_ticks=0)
+    world.add_service(service_spec(replicas=200))
+    world.tick()
+    world.lose("n1")
+    world.tick(3)
+    assert calls_of(orchestrator.reconcile, world.view) < 100

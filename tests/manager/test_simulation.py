@@ -12,6 +12,7 @@ from collections import Counter
 import pytest
 
 from swarmlet.manager import orchestrator
+from swarmlet.manager.resting import Resting
 from swarmlet.model import (
     Availability,
     Desired,
@@ -177,5 +178,5 @@ def test_a_place_that_is_passed_over_needed_nothing(
         world.tick(world.rng.randint(0, 3))
         quick = orchestrator.reconcile(world.view)
         with monkeypatch.context() as patch:
-            patch.setattr(orchestrator, "_rests", lambda *_: False)
+            patch.setattr(Resting, "_keeps", lambda *_: False)
             assert quick == orchestrator.reconcile(world.view)
