@@ -327,9 +327,8 @@ def _lose_half(scene: Scene) -> None:
 
 
 def _replace_half(scene: Scene, row: Service) -> None:
-    tasks = [t for t in scene.view.state.tasks.values() if t.service == row.id and is_wanted(t)][
-        ::2
-    ]
+    own = [t for t in scene.view.state.tasks.values() if t.service == row.id and is_wanted(t)]
+    tasks = own[::2]
     outcome, version = Outcome(state=TaskState.SHUTDOWN, at=NOW), row.spec_version + 1
     scene.put(dataclasses.replace(t, desired=Desired.SHUTDOWN, outcome=outcome) for t in tasks)
     scene.put(dataclasses.replace(t, id=TaskId(f"{t.id}n"), spec_version=version) for t in tasks)
