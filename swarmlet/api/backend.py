@@ -109,6 +109,10 @@ class LocalStatus:
     def in_swarm(self) -> bool:
         return self.state is not LocalState.INACTIVE
 
+    @property
+    def reported_version(self) -> str:
+        return self.engine_version or self.version
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InitRequest:

@@ -18,10 +18,10 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from swarmlet.files.durable import write_atomically
-from swarmlet.files.textfiles import decode
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.setup import netmanagers
+from swarmlet.setup.netmanagers import text_of
 
 UNIT = Path("/etc/systemd/system/swarmlet.service")
 #: What the daemon reads when no --config is given.
@@ -86,7 +86,7 @@ def settings_of(command: Sequence[str]) -> dict[str, str]:
     settings = options_in(command)
     config = Path("/", settings.get("config") or CONFIG)  # systemd starts it in /
     with contextlib.suppress(tomllib.TOMLDecodeError):
-        for key, value in tomllib.loads(_text_of(config)).items():
+        for key, value in tomllib.loads(text_of(config)).items():
             settings.setdefault(key.replace("_", "-"), str(value))
     return settings
 
@@ -94,7 +94,7 @@ def settings_of(command: Sequence[str]) -> dict[str, str]:
 def configured_settings() -> dict[str, str]:
     """The settings of the daemon that is installed here; without a unit, those of the file."""
     files = [UNIT, *sorted(Path(f"{UNIT}.d").glob("*.conf"))] if UNIT.exists() else []
-    return settings_of(command_of("\n".join(map(_text_of, files))))
+    return settings_of(command_of("\n".join(map(text_of, files))))
 
 
 def places_in(settings: Mapping[str, str]) -> Places:
@@ -128,12 +128,6 @@ def ports_in(settings: Mapping[str, str]) -> tuple[int, int]:
 def configured_places() -> Places:
     """The places of the daemon that is installed here; the defaults if none is."""
     return places_in(configured_settings())
-
-
-def _text_of(file: Path) -> str:
-    with contextlib.suppress(OSError, ValueError):  # the daemon did not start with it either
-        return decode(file.read_bytes())
-    return ""
 
 
 def unit(command: Sequence[str]) -> str:
@@ -227,7 +221,7 @@ def reserve_interfaces(report: Callable[[str], None]) -> None:
     """Tell the host's network managers to leave our interfaces alone; warn of those that do not."""
     for one in netmanagers.DROP_INS:
         is_free = one.is_written() or not os.path.lexists(one.path)
-        if one.path.parent.is_dir() and is_free and _text_of(one.path) != one.text:
+        if one.path.parent.is_dir() and is_free and text_of(one.path) != one.text:
             try:
                 _write(one.path, one.text, report)
             except OSError as error:  # on most hosts all is well without it

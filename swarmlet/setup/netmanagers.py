@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from pathlib import Path
 
+from swarmlet.files.textfiles import decode
 from swarmlet.quickclass import dataclass
 
 ETC, RUN = Path("/etc"), Path("/run")
@@ -45,7 +46,7 @@ class DropIn:
 
     def is_written(self) -> bool:
         """Whether the file is there and ours. Without the heading it is the administrator's."""
-        return _text_of(self.path).startswith(HEADING)
+        return text_of(self.path).startswith(HEADING)
 
     def links_taken(self) -> list[str]:
         return [
@@ -90,7 +91,7 @@ def conflicts() -> Iterator[tuple[str, str]]:
 
 def _change_for_dhcpcd() -> str:
     # One that was started for a single interface, as by ifupdown, has that in the file's name.
-    if not any(_text_of(RUN / name) for name in ("dhcpcd/pid", "dhcpcd.pid")):
+    if not any(text_of(RUN / name) for name in ("dhcpcd/pid", "dhcpcd.pid")):
         return ""
     file = ETC / "dhcpcd.conf"
 
@@ -117,11 +118,12 @@ def _change_for_connman() -> str:
 
 def _found(pattern: str, file: Path) -> list[str]:
     """What matches *pattern* at the beginning of a line."""
-    return re.findall(rf"^[ \t]*{pattern}", _text_of(file), re.MULTILINE)
+    return re.findall(rf"^[ \t]*{pattern}", text_of(file), re.MULTILINE)
 
 
-def _text_of(file: Path) -> str:
+def text_of(file: Path) -> str:
+    """What can be read of a file of settings; "" if it is missing."""
     try:
-        return file.read_text(errors="replace")
+        return decode(file.read_bytes(), "replace")
     except OSError:
         return ""

@@ -111,14 +111,10 @@ async def version(call: Call) -> Answer:
         {
             "Platform": {"Name": "swarmlet"},
             "Components": [
-                {
-                    "Name": "Engine",
-                    "Version": here.engine_version or here.version,
-                    "Details": details,
-                },
+                {"Name": "Engine", "Version": here.reported_version, "Details": details},
                 {"Name": "swarmlet", "Version": here.version, "Details": own},
             ],
-            "Version": here.engine_version or here.version,
+            "Version": here.reported_version,
             "ApiVersion": newest,
             "MinAPIVersion": oldest,
             "GitCommit": "",
@@ -154,7 +150,7 @@ async def info(call: Call) -> Answer:
     document: dict[str, Any] = {
         "ID": here.node_id or _engine_id(here.state_dir),
         "Name": here.name,
-        "ServerVersion": here.engine_version or here.version,
+        "ServerVersion": here.reported_version,
         "Swarmlet": {"Version": here.version},
         "Driver": "overlayfs",
         "DriverStatus": [
