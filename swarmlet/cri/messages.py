@@ -50,7 +50,7 @@ TABLE = {
     "Mount": (
         "1 container_path string, 2 host_path string, 3 readonly bool, 4 selinux_relabel "
         "bool, 5 propagation int32, 6 uidMappings IDMapping*, 7 gidMappings IDMapping*, 8 "
-        "recursive_read_only bool, 9 image ImageSpec"
+        "recursive_read_only bool, 9 image ImageSpec, 10 image_sub_path string"
     ),
     "IDMapping": "1 host_id uint32, 2 container_id uint32, 3 length uint32",
     "UserNamespace": "1 mode int32, 2 uids IDMapping*, 3 gids IDMapping*",

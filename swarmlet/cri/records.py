@@ -268,9 +268,12 @@ def _word_for(field: str, number: int, words: Sequence[str]) -> str:
 
 def _write_mount(target: str, mount: Any) -> dict[str, Any]:
     if mount.image.image:
-        raise SpecError(
-            "volumes.image", "images as volumes are not supported; copy its files instead"
-        )
+        return {
+            "Type": "image",
+            "Source": mount.image.image,
+            "Target": target,
+            "ImageOptions": {"Subpath": mount.image_sub_path},
+        }
     if mount.recursive_read_only and (mount.propagation or not mount.readonly):
         # What the host mounts later would be writable.
         raise SpecError("mounts.recursive_read_only", "needs readonly and private propagation")

@@ -153,6 +153,7 @@ class Cluster:
             "cgroupDriver": "cgroupfs",
             "cgroupRoot": f"/{self.cgroup}",
             "failSwapOn": False,
+            "featureGates": {"ImageVolume": True},
             "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
             "authorization": {"mode": "AlwaysAllow"},
             "staticPodPath": str(self.folder / "pods"),

@@ -45,10 +45,6 @@ def test_what_a_pod_must_not_lack_is_refused() -> None:
         write_sandbox(pod)
     with pytest.raises(SpecError, match="name: is missing"):
         write_container("pod", container, pod)
-    container.metadata.name = "main"
-    container.mounts.add(container_path="/data").image.image = "busybox"
-    with pytest.raises(SpecError, match="images as volumes"):
-        write_container("pod", container, pod)
 
 
 def test_a_pods_configuration_is_kept_and_words_of_others_are_not_ours() -> None:

@@ -38,13 +38,27 @@ def pod(name: str, **spec: Any) -> dict[str, Any]:
 
 
 WORK = {"volumeMounts": [{"name": "work", "mountPath": "/site"}]}
+TOOLS = [
+    {"name": "tools", "mountPath": "/whole"},
+    {"name": "tools", "mountPath": "/part", "subPath": "bin"},
+]
 WEB = pod(
     "web",
     terminationGracePeriodSeconds=1,
-    volumes=[{"name": "work", "emptyDir": {"medium": "Memory"}}],
+    volumes=[
+        {"name": "work", "emptyDir": {"medium": "Memory"}},
+        {"name": "tools", "image": {"reference": "busybox", "pullPolicy": "Never"}},
+    ],
     initContainers=[
         container("first", "sh", "-c", "echo prepared >/site/index.html", **WORK),
-        container("side", "sh", "-c", "echo beside; sleep 1000", restartPolicy="Always"),
+        container(
+            "side",
+            "sh",
+            "-c",
+            "echo beside; sleep 1000",
+            restartPolicy="Always",
+            volumeMounts=TOOLS,
+        ),
     ],
     containers=[
         container(
@@ -131,6 +145,9 @@ async def test_a_kubelet_runs_its_pods(tmp_path: Path) -> None:
             assert await b.ask(8088) == "prepared"
             said = await kubelet.ask("run/default/web-h1/main?cmd=cat%20/site/index.html", "-XPOST")
             assert said == "prepared\n"
+            for path in ("/whole/bin/busybox", "/part/busybox"):
+                said = await kubelet.ask(f"run/default/web-h1/side?cmd=ls%20{path}", "-XPOST")
+                assert said == f"{path}\n"
             log = partial(kubelet.ask, "containerLogs/default/web-h1/side")
             await eventually(log, until=lambda said: said == "beside\n")
             await eventually(partial(kubelet.ask, "stats/summary"), until=knows_the_disk)

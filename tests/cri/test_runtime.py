@@ -272,6 +272,13 @@ async def test_disks_below_a_mount_are_read_only_if_asked(node: Node, recursive:
     assert [point.writable_below for point in read_create(made).mounts] == [not recursive]
 
 
+async def test_an_image_may_be_a_volume(node: Node) -> None:
+    mounts = [{"container_path": "/m", "image": {"image": "model"}, "image_sub_path": "weights"}]
+    _, made = node.made[await node.container(await node.pod(), mounts=mounts)]
+    (point,) = read_create(made).mounts
+    assert (point.kind.value, point.source, point.subpath) == ("image", "model", "weights")
+
+
 async def test_a_relative_mount_path_counts_from_the_root(node: Node) -> None:
     mounts = [{"host_path": "/a", "container_path": "data"}]
     _, made = node.made[await node.container(await node.pod(), mounts=mounts)]
