@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.standalone.records import BY_MOUNT, MountKind, MountPoint
-from swarmlet.api.convert.containers import command_text
+from swarmlet.agent.standalone.records import BY_MOUNT, ContainerRecord, MountKind, MountPoint
+from swarmlet.api.convert.containers import command_text, write_host_config
 from swarmlet.api.convert.create import discarded_of_host, read_create, read_exposed
+from swarmlet.api.convert.hostwording import with_empty_as_sent
 from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.fields.errors import SpecError
@@ -55,6 +56,15 @@ def test_two_slashes_at_the_beginning_of_a_path_are_one() -> None:
     for target in ("//", "//dev", "//proc/sys"):
         with pytest.raises(SpecError, match="belongs to the runtime"):
             validate_mount("mount", runtime.Mount(target=target, type="tmpfs"))
+
+
+def test_a_limit_of_an_update_is_shown_where_null_was_sent() -> None:
+    body, rates = {"Image": "busybox"}, [{"Path": "/dev/sda", "Rate": 1024}]
+    limits = read_limits(Fields({"BlkioDeviceReadBps": rates}))
+    config = dataclasses.replace(with_empty_as_sent(read_create(body), body), limits=limits)
+    record = ContainerRecord(id="a", name="a", created_at=0, config=config, image="", image_id="")
+    shown = write_host_config(record)
+    assert (shown["BlkioDeviceReadBps"], shown["BlkioDeviceWriteBps"]) == (rates, None)
 
 
 def test_a_command_is_shown_whole() -> None:

@@ -74,6 +74,28 @@ async def test_inspect_repeats_what_clients_compare_with_their_wish() -> None:
         assert (saved["Volumes"], "BARE" in (saved["Env"] or ())) == ({"/d": {}}, False)
 
 
+async def test_what_is_empty_is_null_or_a_list_as_its_client_sent_it() -> None:
+    names = "Dns", "Devices", "BlkioDeviceReadBps", "PortBindings", "CapAdd", "Binds"
+    async with box() as b:
+
+        async def shown(container: str) -> list[object]:
+            host = (await b.inspect(container))["HostConfig"]
+            return [host[name] for name in names]
+
+        body = {"Image": "busybox", "Cmd": ["true"], "HostConfig": {"capadd": [], "Devices": []}}
+        await b.host.api("POST", "/containers/create?name=library", json.dumps(body).encode())
+        assert await shown("library") == [None, [], None, None, [], None]
+        await b.swarmlet("create", "--name", "own", "busybox", "true")
+        # The command line of 0.1.0 does not say who it is.
+        await b.host.api("POST", "/v1.50/containers/create?name=old", json.dumps(body).encode())
+        assert await shown("own") == await shown("old") == [[], [], [], {}, None, None]
+        await b.docker("network", "create", "--config-only", "settings")
+        for network in ("host", "none", "settings"):
+            assert (await b.inspect(network))["IPAM"]["Config"] is None
+        await b.host.api("POST", "/images/create?fromSrc=-&repo=bare", tar_of(("a", b"")))
+        assert (await b.inspect("bare"))["Config"]["Env"] is None
+
+
 async def test_queries_are_taken_as_libraries_of_other_languages_write_them() -> None:
     async with box() as b:
         await b.docker("run", "-dt", "--name", "web", "busybox", "sh", "-c", "echo one; top -b")

@@ -204,6 +204,12 @@ class Request:
         return self.headers.get("user-agent", "").startswith("Docker-Client/")
 
     @property
+    def is_of_own_cli(self) -> bool:
+        """That of release 0.1.0 gives no name, and is known by its version of the API."""
+        name = self.headers.get("user-agent")
+        return name == "swarmlet" or (name is None and self.version == (1, 50))
+
+    @property
     def wants_upgrade(self) -> bool:
         return "upgrade" in self.headers
 

@@ -34,6 +34,7 @@ from swarmlet.api.containers.found import Found, all_containers, find_container,
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import write_host_config
 from swarmlet.api.convert.create import discarded_of_host, read_create, read_restart
+from swarmlet.api.convert.hostwording import with_empty_as_sent
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.machines import discarded_in_machine
 from swarmlet.api.convert.networkmodes import discarded_addresses
@@ -65,6 +66,8 @@ async def create_container(call: Call) -> Answer:
     query = call.request.query
     body = await call.request.body.json()
     config = with_tasks_found(call.node, await _read_config(call, body))
+    if not call.request.is_of_own_cli:  # whose containers look like those of `docker run`
+        config = with_empty_as_sent(config, body)
     platform, images = read_asked_platform(call), call.node.images
     # Docker looks for networks at the start. Our own clients want no container of a typing error.
     name, awaits = query.text("name"), not query.flag("strict")

@@ -335,7 +335,10 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
         "MaskedPaths": None if config.privileged else list(masked),
         "ReadonlyPaths": None if config.privileged else list(readonly),
     }
-    document |= {name: json.loads(text) for name, text in config.as_written.items()}
+    for name, text in config.as_written.items():
+        # What was empty may have entries by now: an update gives limits to block devices.
+        if (value := json.loads(text)) or not document.get(name):
+            document[name] = value
     return _in_order(document, HOST_ORDER)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.agent.standalone.records import ContainerConfig, PortRequest
@@ -23,6 +24,15 @@ MOUNT_OPTIONS = {
     "image": "Subpath",
     "tmpfs": "Options",
 }
+#: Without entries these are [] or {}, as Docker's command line sends them, and those null.
+USUALLY_EMPTY = (
+    *("Dns", "DnsOptions", "DnsSearch", "Devices", "Ulimits", "PortBindings", "BlkioWeightDevice"),
+    *("BlkioDeviceReadBps", "BlkioDeviceWriteBps", "BlkioDeviceReadIOps", "BlkioDeviceWriteIOps"),
+)
+USUALLY_NULL = (
+    *("Binds", "VolumesFrom", "CapAdd", "CapDrop", "ExtraHosts", "GroupAdd", "SecurityOpt"),
+    *("DeviceCgroupRules", "DeviceRequests"),
+)
 
 
 def host_wording(host: Fields, config: ContainerConfig) -> dict[str, str]:
@@ -36,6 +46,14 @@ def host_wording(host: Fields, config: ContainerConfig) -> dict[str, str]:
         "Mounts": _mounts(host, config),
     }
     return {name: json.dumps(value) for name, value in kept.items() if value}
+
+
+def with_empty_as_sent(config: ContainerConfig, body: Any) -> ContainerConfig:
+    """Docker gives back [] for [], and null for null or nothing; *config* was read from *body*."""
+    host = Fields(body).child("HostConfig") or Fields({})
+    kept = {name: "null" for name in USUALLY_EMPTY if host.take(name) is None}
+    kept |= {name: "[]" for name in USUALLY_NULL if host.take(name) == []}
+    return replace(config, as_written={**kept, **config.as_written})
 
 
 def write_bindings(ports: Iterable[PortRequest]) -> Bindings:

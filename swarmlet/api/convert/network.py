@@ -236,7 +236,7 @@ def write_status(document: Mapping[str, Any], held: Iterable[str]) -> dict[str, 
     """Count the addresses of the network that *document* shows; *held* are those given out."""
     given = {ip_interface(text).ip for text in held if text}
     subnets = {}
-    for config in document["IPAM"]["Config"]:
+    for config in document["IPAM"]["Config"] or ():
         subnet = ip_network(config["Subnet"])
         pool = ip_network(config.get("IPRange") or subnet)
         named = (config.get("Gateway"), *config.get("AuxiliaryAddresses", {}).values())

@@ -110,6 +110,8 @@ def write_config(config: NetworkConfig) -> dict[str, Any]:
     settings = Fields(json.loads(config.document))
     row = _write(config.name, config.id, "null", timestamp(config.created_at), [])
     kept = {name: value for name in SETTINGS if (value := settings.take(name))}
+    if (ipam := kept.get("IPAM")) and ipam.get("Config") == []:
+        ipam["Config"] = None
     return {**row, **kept, "ConfigOnly": True}
 
 
@@ -304,7 +306,7 @@ def _write(
         "Driver": driver,
         "EnableIPv4": True,
         "EnableIPv6": False,
-        "IPAM": {"Driver": "default", "Options": None, "Config": config},
+        "IPAM": {"Driver": "default", "Options": None, "Config": config or None},
         "Internal": False,
         "Attachable": False,
         "Ingress": False,
