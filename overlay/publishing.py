@@ -100,7 +100,7 @@ class PortRange:
             return False  # two services' tasks behind one port
         step = other.first - self.first
         return all(
-            b == replace(a, port=(a.port or 0) + step)
+            b.port == (a.port or 0) + step and (b.address, b.weight) == (a.address, a.weight)
             for a, b in zip(self.backends, other.backends, strict=True)
         )
 

@@ -115,11 +115,11 @@ def survivors(
     """
     moved: dict[NetworkId, set[IPAddress]] = {}
     # A new address may have been another endpoint's while no daemon ran.
-    old_macs, macs = _macs(old) if old else {}, _macs(new)
-    for (network, address), _ in old_macs.items() ^ macs.items():
+    old_macs = old.mac_of if old else {}
+    for (network, address), _ in old_macs.items() ^ new.mac_of.items():
         moved.setdefault(network, set()).add(address)
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
-    known, live, concerned = _known(new, macs), _live(new), subnets
+    known, live, concerned = new.addresses, _live(new), subnets
     left: frozenset[IPAddress] = frozenset()
     served, silent, changed = _open_virtual_ips(new), _silent(new) - live, None
     if old:
@@ -130,7 +130,7 @@ def survivors(
         served -= _open_virtual_ips(old) - {
             v.address for v in new.virtual_ips if v.network in joined
         }
-        changed = (_known(old, old_macs) - known) | left | served
+        changed = (old.addresses - known) | left | served
         changed |= silent - _silent(old)
         # What was refused at one stays so, though its address may be a task's next.
         changed |= {v.address for v in old.virtual_ips} - {v.address for v in new.virtual_ips}
@@ -202,24 +202,6 @@ def _ways_onward(topology: Topology) -> set[tuple[int, object]]:
 def _subnets(topology: Topology) -> frozenset[IPNetwork]:
     subnets = {subnet for network in topology.networks for subnet in network.subnets}
     return frozenset({topology.gateway, *subnets})
-
-
-def _macs(topology: Topology) -> dict[tuple[NetworkId, IPAddress], str]:
-    macs = {(e.network, e.address): e.mac for e in topology.endpoints}
-    for sandbox in topology.sandboxes:
-        for a in sandbox.attachments:
-            macs[a.network, a.address] = a.mac
-            if a.address_ipv6:
-                macs[a.network, a.address_ipv6] = a.mac
-    if topology.ingress:
-        network = topology.ingress.network
-        macs |= {(network, gateway.address): gateway.mac for gateway in topology.ingress.gateways}
-    return macs
-
-
-def _known(topology: Topology, macs: Iterable[tuple[NetworkId, IPAddress]]) -> frozenset[IPAddress]:
-    gateways = {sandbox.gateway.address for sandbox in topology.sandboxes if sandbox.gateway}
-    return frozenset({address for _, address in macs} | gateways)
 
 
 def _live(topology: Topology) -> frozenset[IPAddress]:

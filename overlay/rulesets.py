@@ -36,6 +36,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from itertools import product
 
 from overlay import clashes, internal, senders
@@ -69,6 +70,8 @@ NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
+#: Chains of published ports that are written once, and not again at each change of the host.
+PORT_CHAINS_KEPT = 2048
 
 
 def host_ruleset(
@@ -87,7 +90,7 @@ def host_ruleset(
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
     return (
         _REFUSE,
-        *(Chain(port.chain, port.rules) for port in ports if port.backends),
+        *(_port_chain(port) for port in ports if port.backends),
         Chain(
             "published",
             (
@@ -196,6 +199,17 @@ def host_ruleset(
             "type nat hook postrouting priority srcnat",
         ),
     )
+
+
+def _port_chain(port: PortRange) -> Chain:
+    """One with a map is not kept: it may be large, and each new backend outdates it."""
+    has_map = len(port.backends) > 1 or port.first != port.last
+    return Chain(port.chain, port.rules) if has_map else _kept_chain(port)
+
+
+@lru_cache(PORT_CHAINS_KEPT)
+def _kept_chain(port: PortRange) -> Chain:
+    return Chain(port.chain, port.rules)
 
 
 def host_ruleset_6(

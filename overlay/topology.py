@@ -521,6 +521,24 @@ class Topology:
         return table
 
     @cached_property
+    def mac_of(self) -> Mapping[tuple[NetworkId, IPAddress], str]:
+        """The MAC of every address that is known, by network and address."""
+        macs = {(e.network, e.address): e.mac for e in self.endpoints}
+        for a in (a for sandbox in self.sandboxes for a in sandbox.attachments):
+            macs[a.network, a.address] = a.mac
+            if a.address_ipv6:
+                macs[a.network, a.address_ipv6] = a.mac
+        if ingress := self.ingress:
+            macs |= {(ingress.network, one.address): one.mac for one in ingress.gateways}
+        return macs
+
+    @cached_property
+    def addresses(self) -> frozenset[IPAddress]:
+        """All that are known on networks, and those of sandboxes on the gateway's link."""
+        gateways = {sandbox.gateway.address for sandbox in self.sandboxes if sandbox.gateway}
+        return frozenset({address for _, address in self.mac_of} | gateways)
+
+    @cached_property
     def local_macs(self) -> frozenset[str]:
         """Those that this host and its sandboxes have on networks."""
         own = (self.own_ingress.mac,) if self.own_ingress else ()

@@ -26,7 +26,7 @@ from dataclasses import field
 from functools import cache, partial
 from ipaddress import IPv6Address, ip_network
 from operator import itemgetter
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import trio
 
@@ -64,9 +64,11 @@ EVERYWHERE = "::"
 _PKTINFO = struct.Struct("=16sI")
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Door:
-    """A port for clients of IPv6, who get to *target*. *address* may be a network."""
+class Door(NamedTuple):
+    """A port for clients of IPv6, who get to *target*. *address* may be a network.
+
+    A tuple, because all of them are sorted and looked up at each change.
+    """
 
     port: int
     protocol: str

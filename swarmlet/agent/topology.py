@@ -227,19 +227,17 @@ def _without_taken(
 
     That happens while their host is out of the swarm.
     """
-    own = {(str(a.network), str(a.address)) for s in local.sandboxes for a in s.attachments}
-    if not any(network in networks for network, _ in own):
+    if not any(a.network in networks for s in local.sandboxes for a in s.attachments):
         return local
-    owners: dict[tuple[str, str], set[str]] = {}
+    owners: dict[tuple[str, IPAddress], set[str]] = {}
     for endpoint in endpoints:
-        if (place := (endpoint.network, endpoint.address)) in own:
-            owners.setdefault(place, set()).add(endpoint.task)
+        owners.setdefault((endpoint.network, ip(endpoint.address)), set()).add(endpoint.task)
 
     def without(sandbox: LocalSandbox) -> LocalSandbox:
         kept = tuple(
             a
             for a in sandbox.attachments
-            if sandbox.id in owners.get((a.network, str(a.address)), (sandbox.id,))
+            if sandbox.id in owners.get((a.network, a.address), (sandbox.id,))
         )
         return sandbox if kept == sandbox.attachments else replace(sandbox, attachments=kept)
 
@@ -266,6 +264,9 @@ def _sandboxes(
             if a.network in known
         )
 
+    def by_hand(sandbox: LocalSandbox) -> Sandbox:
+        return local_sandbox(sandbox, attachments_of(sandbox), gateway, gateways[sandbox.id])
+
     for task in tasks:
         basis = task, gateway, gateways[task.id], [networks.get(e.network) for e in task.endpoints]
         make = partial(_sandbox, task, networks, gateway, gateways[task.id])
@@ -275,10 +276,9 @@ def _sandboxes(
             made = connected(made, more, gateway, gateways[task.id])
         yield made
     for sandbox in local.sandboxes:
-        place = gateways[sandbox.id]
-        attachments = attachments_of(sandbox)
-        make = partial(local_sandbox, sandbox, attachments, gateway, place)
-        yield drafts.make(sandbox.id, (sandbox, attachments, gateway, place), make)
+        on = [(a.network in known, networks.get(a.network)) for a in sandbox.attachments]
+        place = gateway, gateways[sandbox.id]
+        yield drafts.make(sandbox.id, (sandbox, on, place), partial(by_hand, sandbox))
 
 
 def _sandbox(

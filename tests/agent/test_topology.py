@@ -6,6 +6,7 @@ import dataclasses
 import ipaddress
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -452,6 +453,23 @@ def test_ipv6_leads_only_to_the_tasks_that_have_it(off: tuple[int, ...]) -> None
     assert named["tasks.web"] == left
     assert named["web"] == (["fd00:20::2"] if left else [])
     assert named["web.6.t6"] == ([] if off else ["fd00:20::6"])
+
+
+def test_a_containers_interfaces_are_worked_out_again_only_with_their_network(monkeypatch) -> None:
+    own = endpoint("mine", "a", 9, ready=True)
+    on = Attachment(network=OverlayId(SHOP), address=ipaddress.ip_address(own.address), mac=own.mac)
+    mine = LocalSandbox(id="mine", attachments=(on,), interface="gw0")
+    options: dict[str, Any] = {
+        "local": LocalTopology(sandboxes=(mine,)),
+        "gateways": {"t5": 2, mine.id: 3},
+    }
+    dual = Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00:20::/64")
+    drafts = Drafts()
+    for given in usual(), usual(dual), assignment(), usual():
+        assert built(given, **options, drafts=drafts) == built(given, **options)
+    monkeypatch.setattr("swarmlet.agent.topology.ipv6_of", asked := Mock(return_value=None))
+    built(usual(), **options, drafts=drafts)
+    asked.assert_not_called()
 
 
 def test_a_container_whose_address_a_task_has_got_meanwhile_is_off_that_network() -> None:

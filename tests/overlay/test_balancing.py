@@ -295,3 +295,15 @@ def test_what_a_program_of_the_host_serves_is_not_taken_from_it() -> None:
     assert chains["input"].index(kept[1]) < next(
         n for n, rule in enumerate(chains["input"]) if "goto refuse" in rule
     )
+
+
+def test_one_port_more_leaves_the_chains_of_the_others_alone() -> None:
+    def chain_of_first(*numbers: int) -> Chain:
+        own = cluster().sandboxes[0].id
+        ports = (
+            HostPort(protocol=Protocol.TCP, port=n, sandbox=own, target_port=80) for n in numbers
+        )
+        chains = host_ruleset(replace(cluster(), host_ports=tuple(ports)), Naming("swl"), 1450)
+        return next(chain for chain in chains if chain.name == f"tcp-{numbers[0]}")
+
+    assert chain_of_first(8080) is chain_of_first(8080, 8081)

@@ -182,3 +182,12 @@ def test_only_flows_at_the_hosts_own_port_end_when_that_is_published(flow, is_as
     keep = Survivors(nothing, nothing, nothing, nothing, opened=frozenset({53}))
     usual = {"sender": IPv4Address("192.0.2.1"), "port": 40_000, "answer_port": 40_001}
     assert keep.is_astray(Datagrams(**usual | flow)) is is_astray
+
+
+def test_each_further_step_of_forgetting_has_the_addresses_of_the_first() -> None:
+    topology = with_backends(HERE, SECOND)
+    first = survivors(None, topology)
+    assert first is not None
+    further = survivors(topology, topology, [first])
+    assert further is not None
+    assert further.known is first.known
