@@ -30,7 +30,7 @@ class SwarmNetworks:
         if not self._is_in_swarm():
             raise NoSuch("network", reference)
         path = f"/networks/{quote(reference, safe='')}"
-        found = await self._ask(reference, "GET", path, query={"scope": "swarm"})
+        found = await self._ask(reference, "GET", path, query={"scope": "swarm", "brief": "1"})
         if not found["Attachable"]:
             raise Refused(
                 f"network {found['Name']} not manually attachable: only tasks of services can join "

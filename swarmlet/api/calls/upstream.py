@@ -191,7 +191,7 @@ async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tupl
     upstream = Upstream(stream)
     try:
         head = await upstream.request("GET", target)
-        text = b""
+        text = bytearray()
         while chunk := await upstream.receive():
             text += chunk
             if len(text) > bytes_max:
@@ -199,7 +199,7 @@ async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tupl
     finally:
         await upstream.aclose()
     try:
-        return head.status, parse_json(text)
+        return head.status, parse_json(bytes(text))
     except ValueError as exc:
         raise Broken(f"not JSON: {exc}") from exc
 

@@ -77,6 +77,8 @@ async def inspect_network(call: Call) -> Answer:
     known = (n for n in _networks(view) if call.params["id"] in (n.id, n.spec.name))
     network = next(known, None) or find_network(view.state, call.params["id"])
     document = _write(network, view) | error_of(network, view)
+    if call.request.query.flag("brief"):  # asked for each new container: nothing of the others
+        return json_response(document)
     with suppress(ValueError, IndexError):  # a damaged record is shown, with its error
         held = Allocator(view.state, Random()).in_use(network) if network.subnet else ()
         document |= write_status(document, held)

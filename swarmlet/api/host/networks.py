@@ -27,6 +27,7 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     gathered,
     json_response,
+    with_warning,
 )
 from swarmlet.api.calls.filters import (
     Filters,
@@ -68,7 +69,9 @@ FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 VALUES = {"type": "builtin|custom"}
 #: The leader's time to send its networks; the list is also useful without them.
 LEADER_SECONDS = 5.0
-LEADER_BYTES_MAX = 16 << 20
+#: Each network may have hundreds of KB of labels.
+LEADER_BYTES_MAX = 256 << 20
+LEFT_OUT = "the swarm's networks are left out: the leader's list of them did not arrive"
 
 
 async def list_networks(call: Call) -> Answer:
@@ -80,13 +83,14 @@ async def list_networks(call: Call) -> Answer:
     check_values(filters, VALUES)
     await _look_around(call.node)
     rows = [row for row in _local_rows(call.node) if _row_matches(row, filters, call.node)]
-    if call.node.status.state is LocalState.ACTIVE:
-        rows += await _rows_of_cluster(call)
+    of_cluster = await _rows_of_cluster(call) if call.node.status.state is LocalState.ACTIVE else []
+    rows += of_cluster or ()
     # Matched here for both halves: no worker's pattern may keep the leader busy.
     rows = with_pattern(filters, "name", rows, lambda row: (row["Name"],))
     rows = with_pattern(filters, "id", rows, lambda row: (row["Id"],))
     rows.sort(key=lambda row: str(row["Name"]))
-    return json_response(rows)
+    answer = json_response(rows)
+    return with_warning(answer, LEFT_OUT) if of_cluster is None else answer
 
 
 async def _look_around(node: LocalNode) -> None:
@@ -96,8 +100,8 @@ async def _look_around(node: LocalNode) -> None:
         node.control.see_own_host(host)
 
 
-async def _rows_of_cluster(call: Call) -> list[dict[str, Any]]:
-    """The swarm's networks; none when no leader can be asked just now."""
+async def _rows_of_cluster(call: Call) -> list[dict[str, Any]] | None:
+    """The swarm's networks; None when no leader can be asked just now."""
     node = call.node
     if node.control is not None:
         from swarmlet.api.cluster import networks as swarm
@@ -110,7 +114,7 @@ async def _rows_of_cluster(call: Call) -> list[dict[str, Any]]:
     status, document = await look_at_leader(
         node, f"/networks?{query}", seconds=LEADER_SECONDS, bytes_max=LEADER_BYTES_MAX
     )
-    return document if status == 200 and isinstance(document, list) else []
+    return document if status == 200 and isinstance(document, list) else None
 
 
 def _built_in(node: LocalNode, name: str) -> dict[str, Any]:
@@ -154,6 +158,8 @@ async def inspect_network(call: Call) -> Answer:
     from swarmlet.api.cluster import networks as swarm
 
     answer = await answer_as(call, Right.READ, swarm.inspect_network)
+    if call.request.query.flag("brief"):
+        return answer
     tasks = [task for task in call.node.task_containers().values() if task.config.attachments]
     here = [c.record.config.attachments for c in call.node.standalone.containers.values()]
     others = any(attachment.swarm for attachments in here for attachment in attachments)
@@ -242,7 +248,7 @@ async def create_network(call: Call) -> Answer:
 
         return await answer_as(call, Right.MANAGE, swarm.CREATE)
     if call.node.status.state is LocalState.ACTIVE:
-        _refuse_taken(asked.name, await _rows_of_cluster(call))
+        _refuse_taken(asked.name, await _rows_of_cluster(call) or ())
     network = await call.node.standalone.networks.create(
         asked.name,
         ipv4=asked.ipv4,
@@ -318,7 +324,7 @@ async def disconnect_network(call: Call) -> Answer:
         await _disconnect(call.node, found, network)
     except NoSuch as exc:
         # Of the swarm's networks the host knows only those that the container is on.
-        if exc.kind == "network" and _is_among(network, await _rows_of_cluster(call)):
+        if exc.kind == "network" and _is_among(network, await _rows_of_cluster(call) or ()):
             raise not_connected(found.name, network, is_up=found.is_up) from None
         raise
     return Response(200)

@@ -1,0 +1,48 @@
+"""What a node asks the leader about the swarm's networks."""
+
+from __future__ import annotations
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.api.calls.exchange import json_response
+from swarmlet.api.cluster import networks as swarm
+from swarmlet.api.host import networks
+from swarmlet.daemon.overlays import SwarmNetworks
+from tests.api.fake import H1, H3
+from tests.api.serving import Api
+from tests.standalone.test_networks import record
+
+
+async def test_a_long_list_of_the_leader_is_not_left_out(api: Api, monkeypatch) -> None:
+    rows = [{"Name": f"n{n}", "Id": str(n), "Labels": {"a": "x" * (1 << 18)}} for n in range(65)]
+    monkeypatch.setattr(swarm, "list_networks", AsyncMock(return_value=json_response(rows)))
+    monkeypatch.setattr(networks, "LEADER_SECONDS", float("inf"))
+    reply = await api.call("GET", '/networks?filters={"name":["n64"]}', node=H3)
+    assert [row["Name"] for row in reply.json] == ["n64"]
+    assert "warning" not in reply.headers
+
+
+async def test_a_list_without_the_swarms_networks_says_so(api: Api) -> None:
+    api.fake.unreachable.add(H1)
+    reply = await api.call("GET", "/networks", node=H3)
+    assert [row["Name"] for row in reply.json] == ["bridge", "host", "none"]
+    assert "networks are left out" in reply.headers["warning"]
+
+
+@pytest.mark.parametrize("node", [H1, H3])
+async def test_finding_a_network_describes_none_of_its_members(api: Api, monkeypatch, node) -> None:
+    body = {"Name": "shop", "Driver": "overlay", "Attachable": True}
+    await api.call("POST", "/networks/create", body)
+    asking = SwarmNetworks(lambda: api.fake.router(node).respond, lambda: True)
+    shop = await asking.find_network("shop")
+    engine = api.fake.nodes[node].standalone
+    member = engine.new(record(shop), Stage.RESTING)
+    engine.table[member.id] = member
+    describe = Mock(return_value={})
+    monkeypatch.setattr(networks, "connected_containers", describe)
+    monkeypatch.setattr(swarm, "write_status", describe)
+    assert await asking.find_network("shop") == shop
+    describe.assert_not_called()
