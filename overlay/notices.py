@@ -53,6 +53,10 @@ NFT_MSG_NEWTABLE, NFT_MSG_DELTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE = 0, 2, 3,
 DELETIONS = (2, 5, 8, 11, 14)
 TABLE, RULE_CHAIN, CHAIN_NAME = 1, 2, 3
 
+#: Read from a socket at a time, so that a flood of changes does not hold the event loop.
+#: More than its buffer holds by default.
+DATAGRAMS_MAX = 1024
+
 _HEADER = struct.Struct("=IHHII")
 
 
@@ -101,7 +105,7 @@ class Notices:
                 nursery.start_soon(wait_for, sock)
 
     def read(self) -> Told:
-        """Read all that was told, and return what of ours was changed."""
+        """Return what of ours was changed. Of a flood, the rest is left for the next call."""
         rules = others = False
         for sock in self._sockets:
             for kind, body in _messages(sock):
@@ -178,7 +182,7 @@ def _subscribed(protocol: int, groups: int) -> socket.socket:
 
 def _messages(sock: socket.socket) -> Iterator[tuple[int, bytes]]:
     """What *sock* was told: kinds and bodies; -1 where something was lost."""
-    while True:
+    for _ in range(DATAGRAMS_MAX):
         try:
             data = sock.recv(RECEIVE_BYTES)
         except BlockingIOError:

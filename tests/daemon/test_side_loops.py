@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from operator import attrgetter
@@ -14,6 +15,7 @@ from trio.testing import MockClock
 
 from overlay import Reconciler, notices
 from overlay.naming import Naming
+from overlay.netlink import PROTOCOL
 from overlay.reconciler import NOTICES_AGAIN_SECONDS
 from swarmlet.agent import copies, sixports
 from swarmlet.agent.agent import Agent
@@ -196,6 +198,20 @@ async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
     with notices.Notices(Naming()) as told:
         assert told.read().others
     assert tracebacks(caplog) == 1
+
+
+def test_a_flood_of_notices_is_read_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    def route_removed(protocol: int) -> bytes:
+        return struct.pack("=IH15xB6x", 28, notices.RTM_DELROUTE, protocol)
+
+    flood = [route_removed(0)] * notices.DATAGRAMS_MAX
+    routes = Mock(recv=Mock(side_effect=[*flood, route_removed(PROTOCOL), BlockingIOError]))
+    rules = Mock(recv=Mock(side_effect=BlockingIOError))
+    monkeypatch.setattr(notices, "_subscribed", Mock(side_effect=map(nullcontext, (routes, rules))))
+    monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
+    monkeypatch.setattr(notices, "read_links", lambda *_: {})
+    with notices.Notices(Naming()) as told:
+        assert [told.read().others, told.read().others] == [False, True]
 
 
 @pytest.mark.parametrize("failure", [OSError, ValueError])
