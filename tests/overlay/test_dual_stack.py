@@ -191,14 +191,20 @@ async def test_a_route_gets_no_more_mtu_than_the_kernel_keeps(tmp_path: Path) ->
             assert "mtu 65520" in run_in(host.sandbox("one"), "ip", "route", "show", "default")
 
 
+def join_world(lab: Lab, host: Host) -> tuple[IPv6Address, IPv6Address]:
+    """Give *host* and the client outside addresses of IPv6, and return them."""
+    own, client = WORLD[1], WORLD[2]
+    for namespace, card, address in (host.namespace, "eth1", own), (lab.client, "eth0", client):
+        conf = f"net.ipv6.conf.{card}"
+        run_in(namespace, "sysctl", "-qw", f"{conf}.disable_ipv6=0", f"{conf}.accept_ra=1")
+        run_in(namespace, "ip", "address", "add", f"{address}/64", "dev", card, "nodad")
+    return own, client
+
+
 async def test_tasks_go_out_by_ipv6_under_the_address_of_their_host(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=2) as lab:
         host = lab.hosts[0]
-        own, client = WORLD[1], WORLD[2]
-        for namespace, card, address in (host.namespace, "eth1", own), (lab.client, "eth0", client):
-            conf = f"net.ipv6.conf.{card}"
-            run_in(namespace, "sysctl", "-qw", f"{conf}.disable_ipv6=0", f"{conf}.accept_ra=1")
-            run_in(namespace, "ip", "address", "add", f"{address}/64", "dev", card, "nodad")
+        own, client = join_world(lab, host)
         topology = wanted(lab, host)
         listening = host.namespace, "sysctl", "-n", "net.ipv6.conf.eth1.accept_ra"
         async with reconciling(host):

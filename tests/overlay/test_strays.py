@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import struct
+from functools import partial
 
 import pytest
 
@@ -11,7 +12,8 @@ from overlay.conntrack import CT_DELETE, CT_GET
 from overlay.netns import run_in_netns
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes
 from overlay.topology import Protocol, PublishedPort, VirtualIp
-from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, run_in, socket_in
+from tests.overlay import test_dual_stack as dual
+from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, laboratory, reconciling, run_in, socket_in
 from tests.overlay.shop import SHOP, VIP, WEB, place, wanted
 
 pytestmark = pytest.mark.level4
@@ -99,23 +101,38 @@ async def test_a_timeout_that_somebody_has_chosen_stays(cluster):
         assert run_in(namespace, "sysctl", "-n", name) == "10\n"
 
 
-async def test_the_end_of_a_forgotten_connection_does_not_leave_under_an_inner_address(cluster):
-    task, outside, address = place(cluster, WEB[0]), cluster.client, (str(OUTSIDE[100]), 90)
+def first_sender_after_forgetting(host, task, outside, address):
+    """*task* ends a connection that *host* has forgotten, and begins another."""
+    made = partial(socket_in, family=socket.AF_INET if address.version == 4 else socket.AF_INET6)
+    target = str(address), TARGET_PORT
     with (
-        socket_in(outside, socket.SOCK_STREAM) as server,
-        socket_in(task, socket.SOCK_STREAM) as client,
-        socket_in(task, socket.SOCK_STREAM) as later,
+        made(outside, socket.SOCK_STREAM) as server,
+        made(task, socket.SOCK_STREAM) as client,
+        made(task, socket.SOCK_STREAM) as later,
     ):
-        server.bind(address)
+        server.bind(target)
         server.listen()
-        client.connect(address)
-        with run_in_netns(cluster.hosts[0].namespace, lambda: NetlinkSocket(NETFILTER)) as sock:
+        client.connect(target)
+        with run_in_netns(host.namespace, lambda: NetlinkSocket(NETFILTER)) as sock:
             sock.request(Message(CT_DELETE, 0, bytes(4)))
-        run_in(
-            outside, "sysctl", "-w", *(f"net.ipv4.conf.{n}.rp_filter=0" for n in ("all", "eth0"))
-        )
-        with socket_in(outside, socket.SOCK_RAW, socket.IPPROTO_TCP) as capture:
+        with made(outside, socket.SOCK_RAW, socket.IPPROTO_TCP) as capture:
             capture.settimeout(PATIENCE)
             client.close()
-            later.connect(address)
-            assert capture.recvfrom(100)[1][0] == str(OUTSIDE[1])
+            later.connect(target)
+            return capture.recvfrom(100)[1][0]
+
+
+async def test_the_end_of_a_forgotten_connection_does_not_leave_under_an_inner_address(cluster):
+    host, task, outside = cluster.hosts[0], place(cluster, WEB[0]), cluster.client
+    run_in(outside, "sysctl", "-w", *(f"net.ipv4.conf.{n}.rp_filter=0" for n in ("all", "eth0")))
+    assert first_sender_after_forgetting(host, task, outside, OUTSIDE[100]) == str(OUTSIDE[1])
+
+
+async def test_the_end_of_a_forgotten_connection_of_ipv6_does_not_either(tmp_path):
+    with laboratory(tmp_path, hosts=2) as lab:
+        host = lab.hosts[0]
+        own, client = dual.join_world(lab, host)
+        async with reconciling(host):
+            await host.reconciler.converge(dual.wanted(lab, host))
+            task = host.sandbox("one")
+            assert first_sender_after_forgetting(host, task, lab.client, client) == str(own)
