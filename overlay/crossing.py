@@ -17,7 +17,7 @@ def chains(topology: Topology, sandbox: Sandbox) -> tuple[Chain, ...]:
     ports: list[Attachment | GatewayPort] = [a for a in sandbox.attachments if a.network != ingress]
     if sandbox.gateway and sandbox.gateway.meets:
         ports.append(sandbox.gateway)
-    if len(ports) < 2 or sandbox.manages_itself:
+    if len(ports) < 2 or sandbox.forwards:
         return ()
     rules = tuple(
         f'iifname "{port.interface}" drop'

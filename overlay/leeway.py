@@ -57,7 +57,8 @@ class Leeway:
         if not once:
             return topology
         marked = (
-            replace(s, manages_itself=True) if s.id in once else s for s in topology.sandboxes
+            replace(s, manages_itself=True, forwards=True) if s.id in once else s
+            for s in topology.sandboxes
         )
         return replace(topology, sandboxes=tuple(marked))
 

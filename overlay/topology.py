@@ -236,6 +236,7 @@ class Sandbox:
     second; 0: no limit. *name_servers* are asked, from within it, for names that are not ours;
     without any the host's own are, from the host. *aliases* are names that it alone has for others.
     In one that *manages_itself* programs may change addresses and routes (leeway.py).
+    One that *forwards* is a router between its networks (crossing.py).
     A *privileged* one may be a node of Kubernetes, which looks for the resolver at its gateway.
     *service* is that of its task, if it has one (virtual.py).
     """
@@ -248,6 +249,7 @@ class Sandbox:
     name_servers: tuple[IPAddress, ...] = ()
     aliases: tuple[Alias, ...] = ()
     manages_itself: bool = False
+    forwards: bool = False
     privileged: bool = False
     service: str = ""
 

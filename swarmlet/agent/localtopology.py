@@ -44,6 +44,7 @@ class LocalSandbox:
     aliases: tuple[Alias, ...] = ()  # what it alone calls others
     name_servers: tuple[IPAddress, ...] = ()
     manages_itself: bool = False
+    forwards: bool = False
     privileged: bool = False
     takes_ipv6: bool = True
 
@@ -122,6 +123,7 @@ def local_sandbox(
         name_servers=sandbox.name_servers,
         aliases=sandbox.aliases,
         manages_itself=sandbox.manages_itself,
+        forwards=sandbox.forwards,
         privileged=sandbox.privileged,
     )
 

@@ -23,11 +23,22 @@ class Rights(Protocol):
 
 
 def manages_network(container: Rights) -> bool:
+    return is_router(container) or any(name.startswith(HEALED) for name in _sysctls(container))
+
+
+def is_router(container: Rights) -> bool:
+    """Whether it may forward between its networks.
+
+    The switch of IPv6 counts for IPv4, too: with Docker a router of both needs no other.
+    """
     added = {name.upper().removeprefix("CAP_") for name in container.capabilities_add}
-    sysctls = {name.replace("/", "."): value for name, value in container.sysctls.items()}
+    switched_on = (name for name, value in _sysctls(container).items() if value != "0")
     return (
         container.privileged
         or not added.isdisjoint(("NET_ADMIN", "ALL"))
-        or any(name.startswith(HEALED) for name in sysctls)
-        or sysctls.get("net.ipv4.ip_forward", "0") != "0"
+        or any(name.endswith((".ip_forward", ".forwarding")) for name in switched_on)
     )
+
+
+def _sysctls(container: Rights) -> dict[str, str]:
+    return {name.replace("/", "."): value for name, value in container.sysctls.items()}

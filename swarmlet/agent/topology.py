@@ -49,7 +49,7 @@ from swarmlet.agent.localtopology import (
     connected,
     local_sandbox,
 )
-from swarmlet.agent.netadmin import manages_network
+from swarmlet.agent.netadmin import is_router, manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
     NodeId,
@@ -325,6 +325,7 @@ def _sandbox(
         bytes_out=limits.network_out // 8,
         name_servers=tuple(map(ip, task.template.container.dns_servers)),
         manages_itself=any(map(manages_network, task.template.containers)),
+        forwards=any(map(is_router, task.template.containers)),
         service=task.service,
     )
 

@@ -22,13 +22,14 @@ pytestmark = pytest.mark.level4
 STRICT = "arp_ignore=2", "arp_announce=2", "arp_filter=1", "src_valid_mark=1"
 
 
-@pytest.mark.parametrize("role", ["server", "router", "router by its interface"])
+@pytest.mark.parametrize("role", ["server", "tuned server", "router", "router by its interface"])
 async def test_only_a_router_leads_from_one_network_into_another(tmp_path: Path, role: str) -> None:
     (front,), (back,) = box("web", YARD, 2).attachments, box("web", SHED, 2).attachments
     if role == "router by its interface":
         front = replace(front, settings=(("ipv4/conf", "forwarding", "1"),))
     both = front, replace(back, interface="eth1")
-    web = replace(box("web", YARD, 2), attachments=both, manages_itself=role == "router")
+    web = replace(box("web", YARD, 2), attachments=both, forwards=role == "router")
+    web = replace(web, manages_itself=role in ("router", "tuned server"))
     source, target = str(SHED.subnet[9]), str(SHED.subnet[3])
     with laboratory(tmp_path, hosts=1) as own:
         (host,) = own.hosts
@@ -46,9 +47,9 @@ async def test_only_a_router_leads_from_one_network_into_another(tmp_path: Path,
                     source=source,
                     target=target,
                 )
-                if role == "server":
+                if "server" in role:
                     send_udp(host.sandbox("web"), target, b"its own")
-                assert await listener.first() == (b"its own" if role == "server" else b"forged")
+                assert await listener.first() == (b"its own" if "server" in role else b"forged")
 
 
 def make_strict(*namespaces: Path, settings: tuple[str, ...] = STRICT) -> None:

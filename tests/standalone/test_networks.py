@@ -61,6 +61,17 @@ def test_only_a_privileged_container_is_taken_for_a_node(privileged: bool) -> No
     assert local_sandbox(local, (), ip_network("172.31.192.0/20"), 2).privileged == privileged
 
 
+@pytest.mark.parametrize("has_side_car", [False, True])
+@pytest.mark.parametrize("setting", ["rp_filter", "forwarding"])
+def test_which_containers_are_routers(setting: str, has_side_car: bool) -> None:
+    asked = record(Attachment(network=DEFAULT_NETWORK))
+    config = replace(asked.config, sysctls={f"net.ipv4.conf.all.{setting}": "1"})
+    managed = {asked.id} if has_side_car else set()
+    (local,) = nets.topology_of([replace(asked, config=config)], {}, None, managed).sandboxes
+    sandbox = local_sandbox(local, (), ip_network("172.31.192.0/20"), 2)
+    assert sandbox.forwards == (has_side_car or setting == "forwarding")
+
+
 def test_interfaces_are_called_as_their_networks_say() -> None:
     lan = replace(YARD, id="b" * 64, name="lan", options={nets.PREFIX_OPTION: "lan"})
     named = Attachment(network=DEFAULT_NETWORK, options={NAME_OPTION: "eth0"})

@@ -32,7 +32,7 @@ from overlay.topology import (
 from overlay.topology import Attachment as Interface
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
-from swarmlet.agent.netadmin import manages_network
+from swarmlet.agent.netadmin import is_router, manages_network
 from swarmlet.agent.standalone import routing
 from swarmlet.agent.standalone.errors import Conflict, Invalid, Taken
 from swarmlet.agent.standalone.ports import host_ports, openings_of
@@ -256,6 +256,7 @@ def _sandbox(
         aliases=tuple(_aliases(attached)),
         name_servers=tuple(map(ipaddress.ip_address, record.config.dns)),
         manages_itself=is_managed or manages_network(record.config),
+        forwards=is_managed or is_router(record.config),
         privileged=record.config.privileged,
         takes_ipv6=takes_ipv6([record.config.sysctls], {}),
     )
