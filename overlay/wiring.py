@@ -40,6 +40,7 @@ def bridge_in(namespace: str, mtu_bytes: int) -> Iterator[Resource]:
     yield Namespace(namespace)
     # IP rules must not apply to bridged frames, and a bridge needs no address.
     yield Sysctl(namespace, "bridge/bridge-nf-call-iptables", "0")
+    yield Sysctl(namespace, "bridge/bridge-nf-call-ip6tables", "0")
     yield Sysctl(namespace, "ipv6/conf/all/disable_ipv6", "1")
     yield Sysctl(namespace, "ipv6/conf/default/disable_ipv6", "1")
     yield Bridge(namespace, naming.BRIDGE)

@@ -52,6 +52,12 @@ async def test_only_a_router_leads_from_one_network_into_another(tmp_path: Path,
                 assert await listener.first() == (b"its own" if "server" in role else b"forged")
 
 
+@pytest.mark.skipif(not Path("/proc/sys/net/bridge").exists(), reason="needs br_netfilter")
+async def test_bridged_frames_meet_no_rules_of_ip(cluster: Lab) -> None:
+    names = [f"net.bridge.bridge-nf-call-{tables}" for tables in ("iptables", "ip6tables")]
+    assert run_in(cluster.hosts[0].sandbox("gateway@"), "sysctl", "-n", *names) == "0\n0\n"
+
+
 def make_strict(*namespaces: Path, settings: tuple[str, ...] = STRICT) -> None:
     for namespace in namespaces:
         run_in(namespace, "sysctl", "-qw", *(f"net.ipv4.conf.all.{one}" for one in settings))
