@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.lab import Host
+from tests.lab import Host, eventually
 from tests.swarm.cluster import swarm
+from tests.swarm.netmodel import ipv6_of
+from tests.swarm.test_sequences import GIVE_IPV6
 
 PACKAGES = Path(__file__).parents[2] / "build/firewalls"
 
@@ -43,7 +46,9 @@ async def finding(host: Host) -> dict[str, str]:
 async def test_a_swarm_behind_ufw_and_firewalld() -> None:
     async with swarm(1, 1) as s:
         with_ufw, with_firewalld = s.hosts
+        await s.lab.client("sh", "-ec", GIVE_IPV6.format(link="br0", address=ipv6_of("h254")))
         for host in s.hosts:
+            await host.run("sh", "-ec", GIVE_IPV6.format(link="eth0", address=ipv6_of(host.name)))
             await host.run("sh", "-c", INSTALL)
         await typed(with_ufw, "ufw --force enable")
         await typed(with_firewalld, f"echo '{BUS}' > /run/bus.conf")
@@ -70,6 +75,9 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
         async def all_arrives() -> None:
             for host, other, task in zip(s.hosts, reversed(s.hosts), tasks, strict=True):
                 await s.ask_until(host, names)
+                url = f"http://[{ipv6_of(host.name)}]:8080/"
+                ask = partial(s.lab.client, "curl", "-sm3", url, check=False)
+                await eventually(ask, until=lambda done: done.stdout.strip() in names)
                 # By name inside the network, and out of the host to a port of the other one.
                 for target in ("web", f"{other.address}:8080"):
                     await host.run("docker", "exec", task, "wget", "-qO-", f"http://{target}/")

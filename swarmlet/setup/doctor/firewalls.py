@@ -14,6 +14,9 @@ from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
 WHY = "nodes must reach each other, containers the outside, and clients the published ports"
 #: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
 WIREGUARD_PORTS = 3
+#: Clients of IPv6 are redirected to ports that the kernel chooses (agent/sixports.py), which no
+#: command of ufw can name. firewalld has such a rule by itself.
+UFW_REDIRECTED = "-A ufw6-before-input -m conntrack --ctstate DNAT -j ACCEPT"
 
 
 def firewall(group: str, port: int, data_path_port: int) -> Finding:
@@ -52,7 +55,8 @@ def opening(name: str, port: int, data_path_port: int) -> str:
     if name == "ufw":
         rules = [f"allow {port}", f"allow {data_path_port}/udp", f"allow {first}:{last}/udp"]
         rules += [f"route allow {way} on swl-+" for way in ("in", "out")]
-        return " && ".join(f"ufw {rule}" for rule in rules)
+        edit = f"sed -i '/^# End required lines/a {UFW_REDIRECTED}' /etc/ufw/before6.rules"
+        return " && ".join((*(f"ufw {rule}" for rule in rules), edit, "ufw reload"))
     if name == "firewalld":
         ports = f"{port}/tcp", f"{port}-{last}/udp", f"{data_path_port}/udp"
         added = " ".join(f"--add-port={one}" for one in ports)
