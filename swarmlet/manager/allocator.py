@@ -46,7 +46,7 @@ from swarmlet.model import (
     VirtualAddress,
 )
 from swarmlet.model.specs import Subnet
-from swarmlet.model.subnets import IPNetwork, free_subnet, hides, ipv6_beside, usual_gateway
+from swarmlet.model.subnets import IPNetwork, hides, ipv6_beside, roomy_subnet, usual_gateway
 from swarmlet.numerals import is_number
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
@@ -154,7 +154,7 @@ class Allocator:
         address, subnets = asked.address, [parse_subnet(one.subnet) for one in network.subnets]
         if address:
             parsed = ipaddress.ip_address(address)
-            if not any(parsed in subnet and parsed not in _ends(subnet) for subnet in subnets):
+            if not any(parsed in subnet for subnet in subnets):
                 known = " or ".join(map(str, subnets))
                 raise SpecError("IPv4Address", f"{address} is not in {known}: give one that is")
             name = network.spec.name
@@ -359,10 +359,10 @@ class Allocator:
         pools = cluster.spec.pools
         if pools == ClusterSpec().pools:
             pools += SPARE_POOLS  # a VPN may lead to all of the usual one
-        bits = cluster.spec.subnet_bits - (INGRESS_BITS if spec.ingress else 0)
+        bits, more = cluster.spec.subnet_bits, INGRESS_BITS if spec.ingress else 0
         everything = [*(subnet for subnet, _ in taken), *(one.subnet for one in used)]
         for pool in map(ipaddress.ip_network, pools):
-            subnet = free_subnet(pool, bits, everything)
+            subnet = roomy_subnet(pool, bits, more, everything)
             if subnet is not None:
                 return str(subnet), str(subnet[1])
         raise Exhausted(

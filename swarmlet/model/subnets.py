@@ -34,6 +34,14 @@ def free_subnet(pool: IPNetwork, length: int, taken: Iterable[IPNetwork]) -> IPN
     return type(pool)((start, length)) if start <= end else None
 
 
+def roomy_subnet(
+    pool: IPNetwork, length: int, more_bits: int, taken: Collection[IPNetwork]
+) -> IPNetwork | None:
+    """As free_subnet(), but up to *more_bits* larger if that fits in a quarter of *pool*."""
+    larger = range(max(length - more_bits, pool.prefixlen + 2), length)
+    return next(filter(None, (free_subnet(pool, one, taken) for one in (*larger, length))), None)
+
+
 def ends_of(subnet: IPNetwork) -> set[IPv4Address | IPv6Address]:
     """Return the addresses that nobody can have: the subnet's own, and broadcast.
 

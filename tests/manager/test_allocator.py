@@ -209,6 +209,27 @@ def test_pools_that_are_used_up_say_what_to_do() -> None:
         Allocator(world.state, world.rng).subnet(NetworkSpec(name="two"), world.state.cluster)
 
 
+@pytest.mark.parametrize(
+    ("length", "before", "ingress"),
+    [
+        (16, 1, "10.1.16.0/20"),
+        (20, 0, "10.1.0.0/22"),
+        (20, 1, "10.1.4.0/22"),
+        (20, 15, "10.1.15.0/24"),
+        (23, 0, "10.1.0.0/24"),
+        (24, 0, "10.1.0.0/24"),
+    ],
+)
+def test_the_ingress_network_shares_a_small_pool(length: int, before: int, ingress: str) -> None:
+    world = World(1)
+    assert world.state.cluster
+    spec = dataclasses.replace(world.state.cluster.spec, pools=(f"10.1.0.0/{length}",))
+    world.write(dataclasses.replace(world.state.cluster, spec=spec))
+    for number in range(before):
+        world.add_network(f"net{number}")
+    assert world.add_network("ingress", ingress=True).subnet == ingress
+
+
 def test_the_ingress_network_has_room_for_many_nodes() -> None:
     """Docker's has 253 addresses: one more node, and that one answers no published port."""
     world = World(300)

@@ -104,6 +104,13 @@ def with_both_families() -> tuple[World, Network]:
     return world, world.state.networks[shop.id]
 
 
+@pytest.mark.parametrize("address", ["10.5.0.0", "10.5.0.255"])
+def test_the_ends_of_a_subnet_are_taken(address: str) -> None:
+    world, shop = with_both_families()
+    with pytest.raises(SpecError, match="is taken"):
+        join(world, shop, DB, "n1", address=address)
+
+
 def test_a_chosen_address_of_ipv6_is_nobody_elses() -> None:
     world, shop = with_both_families()
     join(world, shop, DB, "n1", address="10.5.0.10", ipv6="fd00::10")
