@@ -5,7 +5,7 @@ A firewall of the host may let less through: its rules are its own.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Set
+from collections.abc import Container, Iterable, Iterator, Mapping, Set
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from itertools import groupby
@@ -15,7 +15,7 @@ import trio
 
 from overlay.publishing import runs, span
 from overlay.sockets import read_listeners
-from overlay.topology import IPAddress, Listener, Protocol
+from overlay.topology import Listener, Protocol
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.surroundings import programs_of, serves
@@ -58,7 +58,9 @@ class _Published:
 
 async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list[Exposed]:
     records = list(records)
-    published = {*_of_services(host), *_of_containers(records)}
+    reached = host.topology.port_addresses if host.topology else {}
+    asked = *_of_services(host, reached), *_of_containers(r for r in records if r.id in reached)
+    published = {one for one in asked if not _is_loopback(one.address)}
     around = host.surroundings
     programs = await trio.to_thread.run_sync(_programs, around.own_sockets(), around.listeners)
     ports = _beside_programs(published, programs, dict(_of_swarm(host)))
@@ -105,7 +107,8 @@ def _as_ranges(ports: Iterable[_Published]) -> Iterator[Exposed]:
             yield Exposed(first, one.protocol, one.address, target, rule, last * (last != first))
 
 
-def _of_services(host: HostNetwork) -> Iterator[_Published]:
+def _of_services(host: HostNetwork, reached: Container[str]) -> Iterator[_Published]:
+    """*reached*: the sandboxes that ports of this host lead to."""
     owners = [
         (f"service {service.name}", f"tasks of {service.name}", service.ports, False)
         for service in host.assignment.all(Kind.SERVICE, ServiceView)
@@ -113,6 +116,7 @@ def _of_services(host: HostNetwork) -> Iterator[_Published]:
     owners += [
         (f"service {task.service_name}", task.name, task.ports, True)
         for task in host.assignment.all(Kind.TASK, TaskAssignment)
+        if task.id in reached
     ]
     for owner, answers, ports, is_of_task in owners:
         for port in ports:
@@ -125,8 +129,6 @@ def _of_containers(records: Iterable[ContainerRecord]) -> Iterator[_Published]:
     for record in records:
         owner = f"container {record.name}"
         for port in record.ports:
-            if port.address.startswith("127.") or port.address == "::1":
-                continue
             address, shift = port.address or EVERY_ADDRESS, port.target - port.port
             yield _Published(owner, record.name, port.protocol, address, False, shift, port.port)
 
@@ -187,7 +189,7 @@ def _programs(own: Set[int], lasting: Set[Listener]) -> _Programs:
     sockets = [
         one
         for one in read_listeners(ipv6=True)
-        if one.inode not in own and not _is_inside(one.listener.address)
+        if one.inode not in own and not _is_loopback(str(one.listener.address))
         if serves(one.listener) or one.listener in lasting
     ]
     names = programs_of({one.inode for one in sockets})
@@ -200,8 +202,11 @@ def _programs(own: Set[int], lasting: Set[Listener]) -> _Programs:
     return found
 
 
-def _is_inside(address: IPAddress | None) -> bool:
-    return address is not None and address.is_loopback
+def _is_loopback(address: str) -> bool:
+    try:
+        return ip_network(address, strict=False).is_loopback
+    except ValueError:  # every address, or those of an interface
+        return False
 
 
 def write_exposed(found: Iterable[Exposed]) -> list[Mapping[str, object]]:

@@ -89,8 +89,25 @@ def service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
         "Mode": JOBS.get(mode, mode.lower()),
         "Replicas": f"{replicas} (max {limit} per node)" if limit else replicas,
         "Image": short_image(spec["TaskTemplate"]["ContainerSpec"]["Image"], no_trunc),
-        "Ports": _ports_text(service.get("Endpoint", {}).get("Ports") or ()),
+        "Ports": _ports_of(service),
     }
+
+
+def _ports_of(service: Mapping[str, Any]) -> str:
+    """With the address or interface that a port is limited to, which only the spec has."""
+    spec = service["Spec"]
+    places = {
+        (one["Published"], one["Target"], one["Protocol"]): one.get("IP") or one.get("Interface")
+        for one in spec.get("Swarmlet", {}).get("Ports", ())
+    }
+    asked = spec.get("EndpointSpec", {}).get("Ports") or ()
+    named = {(one.get("PublishedPort"), one["Protocol"]) for one in asked}
+    ports = []
+    for port in service.get("Endpoint", {}).get("Ports") or ():
+        number, protocol = port["PublishedPort"], port["Protocol"]
+        key = number if (number, protocol) in named else 0, port["TargetPort"], protocol
+        ports.append({**port, "IP": places.get(key)})
+    return _ports_text(ports)
 
 
 def _ports_text(ports: Iterable[Mapping[str, Any]]) -> str:
@@ -99,7 +116,7 @@ def _ports_text(ports: Iterable[Mapping[str, Any]]) -> str:
     for port in ports:
         modes[" (host)" if port.get("PublishMode") == "host" else ""].append(
             {
-                "IP": "*",
+                "IP": port.get("IP") or "*",
                 "PublicPort": port["PublishedPort"],
                 "PrivatePort": port["TargetPort"],
                 "Type": port["Protocol"],
@@ -291,7 +308,7 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
             " ".join(networks.get(n["Target"], n["Target"]) for n in template.get("Networks", ())),
         ),
         ("Addresses", " ".join(v["Addr"] for v in service["Endpoint"].get("VirtualIPs", ()))),
-        ("Ports", _ports_text(service["Endpoint"].get("Ports") or ())),
+        ("Ports", _ports_of(service)),
         ("When a node is lost", ours.get("Offline", "")),
         ("Network", _bandwidth(ours)),
         ("Runtime", ours.get("Runtime", "")),

@@ -71,6 +71,26 @@ async def test_a_program_keeps_its_port_and_the_other_nodes_serve_it(tmp_path: P
         assert any(re.fullmatch(r"h2 fd00::5: busybox .* in the way .*", row) for row in rows)
 
 
+async def test_ports_that_lead_nowhere_or_are_on_the_loopback_are_not_exposed() -> None:
+    async with swarm(1, 0) as s:
+        h1 = s.first
+        await h1.run("swarmlet", "network", "create", "-d", "overlay", "--internal", "shut")
+        services = {
+            "open": ("--publish", "mode=host,published=8080,target=80"),
+            "shut": ("--publish", "mode=host,published=8081,target=80", "--network", "shut"),
+            "near": ("--publish", "ip=127.0.0.1,published=8082,target=80"),
+            "bare": ("--publish", "mode=host,published=80,target=80", "--network", "host"),
+        }
+        for name, flags in services.items():
+            await s.create(name, *flags, command=SERVE_NAME)
+        assert await exposed_at(h1, "8080/tcp")
+        assert not await exposed_at(h1, "8081/tcp")
+        assert not await exposed_at(h1, "8082/tcp")
+        assert "127.0.0.1:8082->80/tcp" in (await h1.run("swarmlet", "service", "ls")).stdout
+        (row,) = await eventually(lambda: exposed_at(h1, "80/tcp"), until=bool)
+        assert row.endswith("the program listens there")
+
+
 async def test_a_card_with_the_addresses_of_a_network_is_told() -> None:
     async with swarm(1, 0) as s:
         h1 = s.first
