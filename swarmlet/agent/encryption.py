@@ -61,6 +61,8 @@ class Review:
         self._due: float | None = None
 
     async def if_due(self, tunnel: Tunnel) -> None:
+        if not tunnel.peers:
+            return
         if self._due is None:
             self._due = trio.current_time() + random.uniform(*REVIEW)
         elif trio.current_time() >= self._due:

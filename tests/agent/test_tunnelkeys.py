@@ -229,9 +229,12 @@ async def test_a_full_disk_is_named_as_the_reason_until_there_is_room(
         assert daemon.fault == ""
 
 
-async def test_a_tunnel_is_reviewed_every_few_minutes(host, autojump_clock):
+async def test_a_tunnel_with_peers_is_reviewed_every_few_minutes(host, autojump_clock):
     least, most = encryption.REVIEW
-    async with host.daemon(epoch=1):
+    peer = Peer(key="k", endpoint="10.0.0.6", port=7948, address="10.0.0.6")
+    async with host.daemon(epoch=1) as daemon:
+        await trio.sleep(2 * most)
+        daemon.want(replace(WANTED, peers=(peer,)), 1, daemon.public_keys)
         await trio.sleep(least - LOOK)
         assert host.reviews == 0
         await trio.sleep(most - least + 3 * LOOK)
