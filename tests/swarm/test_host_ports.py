@@ -112,3 +112,7 @@ async def test_a_card_with_the_addresses_of_a_network_is_told() -> None:
         assert made.stdout
         shown = await h1.run("swarmlet", "network", "inspect", "field")
         assert "Warnings" not in shown.stdout
+        subnet = json.loads(shown.stdout)[0]["IPAM"]["Config"][0]["Subnet"]
+        await h1.run("swarmlet", "network", "create", "-d", "overlay", "--subnet", subnet, "twin")
+        await s.create("web", "--network", "twin")
+        assert f"{subnet} (network twin)" in (await h1.run("swarmlet", "network", "ls")).stderr

@@ -21,6 +21,7 @@ from typing import Protocol
 import trio
 
 from overlay.sublinks import VLAN, knows
+from overlay.surroundings import Surrounding
 from overlay.topology import IPNetwork
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
@@ -330,10 +331,16 @@ class NetworkTable:
             way_out = "make the network again with other addresses"
         else:
             return []
+        # The managers do not know of a host's bridges when they give an overlay its subnets.
+        overlays = (
+            Surrounding(ipaddress.ip_network(text), f"network {view.name}")
+            for view in self._host.assignment.all(Kind.NETWORK, NetworkView)
+            for text in (view.subnet, *view.more_subnets)
+        )
         return sorted(
             f"this host has {one}, and network {name} {subnet}: its containers do not reach what "
             f"is there; {way_out}"
-            for one in self._host.surroundings.networks
+            for one in (*self._host.surroundings.networks, *overlays)
             if one.subnet.version == subnet.version and one.subnet.overlaps(subnet)
         )
 
