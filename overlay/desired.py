@@ -23,6 +23,8 @@ answers them itself for every endpoint elsewhere; none crosses the underlay.
 
 Members of all networks share the gateway's link and the ingress network. There the neighbours are
 set, in the host and in sandboxes: by ARP any member could have another's packets sent to itself.
+So only a sandbox that may add addresses needs broadcasts there. The others get none: a DHCP client
+of the host that asks on every interface would take its router and name server from them.
 """
 
 from __future__ import annotations
@@ -378,6 +380,7 @@ class _Builder:
                 continue
             bridge = naming.overlay_namespace(network.id)
             mtu_bytes = overlay_mtu_bytes(self._underlay_mtu_bytes, network)
+            is_ingress = topology.ingress and network.id == topology.ingress.network
             yield from wiring.shapers(sandbox, bridge, port, interface)
             yield from wiring.pair(
                 bridge,
@@ -388,6 +391,7 @@ class _Builder:
                 mtu_bytes,
                 isolated=network.apart,
                 has_ipv6=attachment.has_ipv6,
+                broadcast=sandbox.manages_itself or not is_ingress,
             )
             if network.more_subnets:
                 yield wiring.answers_all(namespace, interface)
@@ -407,7 +411,7 @@ class _Builder:
             if attachment.address_ipv6 and network.subnet_ipv6:
                 length = network.subnet_ipv6.prefixlen
                 yield InterfaceAddress(namespace, interface, attachment.address_ipv6, length)
-            if topology.ingress and network.id == topology.ingress.network:
+            if is_ingress:
                 yield from self._return_paths(namespace, interface, network)
                 if self._care and not self._undoes_early_demux:
                     # It finds a socket before a connection gets its other port. Linux 6.1 then

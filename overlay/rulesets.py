@@ -251,8 +251,12 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
     hidden = _inside(topology, 6, hidden=True)
     yield Chain(
         "spoofed",
-        # From there come sandboxes' own addresses, those of the link, and none (RFC 4862).
-        (f"iifname {gateway} ip6 saddr != {{ fe80::/10, :: }} ip6 saddr != {inside} drop",),
+        (
+            # From there come sandboxes' own addresses, those of the link, and none (RFC 4862).
+            f"iifname {gateway} ip6 saddr != {{ fe80::/10, :: }} ip6 saddr != {inside} drop",
+            # The kernel ignores them there, but dhcpcd and its like read them for themselves.
+            f"icmpv6 type nd-router-advert iifname {gateway} drop",
+        ),
         "type filter hook prerouting priority raw",
     )
     yield from senders.chains(topology, 6, inside)

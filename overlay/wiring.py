@@ -69,6 +69,7 @@ def pair(
     *,
     isolated: bool = False,
     has_ipv6: bool = False,
+    broadcast: bool = True,
 ) -> Iterator[Resource]:
     """A veth from the bridge in the namespace *bridge* to *interface* in *namespace*."""
     yield Veth(bridge, port, namespace, interface)
@@ -79,7 +80,13 @@ def pair(
     # Locked with its own MAC in the table: no task can speak as another one, or as an entry
     # host of the mesh, although it may open packet sockets.
     yield PortSettings(
-        namespace=bridge, name=port, learning=False, flood=False, isolated=isolated, locked=True
+        namespace=bridge,
+        name=port,
+        learning=False,
+        flood=False,
+        isolated=isolated,
+        locked=True,
+        broadcast=broadcast,
     )
     yield PortEntry(bridge, port, mac)
 
@@ -121,6 +128,7 @@ def way_out(sandbox: Sandbox, gateway: GatewayPort, mtu_bytes: int) -> Iterator[
         mtu_bytes,
         isolated=is_apart,
         has_ipv6=gateway.address_ipv6 is not None,
+        broadcast=sandbox.manages_itself or not is_apart,
     )
     yield from own_settings(namespace, gateway, mtu_bytes)
 

@@ -90,6 +90,34 @@ async def test_nor_what_goes_by_a_published_port(cluster: Lab, taken: str) -> No
     assert await ask_udp(cluster.client, OUTSIDE[1], 8080) == before
 
 
+@pytest.mark.parametrize("link", [Naming().gateway_link, Naming().ingress_link])
+async def test_no_task_hears_its_host_ask_for_a_lease(cluster: Lab, link: str) -> None:
+    """The frame to the task itself comes second, and shows that the first is not just late."""
+    task, kind = place(cluster, WEB[0]), 0x88B5  # an EtherType for experiments
+    own = mac_on(task, "eth0" if link == Naming().ingress_link else "gw0")
+    with (
+        socket_in(task, socket.SOCK_DGRAM, socket.htons(kind), family=socket.AF_PACKET) as listener,
+        socket_in(cluster.hosts[0].namespace, socket.SOCK_DGRAM, family=socket.AF_PACKET) as sender,
+    ):
+        listener.settimeout(PATIENCE)
+        for data, mac in (b"to all", "ff" * 6), (b"to it", own.replace(":", "")):
+            sender.sendto(data, (link, kind, 0, 0, bytes.fromhex(mac)))
+        assert listener.recv(100) == b"to it"
+
+
+async def test_no_program_of_the_host_hears_of_a_router_in_a_sandbox(lab: Lab) -> None:  # noqa: F811
+    host, advertisement, echo = lab.hosts[0], 134, 128
+    listener, sender = (
+        socket_in(at, socket.SOCK_RAW, socket.IPPROTO_ICMPV6, family=socket.AF_INET6)
+        for at in (host.namespace, host.sandbox("x"))
+    )
+    with listener, sender:
+        listener.settimeout(PATIENCE)
+        for kind in advertisement, echo:
+            sender.sendto(bytes([kind]) + bytes(15), (str(GATEWAY_6[1]), 0))
+        assert advertisement not in iter(lambda: listener.recv(100)[0], echo)
+
+
 async def test_entries_that_were_flushed_come_back(cluster: Lab) -> None:
     host = cluster.hosts[0]
     for namespace in host.namespace, place(cluster, WEB[0]):
