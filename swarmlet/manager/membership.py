@@ -80,12 +80,15 @@ def next_change(
         if server not in members and node.state is NodeState.READY:
             return AddLearner(node.id, server)
     wanted = voters_wanted(len(managers))
-    ready = (s for s in sorted(learners) if s in managers and managers[s].state is NodeState.READY)
-    standby = next(ready, None)
-    alive = {node.facts.raft_server for node in nodes.values() if node.state is NodeState.READY}
-    leaving = sorted(members - managers.keys())
-    # This leader goes last: its removal hands leadership over.
-    for server in sorted(leaving, key=lambda server: server == own_server):
+    alive = {
+        node.facts.raft_server
+        for node in nodes.values()
+        if node.state is NodeState.READY and not node.facts.raft_fault
+    }
+    standby = min(alive.intersection(learners, managers), default=None)
+    # Those that do not answer go first: until then the quorum may need the others, and Raft refuses
+    # to remove them. This leader goes last: its removal hands leadership over.
+    for server in sorted(members - managers.keys(), key=lambda s: (s == own_server, s in alive, s)):
         rest = len({*voters} - {server})
         # A voter that answers is replaced first. One that does not only makes the quorum larger.
         first = server in voters and (server in alive or not rest)
@@ -96,7 +99,7 @@ def next_change(
     if len(voters) < wanted and standby is not None:
         return Promote(managers[standby].id, standby)
     if len(voters) > wanted:
-        return Demote(max(server for server in voters if server != own_server))
+        return Demote(max({*voters} - {own_server}, key=lambda s: (s not in alive, s)))
     return None
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
 
 import pytest
 
@@ -85,6 +86,29 @@ def test_a_standby_votes_before_a_voter_is_removed() -> None:
     assert decide(nodes, {1, 2, 3, 4}) == Remove(3)
     # Nobody can take the vote over: it is kept until somebody can.
     assert decide([leaving, manager(2, state=NodeState.DOWN)], {1}, {2}) is None
+
+
+def down(server: int, **fields: object) -> Node:
+    return manager(server, state=NodeState.DOWN, **fields)
+
+
+def locked(server: int, **fields: object) -> Node:
+    return manager(server, facts=NodeFacts(raft_server=server, raft_fault="locked"), **fields)
+
+
+@pytest.mark.parametrize("absent", [down, locked])
+def test_of_two_demoted_managers_the_absent_one_goes_first(absent: Callable[..., Node]) -> None:
+    worker = NodeSpec(role=Role.WORKER)
+    nodes = [manager(1), manager(2, spec=worker), absent(3, spec=worker)]
+    assert decide(nodes, {1, 2, 3}) == Remove(3)
+    assert decide(nodes[:2], {1, 2}) == Remove(2)
+
+
+@pytest.mark.parametrize("absent", [down, locked])
+def test_the_standby_of_four_managers_is_the_absent_one(absent: Callable[..., Node]) -> None:
+    nodes = [manager(1), absent(2), manager(3), manager(4)]
+    assert decide(nodes, {1, 2, 3, 4}) == Demote(2)
+    assert decide(nodes, {1, 3}, {2, 4}) == Promote(NodeId("n4"), 4)
 
 
 def test_a_log_that_a_node_has_lost_is_replaced_by_its_new_one() -> None:
