@@ -6,6 +6,7 @@ Pure. Each function fills a draft, or raises and changes nothing.
 from __future__ import annotations
 
 import dataclasses
+import re
 from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
@@ -26,6 +27,8 @@ P = TypeVar("P", Secret, Config)
 DATA_BYTES_MAX = {Secret: 500 * 1024, Config: 1000 * 1024}
 #: As with Docker: one more than the names that DNS has to take.
 NAME_CHARACTERS_MAX = 64
+#: DNS never has these names, so one dot may follow another.
+NAME = re.compile(r"[a-zA-Z0-9][-a-zA-Z0-9_.]*(?<=[a-zA-Z0-9])\Z")
 #: The languages in which their content may be a template.
 TEMPLATINGS = ("golang",)
 #: A hidden one keeps its labels, which say whose it is, if they are no longer: beside the largest
@@ -52,7 +55,7 @@ def create(
 ) -> P:
     """Raises SpecError, Conflicting."""
     kind = cls.table.value
-    check_name(name, "Name", kind, NAME_CHARACTERS_MAX)
+    check_name(name, "Name", kind, NAME_CHARACTERS_MAX, NAME)
     check_labels(labels, "Labels")
     most = DATA_BYTES_MAX[cls]
     if not 0 < len(data) <= most:

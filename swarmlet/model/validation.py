@@ -108,12 +108,14 @@ def check_line(text: str, path: str) -> None:
         raise SpecError(path, f"{text[:60]!r} holds a line break or another control character")
 
 
-def check_name(name: str, path: str, kind: str, most: int = NAME_CHARACTERS_MAX) -> None:
+def check_name(
+    name: str, path: str, kind: str, most: int = NAME_CHARACTERS_MAX, form: re.Pattern[str] = NAME
+) -> None:
     if not name:
         raise SpecError(path, f"a {kind} needs a name")
     if len(name) > most:
         raise SpecError(path, f"{len(name)} characters; a name has at most {most}")
-    if not NAME.match(name):
+    if not form.match(name):
         raise SpecError(
             path,
             f"{name!r} is not a valid name: use letters, digits, '-', '_' and '.', with a letter "

@@ -214,6 +214,10 @@ def test_what_cannot_be_kept_is_refused() -> None:
     for data in (b"", bytes(payloads.DATA_BYTES_MAX[Secret] + 1)):
         with pytest.raises(SpecError, match="a secret has 1 to 512000"):
             add(world, "other", data)
+    add(world, "two..dots")
+    for name in ("..", "a..", "a/../b"):
+        with pytest.raises(SpecError, match="not a valid name"):
+            add(world, name)
     add(world, "n" * 64)
     with pytest.raises(SpecError, match="a name has at most 64"):
         add(world, "n" * 65)
