@@ -11,6 +11,7 @@ from swarmlet.agent.standalone.records import (
     DEFAULT_NETWORK,
     Attachment,
     ContainerConfig,
+    PortRequest,
     PublishedPort,
 )
 from swarmlet.api.backend import TaskContainer
@@ -27,7 +28,7 @@ def containers_of(
     task, made_from = entry.task, entry.config
     if task is None or made_from is None:
         return
-    config = replace(made_from, image=task.template.container.image)
+    config = _as_assigned(made_from, task)
     # As it was made: when its service is removed, the task no longer knows how that was called.
     own_name = made_from.labels.get(TASK_NAME, task.name)
     for end in entry.ends:
@@ -57,6 +58,22 @@ def containers_of(
             ),
         ),
     )
+
+
+def _as_assigned(config: ContainerConfig, task: TaskAssignment) -> ContainerConfig:
+    """Return *config* with the task's image, and its ports of the host as `run -p` has them."""
+    ports = tuple(
+        PortRequest(
+            target=port.target,
+            protocol=str(port.protocol),
+            address=port.ip,
+            first=port.published,
+            last=port.published,
+        )
+        for port in task.ports
+    )
+    exposed = dict.fromkeys((*config.exposed, *(f"{p.target}/{p.protocol}" for p in ports)))
+    return replace(config, image=task.template.container.image, ports=ports, exposed=tuple(exposed))
 
 
 def _companions_of(

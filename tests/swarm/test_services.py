@@ -177,6 +177,11 @@ async def test_a_task_that_fits_nowhere_says_why_and_free_ports_let_two_fit() ->
             assert f"*:{port}->80/tcp" in of_tasks
             assert f"0.0.0.0:{port}->80/tcp" in of_containers
             await s.ask_until(s.first, {task["ID"][:12]}, port)
+            form = "{{json .Config.ExposedPorts}} {{json .HostConfig.PortBindings}}"
+            shown = await s.first.run("docker", "container", "inspect", "-f", form, task["ID"][:12])
+            exposed, bindings = map(json.loads, shown.stdout.split())
+            assert exposed == {"80/tcp": {}}
+            assert bindings == {"80/tcp": [{"HostIp": "", "HostPort": str(port)}]}
             given.add(port)
         assert len(given) == 2
 
