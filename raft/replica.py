@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import random
+from collections.abc import Collection
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -316,11 +317,17 @@ class Replica(Driver):
         Raises:
             NotLeader: ask the leader.
             ChangeRefused: it makes no sense now, or, unless *force*, those voters that were
-                heard from lately would not be a majority afterwards. Or it did not come to an
-                end in time: then look at the configuration.
+                heard from lately and keep up would not be a majority afterwards. Or it did not
+                come to an end in time: then look at the configuration.
         """
         self._check_leads()
-        self._check_change(change, force=force)
+        after = self._configuration_after(change)
+        if not force:
+            self._check_heard(after)
+        if not force and set(self._core.configuration.voters) - set(after.voters):
+            await self._wait_in_step(after.voters, timeout)
+            if self._configuration_after(change) != after:
+                raise ChangeRefused("another change was made meanwhile; try again")
         waiter = Waiter(b"")
         self._call(partial(self._propose_change, change, waiter))
         match await self._outcome_of(waiter, timeout):
@@ -336,6 +343,23 @@ class Replica(Driver):
             configuration = await self._wait_left_joint(timeout)
         return configuration
 
+    async def _wait_in_step(self, voters: Collection[ServerId], timeout: float) -> None:
+        """Wait until a majority of *voters* has what is committed now.
+
+        One that died a moment ago still counts as heard from, but lacks the write that led here.
+        """
+        core, target = self._core, self._core.log.committed
+        deadline = trio.current_time() + timeout
+        while True:
+            self._check_leads()
+            in_step = {s for s, p in core.progress.items() if p.match_index >= target}
+            if len(in_step.intersection(voters)) >= quorum.majority(len(voters)):
+                return
+            if trio.current_time() >= deadline:
+                behind = ", ".join(str(server) for server in voters if server not in in_step)
+                raise ChangeRefused(f"the majority would need voters that are behind: {behind}")
+            await trio.sleep(self._config.tick)
+
     async def _wait_left_joint(self, timeout: float) -> Configuration:
         core = self._core
         with trio.move_on_after(timeout):
@@ -348,22 +372,22 @@ class Replica(Driver):
         if self._core.role is not Role.LEADER:
             raise NotLeader(self._core.leader or None)
 
-    def _check_change(self, change: Change, *, force: bool) -> None:
-        """Refuse *change* if it cannot work, from what is known now."""
+    def _configuration_after(self, change: Change) -> Configuration:
+        """Raises ChangeRefused if *change* makes no sense now."""
         core = self._core
         if core.pending_change_index > core.log.applied:
             raise ChangeRefused("another change is not in force yet; try again in a moment")
         if core.configuration.joint and not change.leaves_joint:
             raise ChangeRefused("a change of several servers is still under way")
         try:
-            after = change_configuration(core.configuration, change).configuration
+            return change_configuration(core.configuration, change).configuration
         except InvalidChange as invalid:
             raise ChangeRefused(str(invalid)) from invalid
-        if force:
-            return
+
+    def _check_heard(self, after: Configuration) -> None:
         heard = {
             server: server == self.server or (p.recent_active and not p.recovering)
-            for server, p in core.progress.items()
+            for server, p in self._core.progress.items()
         }
         if quorum.joint_vote_result(after.voters, after.outgoing, heard) is not Vote.WON:
             silent = [server for server in after.all_voters() if not heard.get(server)]

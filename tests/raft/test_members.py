@@ -142,6 +142,20 @@ async def test_a_removal_that_breaks_the_majority_is_refused_with_the_reason(
         await leader.replica.remove(silent.server, timeout=2)
 
 
+async def test_a_removal_does_not_count_on_a_voter_that_has_just_died(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        follower, dead = (m for m in c.members if m is not leader)
+        await c.propose(b"all answer")
+        await dead.crash()
+        await c.propose(b"the follower is to go")
+        with pytest.raises(ChangeRefused, match=f": {dead.server}$"):
+            await leader.replica.remove(follower.server, timeout=2)
+        await c.propose(b"the cluster goes on")
+
+
 async def test_a_leader_that_is_to_remove_itself_hands_over_first(
     autojump_clock: MockClock,
 ) -> None:
