@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.api.serving import Api
 
 
@@ -45,6 +47,15 @@ async def test_a_network_takes_the_settings_that_were_made_before(api: Api) -> N
     assert (await api.call("DELETE", "/networks/shop")).status == 204
     assert (await api.call("DELETE", "/networks/lan")).status == 204
     assert (await api.call("GET", "/networks/lan")).status == 404
+
+
+@pytest.mark.parametrize("driver", ["bridge", "overlay"])
+async def test_the_network_itself_may_be_internal_and_attachable(api: Api, driver: str) -> None:
+    await api.call("POST", "/networks/create", {"Name": "plan", "ConfigOnly": True})
+    asked = {"Name": "shop", "Driver": driver, "ConfigFrom": {"Network": "plan"}}
+    flags = {"Internal": True, "Attachable": True}
+    assert (await api.call("POST", "/networks/create", asked | flags)).status == 201
+    assert flags.items() <= (await api.call("GET", "/networks/shop")).json.items()
 
 
 async def test_a_network_is_shown_as_attachable_if_that_was_asked(api: Api) -> None:

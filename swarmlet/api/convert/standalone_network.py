@@ -91,19 +91,19 @@ def with_config(body: Any, source: str, document: str) -> dict[str, Any]:
     """Return what is asked for with the settings *document* of *source*. Raises SpecError."""
     fields, settings = Fields(body), json.loads(document)
     ipam = fields.child("IPAM")
-    named = {"Name": fields.text("Name"), "Driver": fields.text("Driver")}
+    named: dict[str, Any] = {"Name": fields.text("Name"), "Driver": fields.text("Driver")}
+    named |= {name: True for name in ("Internal", "Attachable") if fields.flag(name)}
     is_of_swarm = fields.text("Scope") == "swarm"
     own = ipam is not None and ipam.field("Config").value
-    if own or fields.text_map("Options") or fields.flag("Internal") or fields.flag("EnableIPv6"):
+    if own or fields.text_map("Options") or fields.flag("EnableIPv6"):
         reason = f"{source!r} has the settings: give none of them with the network itself"
         raise SpecError("ConfigFrom", reason)
     labels = {**Fields(settings).text_map("Labels"), **fields.text_map("Labels")}
     if not is_of_swarm:
         return {**settings, **named, "Labels": labels}
     kept = {name: value for name in SETTINGS if (value := Fields(settings).take(name))}
-    shared = {"Scope": "swarm", "Attachable": fields.flag("Attachable")}
     origin = {"ConfigFrom": {"Network": source}} if named["Driver"] in LAN_MODES else {}
-    return {**kept, **named, **shared, **origin, "Labels": labels}
+    return {**kept, **named, **origin, "Scope": "swarm", "Labels": labels}
 
 
 def write_config(config: NetworkConfig) -> dict[str, Any]:
