@@ -458,6 +458,7 @@ class Allocator:
         taken.update(_beside(network, address) for address in network.spec.reserved.values())
         if network.spec.is_lan:
             taken.update(node.facts.address for node in self._state.nodes.values())
+        if network.spec.gateway_ipv6:
             taken.add(_beside(network, network.spec.gateway_ipv6))
         ages = {
             virtual.address: service.created_at

@@ -17,7 +17,7 @@ from swarmlet.model.lans import (
     wire_of,
     wire_with,
 )
-from swarmlet.model.validation import INTERFACE, check_address
+from swarmlet.model.validation import INTERFACE
 
 
 def check_lan(spec: NetworkSpec) -> None:
@@ -40,12 +40,6 @@ def check_lan(spec: NetworkSpec) -> None:
         raise SpecError("ingress", "the ingress network is an overlay: say --driver overlay")
     if spec.encrypted:
         raise SpecError("options.encrypted", "only an overlay can be: leave it out")
-    if spec.gateway_ipv6:
-        path, subnet = "ipam.config[1].gateway", spec.subnet_ipv6
-        gateway = check_address(spec.gateway_ipv6, path)
-        is_in = bool(subnet) and gateway in ipaddress.ip_network(subnet)
-        if "%" in spec.gateway_ipv6 or not (is_in or gateway.is_link_local):
-            raise SpecError(path, f"{gateway} is not in the subnet of IPv6, nor link-local")
 
 
 def check_wire(spec: NetworkSpec, others: Iterable[Network]) -> None:

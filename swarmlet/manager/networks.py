@@ -6,6 +6,7 @@ Each function fills a draft, or raises and changes nothing.
 from __future__ import annotations
 
 import dataclasses
+import ipaddress
 from itertools import chain, count
 
 from swarmlet.fields.errors import SpecError
@@ -29,7 +30,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.lans import flag_of
 from swarmlet.model.specs import Subnet
-from swarmlet.model.validation import VXLAN_OPTION
+from swarmlet.model.validation import VXLAN_OPTION, check_address
 from swarmlet.state import ClusterState, Draft
 
 
@@ -53,6 +54,9 @@ def create(
         levels.require(state, levels.POOLS, "IPv6, IP ranges and reserved addresses of overlays")
     if spec.more:
         levels.require(state, levels.SUBNETS, "several subnets of one network")
+    if spec.gateway_ipv6:
+        _check_gateway_ipv6(spec)
+        levels.require(state, levels.LANS, "gateways of IPv6")
     if spec.is_lan:
         check_lan(spec)
         check_wire(spec, state.networks.values())
@@ -213,3 +217,11 @@ def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
         attachments.append(dataclasses.replace(attachment, target=id_))
     task = dataclasses.replace(spec.task, networks=tuple(attachments))
     return dataclasses.replace(spec, task=task)
+
+
+def _check_gateway_ipv6(spec: NetworkSpec) -> None:
+    path, subnet = "ipam.config[1].gateway", spec.subnet_ipv6
+    gateway = check_address(spec.gateway_ipv6, path)
+    is_in = bool(subnet) and gateway in ipaddress.ip_network(subnet)
+    if "%" in spec.gateway_ipv6 or not (is_in or gateway.is_link_local):
+        raise SpecError(path, f"{gateway} is not in the subnet of IPv6, nor link-local")

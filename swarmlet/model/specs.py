@@ -522,7 +522,7 @@ class NetworkSpec:
     ip_range: str = ""  # the part of *subnet* that addresses are given of; "": all of it
     reserved: Mapping[str, str] = field(default_factory=dict)  # other things on it -> address
     more: tuple[Subnet, ...] = ()  # of IPv4, for when the first one is full
-    gateway_ipv6: str = ""  # of a LAN; "": the first address of *subnet_ipv6*
+    gateway_ipv6: str = ""  # "": on a LAN the first address of *subnet_ipv6*
     config_from: str = ""  # of a LAN: the configuration network in which a node names its parent
     ipam_options: Mapping[str, str] = field(default_factory=dict)  # shown, and without effect
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator, Exhausted
 from swarmlet.manager.rowviews import network_view
@@ -76,6 +77,20 @@ def test_networks_share_a_lan_if_their_ranges_are_apart() -> None:
     for ip_range in ("192.168.1.48/29", ""):
         with pytest.raises(SpecError, match="networks on one LAN need an --ip-range each"):
             create_network(replace(LAN, ip_range=ip_range), world)
+
+
+def test_an_overlay_keeps_its_gateway_of_ipv6_free_as_a_lan_does() -> None:
+    def overlay(gateway: str) -> Network:
+        pools = [{"Subnet": "10.5.0.0/24"}, {"Subnet": "fd00:1::/64", "Gateway": gateway}]
+        asked = {"Name": "shop", "Driver": "overlay", "EnableIPv6": True, "IPAM": {"Config": pools}}
+        return create_network(read_network_spec(asked), world)
+
+    world = world_of(SCHEMA, level=SCHEMA)
+    with pytest.raises(SpecError, match="is not in the subnet of IPv6"):
+        overlay("fd00:2::2")
+    made = overlay("fd00:1::2")
+    assert write_network(made)["IPAM"]["Config"][1]["Gateway"] == "fd00:1::2"
+    assert Allocator(world.state, world.rng).address(made.id) == "10.5.0.3"
 
 
 def test_no_address_of_a_lan_is_spent_on_a_virtual_one() -> None:

@@ -45,7 +45,7 @@ def read_network_spec(body: Any) -> NetworkSpec:
     has_ipv4, has_ipv6 = read_families(fields)
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
     if ipam.ipv6 and ipam.ipv6.ip_range:
-        raise SpecError("IPAM.Config[1].IPRange", "is built for bridges alone; leave it out")
+        raise SpecError("IPAM.Config[1].IPRange", "is for networks of one host; leave it out")
     subnets = ipam.subnet, (ipam.ipv6 or Pool()).subnet, *(one.subnet for one in ipam.more)
     for subnet in filter(size_in, subnets):
         reason = f"{subnet} is only a size, which a bridge takes: name a subnet, or leave it out"
@@ -68,7 +68,7 @@ def read_network_spec(body: Any) -> NetworkSpec:
         ip_range=ipam.ip_range,
         reserved=ipam.reserved,
         more=ipam.more,
-        gateway_ipv6=ipam.ipv6.gateway if ipam.ipv6 and is_lan else "",
+        gateway_ipv6=ipam.ipv6.gateway if ipam.ipv6 else "",
         config_from=source.text("Network") if source else "",
         ipam_options=ipam.options,
     )
