@@ -348,16 +348,17 @@ class Replica(Driver):
 
         One that died a moment ago still counts as heard from, but lacks the write that led here.
         """
-        core, target = self._core, self._core.log.committed
+        target, needed = self._core.log.committed, quorum.majority(len(voters))
         deadline = trio.current_time() + timeout
         while True:
             self._check_leads()
-            in_step = {s for s, p in core.progress.items() if p.match_index >= target}
-            if len(in_step.intersection(voters)) >= quorum.majority(len(voters)):
+            others = (one for one in self.status.progress if one.server in voters)
+            behind = [one for one in others if one.match_index < target]
+            if len(voters) - len(behind) >= needed:
                 return
-            if trio.current_time() >= deadline:
-                behind = ", ".join(str(server) for server in voters if server not in in_step)
-                raise ChangeRefused(f"the majority would need voters that are behind: {behind}")
+            if all(one.silent for one in behind) or trio.current_time() >= deadline:
+                named = ", ".join(str(one.server) for one in behind)
+                raise ChangeRefused(f"the majority would need voters that are behind: {named}")
             await trio.sleep(self._config.tick)
 
     async def _wait_left_joint(self, timeout: float) -> Configuration:

@@ -381,6 +381,7 @@ class Manager:
                     status.configuration.all_voters(),
                     status.learners,
                     own_server=self.replica.server,
+                    silent=[one.server for one in status.progress if one.silent],
                 )
                 match change:
                     case None:

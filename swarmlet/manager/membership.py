@@ -64,8 +64,12 @@ def next_change(
     learners: Collection[int],
     *,
     own_server: int,
+    silent: Collection[int] = (),
 ) -> MembershipChange | None:
-    """Return the one thing to do next, or None if all is as it should be."""
+    """Return the one thing to do next, or None if all is as it should be.
+
+    *silent* servers do not answer Raft, which knows that long before their nodes count as down.
+    """
     managers = {
         node.facts.raft_server: node
         for _, node in sorted(nodes.items())
@@ -86,6 +90,7 @@ def next_change(
         if node.state is NodeState.READY and not node.facts.raft_fault
     }
     standby = min(alive.intersection(learners, managers), default=None)
+    alive.difference_update(silent)  # not for the standby: nothing tells when it answers again
     # Those that do not answer go first: until then the quorum may need the others, and Raft refuses
     # to remove them. This leader goes last: its removal hands leadership over.
     for server in sorted(members - managers.keys(), key=lambda s: (s == own_server, s in alive, s)):

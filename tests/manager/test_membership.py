@@ -111,6 +111,12 @@ def test_the_standby_of_four_managers_is_the_absent_one(absent: Callable[..., No
     assert decide(nodes, {1, 3}, {2, 4}) == Promote(NodeId("n4"), 4)
 
 
+def test_a_silent_manager_goes_first_though_it_is_not_down_yet() -> None:
+    worker = NodeSpec(role=Role.WORKER)
+    nodes = {n.id: n for n in (manager(1), manager(2, spec=worker), manager(3, spec=worker))}
+    assert next_change(nodes, {1, 2, 3}, (), own_server=1, silent={3}) == Remove(3)
+
+
 def test_a_log_that_a_node_has_lost_is_replaced_by_its_new_one() -> None:
     reborn = manager(9, id=NodeId("n2"))
     assert decide([manager(1), reborn, manager(3)], {1, 2, 3}) == AddLearner(NodeId("n2"), 9)

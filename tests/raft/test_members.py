@@ -151,8 +151,8 @@ async def test_a_removal_does_not_count_on_a_voter_that_has_just_died(
         await c.propose(b"all answer")
         await dead.crash()
         await c.propose(b"the follower is to go")
-        with pytest.raises(ChangeRefused, match=f": {dead.server}$"):
-            await leader.replica.remove(follower.server, timeout=2)
+        with pytest.raises(ChangeRefused, match=f": {dead.server}$"), trio.fail_after(10):
+            await leader.replica.remove(follower.server, timeout=30)
         await c.propose(b"the cluster goes on")
 
 
