@@ -68,14 +68,14 @@ def _zones(link: str) -> Rules:
     that clashes another port of the client.
 
     A connection that began without the chain, as before an upgrade, is not found in that zone. The
-    rule notices that and drops the packet; from the next on the chain leaves it alone. Datagrams
-    just go on from another port. No release had SCTP without the chain.
+    rule notices that and drops the packet; from the next on the chain leaves it alone. Of what it
+    cannot notice it is told (handshakes.py). No release had SCTP without the chain.
     """
-    name, client = _ZONELESS, "ip saddr . tcp sport . ether saddr"
+    name, client = _ZONELESS, "ip saddr . th sport . ether saddr"
     zone = "ct original zone set @ll,80,16"
     zoning = (
         f"iifname != {link} return",
-        f"{client} @{name} update @{name} {{ {client} }} return",
+        f"meta l4proto {{ tcp, udp }} {client} @{name} update @{name} {{ {client} }} return",
         f"meta l4proto {{ tcp, udp, sctp }} {zone}",
         # An error is looked up in its own zone. This is the protocol of the packet that it quotes.
         f"icmp type {{ destination-unreachable, time-exceeded }} @th,136,8 {{ 6, 17, 132 }} {zone}",

@@ -45,15 +45,20 @@ def destinations(version: int) -> frozenset[bytes]:
     return frozenset(address for entry in entries for address in _asked_and_backend(_parts(entry)))
 
 
-def zoneless_handshakes() -> Iterator[tuple[IPAddress, int, int]]:
-    """Return client, port and mark of the TCP connections that are not set up and have no zone."""
+def zoneless(protocol: int, *, assured: bool) -> Iterator[tuple[IPAddress, int, int]]:
+    """Return client, port and mark of the flows that have no zone.
+
+    TCP is *assured* after its handshake, UDP when it has gone on after an answer.
+    """
+    status = IPS_ASSURED if assured else 0
     with NetlinkSocket(NETFILTER) as sock:
-        entries = _dump(sock, _NFGENMSG.pack(socket.AF_INET, 0, 0), 0, IPS_ASSURED)
-    for found in map(_parts, entries):
+        entries = _dump(sock, _NFGENMSG.pack(socket.AF_INET, 0, 0), status, IPS_ASSURED)
+    of_protocol = u8(CTA_PROTO_NUM, protocol)  # the others are not worth taking apart
+    for found in (_parts(entry) for entry in entries if of_protocol in entry):
         asked = attributes(found[CTA_TUPLE_ORIG])
         ports = attributes(asked[CTA_TUPLE_PROTO])
-        is_tcp = ports[CTA_PROTO_NUM][0] == socket.IPPROTO_TCP
-        if is_tcp and CTA_TUPLE_ZONE not in asked and not _number(found, CTA_STATUS) & IPS_ASSURED:
+        kind = ports[CTA_PROTO_NUM][0], _number(found, CTA_STATUS) & IPS_ASSURED
+        if kind == (protocol, status) and CTA_TUPLE_ZONE not in asked:
             client = ip_address(attributes(asked[CTA_TUPLE_IP])[CTA_IP_V4_SRC])
             yield client, _number(ports, CTA_PROTO_SRC_PORT), _number(found, CTA_MARK)
 

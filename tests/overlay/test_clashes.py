@@ -18,7 +18,7 @@ import trio
 from trio.socket import SocketType
 
 from overlay.clashes import Care
-from overlay.conntrack import CT_DELETE
+from overlay.conntrack import CT_DELETE, zoneless
 from overlay.netns import run_in_netns
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket
 from overlay.topology import Protocol, PublishedPort
@@ -173,6 +173,32 @@ async def test_a_handshake_from_before_the_zones_goes_on_though_its_answer_was_l
         await ends.design(zones=True)
         for namespace in (ends.task, ends.cluster.client):
             run_in(namespace, "nft", "delete table ip lossy")
+
+
+async def test_a_conversation_by_udp_from_before_the_zones_keeps_its_port(ends: Ends) -> None:
+    async def exchange() -> int:
+        with trio.fail_after(PATIENCE):
+            await client.sendto(b"?", (str(OUTSIDE[2]), PUBLISHED_PORT))
+            _, sender = await task.recvfrom(10)
+            await task.sendto(b"!", sender)
+            await client.recv(10)
+        return int(sender[1])
+
+    async def is_assured() -> bool:
+        await exchange()
+        return run_in_netns(ends.task, lambda: any(zoneless(socket.IPPROTO_UDP, assured=True)))
+
+    ends.protocol = Protocol.UDP
+    await ends.design(zones=False)
+    client, task = (
+        trio.socket.from_stdlib_socket(socket_in(at, socket.SOCK_DGRAM))
+        for at in (ends.cluster.client, ends.task)
+    )
+    with client, task:
+        await task.bind(("", TARGET_PORT))
+        await eventually(is_assured)
+        await ends.design(zones=True)
+        assert await exchange() == client.getsockname()[1]
 
 
 @also_by_sctp
