@@ -22,6 +22,8 @@ REMOTE_WEIGHT = 1
 #: Up to so many backends share one map. More come in groups, of at least GROUP_LEAST on average.
 UNGROUPED_MAX = 48
 GROUP_LEAST = 16
+#: The reset that answers a SYN (RFC 9293, 3.10.7.1).
+REFUSAL = "tcp flags & rst != 0 tcp sequence 0"
 
 
 @dataclass(frozen=True, slots=True)

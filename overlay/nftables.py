@@ -17,6 +17,7 @@ import errno
 import os
 import re
 import subprocess
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -252,6 +253,7 @@ class _Library:
 
     def __init__(self, library: ctypes.CDLL) -> None:
         self._library = library
+        self._lock = threading.Lock()  # it makes no promise about threads
         library.nft_ctx_new.restype = ctypes.c_void_p
         library.nft_ctx_new.argtypes = [ctypes.c_uint32]
         for name in ("nft_ctx_buffer_output", "nft_ctx_buffer_error", "nft_ctx_free"):
@@ -274,7 +276,8 @@ class _Library:
         self._library.nft_ctx_buffer_error(context)
         flags = NFT_CTX_OUTPUT_STATELESS | (NFT_CTX_OUTPUT_HANDLE if handles else 0)
         self._library.nft_ctx_output_set_flags(context, flags)
-        failed = self._library.nft_run_cmd_from_buffer(context, commands.encode())
+        with self._lock:
+            failed = self._library.nft_run_cmd_from_buffer(context, commands.encode())
         if failed:
             raise _refusal(self._library.nft_ctx_get_error_buffer(context).decode())
         output: bytes = self._library.nft_ctx_get_output_buffer(context)

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import TypeAlias
 
 import trio
 
 from swarmlet.agent.network import HostNetwork, NetworkFailed
+from swarmlet.agent.readiness import wait_delivered
 from swarmlet.waiting import FairTurns
 
 #: Tasks at one step of their end. A start takes a hundred rounds of the loop, and in each of
@@ -22,6 +24,9 @@ PARTING_AT_ONCE = 32
 #: Seconds after which one that is slow to stop, to lose its network, or to be cleared away lets
 #: the next begin.
 STOPPING_TURN, PARTING_TURN, TIDYING_TURN = 0.05, 15.0, 1.0
+#: Seconds that a network outlasts its task at most: TCP repeats a segment three times in them. A
+#: client that has vanished costs all of them, and the task's successor may be waiting.
+DELIVERY_SECONDS = 2.0
 
 Work: TypeAlias = Callable[[], Awaitable[object]]
 
@@ -38,6 +43,19 @@ class Endings:
 
     async def note(self, service: str, work: Work) -> None:
         await self._stopping.begin(service, work, TIDYING_TURN)
+
+    async def deliver(self, service: str, netns: str) -> None:
+        """Let the kernel repeat what was lost of an ended task's last answers.
+
+        Once the network is gone, a client that only waits would not even be reset.
+        """
+
+        async def work() -> None:
+            with trio.move_on_after(DELIVERY_SECONDS):
+                await wait_delivered(Path(netns))
+
+        if netns.startswith("/") and Path(netns).exists():  # noqa: ASYNC240 (in memory)
+            await self._stopping.begin(service, work, STOPPING_TURN)
 
     async def part(self, service: str, task: str, report: Work) -> None:
         """Take the network of *task* away.

@@ -7,13 +7,14 @@ namespace.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
 import trio
 
+from overlay.leaving import stop_refusing
 from overlay.sockets import read_connected, read_listeners
 from overlay.topology import Protocol
 from swarmlet.agent.doors import PATIENCE, Doors
@@ -161,8 +162,23 @@ def _write_most(note: Path, most: int) -> None:
 
 async def wait_unused(container: ContainerState) -> None:
     """Return when no client is connected any more to the ports that *container* listens on."""
+    await _wait_while(lambda: _look(container, _is_used, False))
+
+
+async def wait_delivered(namespace: Path) -> None:
+    """Return when all has arrived that programs in *namespace* have sent before they ended."""
+
+    async def connected() -> list[int]:
+        return await look_inside(namespace, read_connected, [])
+
+    if await connected():
+        await look_inside(namespace, stop_refusing, None)
+        await _wait_while(connected)
+
+
+async def _wait_while(look: Callable[[], Awaitable[object]]) -> None:
     pause = LOOK_FIRST
-    while await _look(container, _is_used, False):
+    while await look():
         await trio.sleep(pause)
         pause = min(2 * pause, LOOK_LAST)
 

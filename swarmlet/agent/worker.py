@@ -503,6 +503,8 @@ class Worker:
             self._volumes.leave(entry.id)
 
         service = entry.task.service if entry.task else ""
+        if state in (TaskState.COMPLETE, TaskState.SHUTDOWN):  # a failed one is replaced at once
+            await self._endings.deliver(service, entry.netns)
         await self._endings.part(service, entry.id, report)
         task, is_well = entry.task, state is TaskState.COMPLETE
         if entry.container and not (is_well and task and keeps_files(task.template.restart)):
