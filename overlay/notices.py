@@ -109,7 +109,7 @@ class Notices:
         rules = others = False
         for sock in self._sockets:
             for kind, body in _messages(sock):
-                if kind >> 8 == NFNL_SUBSYS_NFTABLES:
+                if sock.proto == NETFILTER:  # also what was lost there
                     rules = rules or self._counts(kind, body)  # a map's elements come one by one
                 else:
                     others |= self._counts(kind, body)

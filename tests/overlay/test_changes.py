@@ -12,11 +12,11 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from overlay import netlink, netlinkwrites, netns
+from overlay import netlink, netlinkwrites, netns, tables
 from overlay.naming import Naming, sandbox_port
 from overlay.netlink import Table
 from overlay.rtnetlink import NetlinkSocket
-from overlay.topology import SandboxId, Topology
+from overlay.topology import HostPort, Protocol, Redirect, SandboxId, Topology
 from tests.overlay.clusters import topologies
 from tests.overlay.lab import Host, Lab, Task, laboratory, reconciling, run_in, topology_of
 from tests.overlay.shop import SHOP
@@ -62,6 +62,28 @@ async def test_only_what_is_new_is_looked_at(lab: Lab, host: Host, looked_at: li
         await host.reconciler.converge(topology_of(lab, host, [FIRST]))
         assert looked_at == []
         assert not host.sandbox(SECOND.name).exists()
+        assert await host.reconciler.heal() == 0
+
+
+async def test_a_port_more_writes_no_table_whole_and_looks_at_nothing(
+    lab: Lab, host: Host, looked_at: list[str], monkeypatch
+) -> None:
+    """The tables of IPv4 and IPv6 both change, with more notices than their socket holds."""
+
+    def with_ports(count: int) -> Topology:
+        numbers, tcp, own = range(9000, 9000 + count), Protocol.TCP, SandboxId(FIRST.name)
+        ports = (HostPort(protocol=tcp, port=n, sandbox=own, target_port=80) for n in numbers)
+        ways = (Redirect(protocol=tcp, port=n, to=n + 20000) for n in numbers)
+        return topology_of(lab, host, [FIRST], host_ports=tuple(ports), redirects=tuple(ways))
+
+    async with reconciling(host):
+        await host.reconciler.converge(with_ports(300))
+        await host.reconciler.heal()
+        looked_at.clear()
+        monkeypatch.setattr(tables, "whole", whole := Mock(wraps=tables.whole))
+        for count in 301, 302:
+            await host.reconciler.converge(with_ports(count))
+        assert (whole.call_count, looked_at) == (0, [])
         assert await host.reconciler.heal() == 0
 
 
