@@ -40,6 +40,7 @@ from functools import lru_cache
 from itertools import product
 
 from overlay import clashes, internal, senders
+from overlay.balancing import REFUSAL
 from overlay.clashes import Care
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
@@ -88,8 +89,10 @@ def host_ruleset(
     closed = [port for port in ports if not port.backends]
     local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
+    refused = f"{REFUSAL} iifname {ingress} ct status dnat jump refusals"
     return (
         _REFUSE,
+        _refusals(ports),
         *(_port_chain(port) for port in ports if port.backends),
         Chain(
             "published",
@@ -137,6 +140,7 @@ def host_ruleset(
             (
                 *detour["input"],
                 *vxlan["input"],
+                refused,
                 # Tasks on the ingress network have no business with the host's own services.
                 f"iifname {ingress} ct state new drop",
                 f"iifname {gateway} ct state new jump {senders.CHAIN}",
@@ -165,6 +169,7 @@ def host_ruleset(
             (
                 *vxlan["forward"],
                 f"{_SYN} jump clamp",
+                refused,
                 "ct state established,related accept",
                 f"{_UNKNOWN} ip saddr {hidden} oifname != {gateway} drop",
                 f"iifname {ingress} drop",
@@ -210,6 +215,17 @@ def _port_chain(port: PortRange) -> Chain:
 @lru_cache(PORT_CHAINS_KEPT)
 def _kept_chain(port: PortRange) -> Chain:
     return Chain(port.chain, port.rules)
+
+
+def _refusals(ports: Iterable[PortRange]) -> Chain:
+    """Keep from clients the refusals of tasks that have left the mesh.
+
+    A SYN that is repeated after a loss goes where the first one went. The refusal ends that flow
+    for conntrack, so the client's next SYN finds a backend that lives.
+    """
+    live = sorted({backend.address for port in ports for backend in port.backends}, key=int)
+    verdicts = tuple((str(address), "return") for address in live)
+    return Chain("refusals", ("ip saddr vmap @refusals", "drop"), verdicts=verdicts)
 
 
 def host_ruleset_6(

@@ -28,8 +28,9 @@ _REQUEST = struct.Struct("=BBBxI48x")
 _ANSWER = struct.Struct("=BBBB2s2x16s44xI")
 #: The state of a socket that waits for clients: TCP_LISTEN, and TCP_CLOSE for datagrams.
 WAITING = {Protocol.TCP: 10, Protocol.UDP: 7}
-#: TCP_ESTABLISHED, TCP_FIN_WAIT1 and TCP_CLOSE_WAIT: one side has something to say yet.
-OPEN = (1, 4, 8)
+#: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING: one side has something to
+#: say yet, or to say again.
+OPEN = (1, 3, 4, 8, 9, 11)
 NUMBERS = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.UDP: socket.IPPROTO_UDP}
 PROC_NET = Path("/proc/thread-self/net")
 

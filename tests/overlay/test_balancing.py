@@ -264,7 +264,7 @@ def test_a_range_of_ports_is_one_rule() -> None:
     chains = rules(replace(cluster(), host_ports=ports))
     assert chains["udp-10000-20000"] == ("meta l4proto udp dnat ip to 172.30.0.10",)
     assert "udp dport vmap { 10000-20000 : goto udp-10000-20000" in chains["published"][0]
-    assert sum(len(found) for found in chains.values()) < 40
+    assert sum(len(found) for found in chains.values()) < 50
 
 
 def test_a_range_that_leads_to_other_ports_is_one_rule_with_a_map() -> None:
