@@ -304,7 +304,7 @@ async def _serve_streams(spare: _Spare, listener: trio.socket.SocketType, door_o
                 keep_alive(client, may_pause=True)
                 if door := door_of(_packed(client.socket.getsockname()), address):
                     async with await trio.open_tcp_stream(door.target, door.target_port) as server:
-                        await splice_equals(client, server)
+                        await _proxy(client, server)
         except* (OSError, trio.BrokenResourceError):
             pass  # one of them went away
         finally:
@@ -325,6 +325,24 @@ async def _serve_streams(spare: _Spare, listener: trio.socket.SocketType, door_o
             spare.left -= clients >= CLIENTS_MAX
             clients += 1
             nursery.start_soon(serve, trio.SocketStream(accepted), address)
+
+
+async def _proxy(client: trio.SocketStream, server: trio.SocketStream) -> None:
+    """If the port or the daemon ends meanwhile both are reset, or half would look like all."""
+    both = client, server
+    _reset_at_close(both, resets=True)
+    try:
+        await splice_equals(client, server)
+    except* trio.BrokenResourceError:
+        pass  # one of them went away; what it said before is still to arrive
+    finally:  # a reset would throw away the rest of an answer that is whole
+        _reset_at_close([one for one in both if one.socket.did_shutdown_SHUT_WR], resets=False)
+    _reset_at_close(both, resets=False)
+
+
+def _reset_at_close(streams: Collection[trio.SocketStream], *, resets: bool) -> None:
+    for stream in streams:
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
 
 
 async def _serve_datagrams(sock: trio.socket.SocketType, door_of: _DoorOf) -> None:

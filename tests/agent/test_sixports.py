@@ -93,6 +93,23 @@ def test_clients_of_a_service_do_not_get_to_a_container_at_the_loopback_address(
     assert door.target not in ("127.0.0.1", RELAY), "where the port may be another's"
 
 
+async def test_what_the_daemons_end_cuts_short_does_not_look_whole() -> None:
+    ports = SixPorts(STRICT)
+    (tcp,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    async with tcp, trio.open_nursery() as nursery:
+        nursery.start_soon(ports.run)
+        (door,) = ports.update(topology(replace(PORT, target_port=tcp.socket.getsockname()[1])))
+        client = await trio.open_tcp_stream("::1", door.to)
+        server = await tcp.accept()
+        await server.send_all(b"half")
+        assert await client.receive_some() == b"half"
+        nursery.cancel_scope.cancel()
+    async with client, server:
+        for end in client, server:
+            with pytest.raises(trio.BrokenResourceError):
+                await end.receive_some()
+
+
 async def test_a_server_that_says_no_more_still_hears_all() -> None:
     """As `nc -l > file` without an input of its own."""
     heard, done = [], trio.Event()
