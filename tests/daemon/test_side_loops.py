@@ -191,7 +191,7 @@ async def test_counting_kills_for_memory(
 async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(notices, "_subscribed", lambda *_: nullcontext())
+    monkeypatch.setattr(notices, "_subscribed", lambda proto, _: nullcontext(Mock(proto=proto)))
     monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
     monkeypatch.setattr(notices, "read_links", lambda *_: {})
     monkeypatch.setattr(notices, "_messages", lambda _: [(notices.RTM_NEWLINK, b"")])
