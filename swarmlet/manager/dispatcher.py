@@ -408,7 +408,8 @@ class Dispatcher:
                 leadership.observations.fail("assignments", attempts.failed)
                 self._index = index
             self._liveness.config = _liveness_config(self._settings)
-            self._list(view.state.nodes.values())
+            # Not those of the view: a node may have joined since, and have a session already.
+            self._list(leadership.store.state.nodes.values())
             for number, session in enumerate(list(self._sessions.values()), 1):
                 session.poke()
                 if number % TOLD_A_STEP == 0:

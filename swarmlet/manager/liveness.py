@@ -179,7 +179,8 @@ class Liveness:
             case Tick(missed):
                 return self._tick(missed)
             case Opened(node):
-                return self._opened(self._watch(node), node)
+                # One that is not listed yet has just joined, and is stored as DOWN.
+                return self._opened(self._nodes.setdefault(node, _Watch(NodeState.DOWN)), node)
             case Closed(node, planned_ticks):
                 return self._closed(self._watch(node), planned_ticks)
             case Parted(node):

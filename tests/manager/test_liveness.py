@@ -161,6 +161,14 @@ def test_a_node_that_is_listed_after_its_session_opened_becomes_ready(core: Live
     assert tick(core, 1) == []
 
 
+def test_a_first_session_counts_though_it_ends_before_its_node_is_listed(core: Liveness) -> None:
+    """A node that was never READY is shown as still joining, and never as down."""
+    brief = NodeId("brief")
+    assert core.step(Opened(brief)) + core.step(Closed(brief)) == [
+        SetNodeState(brief, NodeState.READY)
+    ]
+
+
 def test_the_own_node_is_never_down(core: Liveness) -> None:
     core.step(Closed(OWN))
     core.step(Confirmed(OWN, Reach.SILENT))
