@@ -14,6 +14,7 @@ import itertools
 import logging
 import os
 import shutil
+import threading
 import time
 from collections.abc import AsyncIterable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
@@ -72,6 +73,7 @@ class Builder:
         self._numbers = itertools.count(1)
         self._turns = trio.Semaphore(BUILDS_MAX)
         self._is_clean = False
+        self._sweeping = threading.Lock()
         self._start_soon = start_soon
         self._lender = Lender(start_soon)
 
@@ -138,10 +140,11 @@ class Builder:
 
     def _make_folder(self) -> Path:
         runs = self._folder / "run"
-        if not self._is_clean and runs.is_dir():
-            for left in runs.iterdir():  # by a daemon before
-                self._put_away(left, [])
-        self._is_clean = True
+        with self._sweeping:  # else one of two first builds sweeps the other's folder away
+            if not self._is_clean and runs.is_dir():
+                for left in runs.iterdir():  # by a daemon before
+                    self._put_away(left, [])
+            self._is_clean = True
         folder = runs / str(next(self._numbers))
         for path in (folder, folder / "context", folder / "empty"):
             path.mkdir(mode=0o700, parents=True)

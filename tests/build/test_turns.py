@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import threading
+from pathlib import Path
+
 import pytest
 import trio
 
@@ -61,6 +64,22 @@ async def test_others_have_their_turn_while_a_dockerfile_is_worked_out(yard, mon
     monkeypatch.setattr(solver, "evaluate", after_a_turn(solver.evaluate))
     await yard.builder.build(BuildRequest(), context(), tell)
     assert turns == ["read_dockerfile", "evaluate"]
+
+
+async def test_the_first_build_does_not_take_the_second_for_a_leftover(yard, monkeypatch):
+    made, is_dir = [], Path.is_dir
+    second = threading.Thread(target=lambda: made.append(yard.builder._make_folder()))
+
+    def overtaken(path):
+        if path.name == "run" and second.ident is None:
+            second.start()
+            second.join(0.2)  # in vain, if it waits for its turn
+        return is_dir(path)
+
+    monkeypatch.setattr(Path, "is_dir", overtaken)
+    made.append(yard.builder._make_folder())
+    second.join()
+    assert list(map(is_dir, made)) == [True, True]
 
 
 async def test_builds_at_the_same_time_share_their_steps(yard):
