@@ -92,15 +92,19 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
     networks = _networks(topology)
     known = {network.id: network for network in topology.networks}
     lans = {network.id for network in known.values() if network.parent and not network.internal}
-    return {
-        sandbox.id: NameView(
-            _seen_by(sandbox, known, networks),
+    shared: dict[object, NameView] = {}  # hundreds of sandboxes see the same
+
+    def view_of(sandbox: Sandbox) -> NameView:
+        on = [(a.network, a.priority) for a in sandbox.attachments]
+        is_shut_in = not (sandbox.gateway or any(network in lans for network, _ in on))
+        key = *on, sandbox.aliases, sandbox.name_servers, is_shut_in
+        if key not in shared:
             # Told to ask itself, the resolver asks the host's.
-            tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS),
-            is_shut_in=not (sandbox.gateway or any(a.network in lans for a in sandbox.attachments)),
-        )
-        for sandbox in topology.sandboxes
-    }
+            servers = tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS)
+            shared[key] = NameView(_seen_by(sandbox, known, networks), servers, is_shut_in)
+        return shared[key]
+
+    return {sandbox.id: view_of(sandbox) for sandbox in topology.sandboxes}
 
 
 def _seen_by(

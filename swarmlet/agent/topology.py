@@ -221,13 +221,15 @@ def _swarm_ports(
 
 
 def _without_taken(
-    local: LocalTopology, endpoints: Iterable[EndpointView], networks: Networks
+    local: LocalTopology, endpoints: Collection[EndpointView], networks: Networks
 ) -> LocalTopology:
     """Take containers off the swarm's networks where their addresses are others' by now.
 
     That happens while their host is out of the swarm.
     """
-    if not any(a.network in networks for s in local.sandboxes for a in s.attachments):
+    on = [(s.id, a) for s in local.sandboxes for a in s.attachments if a.network in networks]
+    told = {(e.task, str(e.network)): e.address for e in endpoints} if on else {}
+    if all((has := told.get((id_, a.network))) and ip(has) == a.address for id_, a in on):
         return local
     owners: dict[tuple[str, IPAddress], set[str]] = {}
     for endpoint in endpoints:
