@@ -1,4 +1,4 @@
-"""Telling a LAN that an address is here now.
+"""Telling a LAN, or the sandboxes on a bridge, where an address is now.
 
 A task that moves to another host may keep its address. The LAN's machines and switches would go on
 sending to the old place until their entries expire, which takes minutes.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
@@ -16,12 +16,13 @@ from typing import TypeAlias
 
 import trio
 
+from overlay.apart import apart, own_descriptors
 from overlay.desired import ROUTED_MODES
 from overlay.netns import run_in_netns
 from overlay.topology import Attachment, IPAddress, NetworkId, SandboxId, Topology
 
 ETH_P_IP, ETH_P_ARP = 0x0800, 0x0806
-ETHERNET, ARP_REQUEST = 1, 1
+ETHERNET, ARP_REQUEST, ARP_REPLY = 1, 1, 2
 BROADCAST = b"\xff" * 6
 NEIGHBOUR_ADVERTISEMENT, OVERRIDE, TARGET_MAC = 136, 0x20, 2
 ALL_NODES = "ff02::1"
@@ -103,10 +104,24 @@ def announce(attachment: Attachment) -> None:
                 _advertise(attachment.interface, address, mac)
 
 
-def _arp(address: IPv4Address, mac: bytes) -> bytes:
-    """A request for one's own address (RFC 5227, section 2.3)."""
-    head = struct.pack("!HHBBH", ETHERNET, ETH_P_IP, len(mac), len(address.packed), ARP_REQUEST)
-    return head + mac + address.packed + bytes(len(mac)) + address.packed
+@apart
+def announce_for(macs: Mapping[IPAddress, str], link: str) -> None:
+    """Announce others' IPv4 addresses on *link* of the calling thread's namespace. Raises OSError.
+
+    As replies: the owner of an address would take a request from it for a martian packet.
+    """
+    wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    own_descriptors().later.push(wire)  # the kernel takes 12 ms to close it
+    for address, mac in macs.items():
+        reply = _arp(address, bytes.fromhex(mac.replace(":", "")), ARP_REPLY)
+        wire.sendto(reply, (link, ETH_P_ARP, 0, 0, BROADCAST))
+
+
+def _arp(address: IPAddress, mac: bytes, operation: int = ARP_REQUEST) -> bytes:
+    """A gratuitous request (RFC 5227, section 2.3) or reply (RFC 5944, section 4.6)."""
+    head = struct.pack("!HHBBH", ETHERNET, ETH_P_IP, len(mac), len(address.packed), operation)
+    target = mac if operation == ARP_REPLY else bytes(len(mac))
+    return head + mac + address.packed + target + address.packed
 
 
 def _advertise(interface: str, address: IPv6Address, mac: bytes) -> None:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Collection, Set
+from contextlib import suppress
 from dataclasses import replace
 from typing import TypeAlias
 
-from overlay import conntrack, contacts, netlink, netlinkwrites, nftables
+from overlay import conntrack, contacts, naming, netlink, netlinkwrites, nftables
+from overlay.announcing import announce_for
 from overlay.resources import HOST
 from overlay.retirement import Survivors, learned, reached
 from overlay.topology import IPAddress, Topology
@@ -74,6 +76,15 @@ def _contacts(visits: Visits, tables: Tables, namespace: str, version: int) -> s
     except (OSError, KeyError):  # its container's root can make anything of the table
         return None
     return noted | unnoted if len(noted) < contacts.CONTACTS_MAX else None
+
+
+def announce_arrivals(visits: Visits, topology: Topology, survivors: Survivors) -> None:
+    """A sandbox that has an old MAC takes the new one; one that waits for it sends what it held."""
+    for network in {network for network, _ in survivors.arrived}:
+        keys = (key for key in survivors.arrived if key[0] == network and key in topology.mac_of)
+        with suppress(OSError):  # without its bridge there is nobody to tell
+            visits.enter(naming.overlay_namespace(network))
+            announce_for({key[1]: topology.mac_of[key] for key in keys}, naming.BRIDGE)
 
 
 def forget_neighbours(

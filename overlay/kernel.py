@@ -493,6 +493,7 @@ class Pass:
         Raises:
             OSError: some of it could not be done.
         """
+        forgetting.announce_arrivals(self._visits, topology, survivors)
         forgetting.end_flows(self._visits, self._memory.rulesets, topology, survivors, where)
         forgetting.forget_neighbours(self._visits, topology, survivors, where)
 

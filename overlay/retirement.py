@@ -18,6 +18,8 @@ from overlay.rulesets import NOBODY, NOBODY_6, RESOLVER_PORT
 from overlay.topology import IPAddress, IPNetwork, NetworkId, Protocol, Sandbox, Topology
 
 _NOBODIES = frozenset(map(ip_address, (NOBODY, NOBODY_6)))
+#: With more new addresses at once, one visit to each sandbox costs less than a broadcast for each.
+ANNOUNCED_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +56,7 @@ class Survivors:
 
     *known* addresses exist, *live* ones may get new connections as well, *silent* ones may not
     because their hosts do not answer. Flows to backends outside of *subnets* are not ours to end.
-    *moved* have another MAC than before, or now none, or had none.
+    *moved* have another MAC than before, or now none, or had none and are not among *arrived*.
     """
 
     subnets: frozenset[IPNetwork]
@@ -62,6 +64,8 @@ class Survivors:
     live: frozenset[IPAddress]
     silent: frozenset[IPAddress]
     moved: Mapping[NetworkId, frozenset[IPAddress]] = field(default_factory=dict)
+    #: New addresses that one broadcast tells to all sandboxes of their network.
+    arrived: frozenset[tuple[NetworkId, IPAddress]] = frozenset()
     #: Where a flow may be over: the subnet of what changed. The gateway's is the host's.
     concerned: frozenset[IPNetwork] = frozenset()
     #: Backends that have left. One that is live again may be of another service.
@@ -116,7 +120,9 @@ def survivors(
     moved: dict[NetworkId, set[IPAddress]] = {}
     # A new address may have been another endpoint's while no daemon ran.
     old_macs = old.mac_of if old else {}
-    for (network, address), _ in old_macs.items() ^ new.mac_of.items():
+    differing = {key for key, _ in old_macs.items() ^ new.mac_of.items()}
+    arrived = _announced(new, [key for key in differing if old and key not in old_macs])
+    for network, address in differing - arrived:
         moved.setdefault(network, set()).add(address)
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
     known, live, concerned = new.addresses, _live(new), subnets
@@ -142,9 +148,10 @@ def survivors(
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
         left, opened, served = left | earlier.left, opened | earlier.opened, served | earlier.served
         changed = None if changed is None or earlier.changed is None else changed | earlier.changed
+        arrived |= earlier.arrived
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
-    if not (moved or concerned or opened):
+    if not (moved or arrived or concerned or opened):
         return None
     return Survivors(
         subnets=subnets,
@@ -152,12 +159,26 @@ def survivors(
         live=live,
         silent=silent,
         moved={network: frozenset(addresses) for network, addresses in moved.items()},
+        arrived=arrived,
         concerned=concerned,
         left=left,
         opened=opened,
         served=served,
         changed=changed,
     )
+
+
+def _announced(
+    topology: Topology, new: Iterable[tuple[NetworkId, IPAddress]]
+) -> frozenset[tuple[NetworkId, IPAddress]]:
+    """Return those of the *new* addresses that their network's bridge can announce.
+
+    None of IPv6: the owner would hear it too, and write a conflict to the kernel's log.
+    """
+    ingress = topology.ingress and topology.ingress.network
+    bridged = {n.id for n in topology.networks if not (n.parent or n.apart or n.id == ingress)}
+    found = [(network, one) for network, one in new if network in bridged and one.version == 4]
+    return frozenset(found if len(found) <= ANNOUNCED_MAX else ())
 
 
 def _joined(old: Topology, new: Topology) -> set[NetworkId]:

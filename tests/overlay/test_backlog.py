@@ -13,6 +13,7 @@ from overlay.kernel import Pass
 from overlay.topology import Topology, VirtualIp
 from tests.overlay.lab import Lab, Task, ask_tcp, rest, run_in, topology_of
 from tests.overlay.shop import SHOP, VIP, WEB, place
+from tests.overlay.test_isolation import Listener, send_udp
 from tests.overlay.test_kernel import conversation
 
 pytestmark = pytest.mark.level4
@@ -91,3 +92,24 @@ async def test_each_sandbox_forgets_an_address_that_is_gone(cluster: Lab, monkey
     assert (knowing(), keeper.behind) == (len(CLIENTS) - 1, frozenset())
     await keeper.heal()
     assert knowing() == 0
+
+
+@pytest.mark.parametrize("entry", ["asked for", "of its last owner"])
+async def test_a_new_address_reaches_all_sandboxes_in_one_step(cluster: Lab, entry: str) -> None:
+    keeper, whole = await begin(cluster), served_by(cluster, WEB[0])
+    client, new = place(cluster, CLIENTS[-1]), WEB[1].address(SHOP)
+    without = replace(whole, endpoints=tuple(e for e in whole.endpoints if e.address != new))
+    await keeper.converge(without)
+    # ARP must not find it out by itself.
+    run_in(client, "sysctl", "-qw", "net.ipv4.neigh.eth0.retrans_time_ms=600000")
+    async with Listener(place(cluster, WEB[1])) as listener:
+        if entry == "asked for":
+            send_udp(client, new, entry.encode())
+        else:
+            run_in(client, *f"ip neigh add {new} lladdr 2:0:0:0:0:1 dev eth0 nud reachable".split())
+        await keeper.converge(whole, gives_way=lambda: True)
+        assert not keeper.behind
+        if entry != "asked for":
+            send_udp(client, new, entry.encode())
+        assert await listener.first() == entry.encode()
+    assert f"{new} " not in run_in(place(cluster, CLIENTS[0]), "ip", "neighbour"), "it never asked"
