@@ -293,7 +293,8 @@ class _Builder:
                 by = {4: gateway.address, 6: gateway.address_ipv6}
                 for address in filter(None, (attachment.address, attachment.address_ipv6)):
                     if router := by[address.version]:
-                        yield Route(HOST, MAIN_TABLE, ip_network(address), router, link)
+                        to = ip_network(address.packed)  # an address would be printed and parsed
+                        yield Route(HOST, MAIN_TABLE, to, router, link)
 
     def _uplinks(self, host_mac: str) -> Iterator[Resource]:
         """A sandbox that sets its own routes may send to its network's gateway by that network.

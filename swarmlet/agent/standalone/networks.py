@@ -345,7 +345,7 @@ def attach(
     attachments: list[Attachment] = []
     taken: dict[str, set[str]] = {}
     promised: dict[str, set[str]] = {}  # to stopped containers: given only to one that asks, too
-    chooses = any(a.network not in BUILT_IN for a in record.config.attachments)
+    chooses = any(a.network not in BUILT_IN and not a.swarm for a in record.config.attachments)
     for other in others if chooses else ():
         for a in other.config.attachments:
             theirs = (a.address, a.address_ipv6, a.mac)

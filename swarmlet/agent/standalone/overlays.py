@@ -41,6 +41,8 @@ TOLD_PATIENCE = 15.0
 LEAVE_PATIENCE = 2.0
 #: Seconds until they are asked again.
 RETRY = 10.0
+#: Seconds of rest before run() looks at all addresses again, for each of them and at most.
+REST_EACH, REST_MAX = 0.002, 1.0
 
 
 class Swarm(Protocol):
@@ -162,6 +164,7 @@ class Overlays:
             self._left &= self._host.assignment.endpoints_by_hand.keys()
             with trio.move_on_after(float("inf") if is_done else RETRY):
                 await self._host.wait_wished(wish)
+            await trio.sleep(min(REST_EACH * len(self._told), REST_MAX))
 
     def _lost_by(self, record: ContainerRecord) -> list[Attachment]:
         """Networks that *record* has an address on, though no manager knows of it.
