@@ -24,6 +24,7 @@ from typing import IO
 from tests.seeds import VARIABLE, run_seed
 
 ROOT = Path(__file__).parent.parent
+LOWEST = ROOT / "build" / "lowest" / "bin" / "pytest"
 
 #: name -> the tools in it. All run, so that one run shows all that is wrong.
 CHECKS = {
@@ -34,7 +35,7 @@ CHECKS = {
     "types of tests and scripts": ["mypy", "tests", "scripts"],
     # A part that calls each library: what the lowest versions lack shows at its first use.
     "lowest versions of the libraries": [
-        str(ROOT / "build" / "lowest" / "bin" / "pytest"),
+        str(LOWEST),
         # One worker, so that xdist is called too: each further one reads all the tests again.
         *("-q", "-p", "no:cacheprovider", "-n", "1", "-m", "not level4 and not level5"),
         *("tests/cli", "tests/identity", "tests/images/test_registry.py", "tests/test_codec.py"),
@@ -128,6 +129,8 @@ def _kill(session: int) -> None:
 
 def check(name: str, out: IO[str] | None = None) -> Result:
     print(f"\n== {name}: {' '.join(CHECKS[name])}", file=out, flush=True)
+    if CHECKS[name][0] == str(LOWEST) and not LOWEST.exists():
+        return Result(name, skipped=1, reasons=Counter(["they need Python 3.11 or 3.12"]))
     began = time.monotonic()
     code = run(CHECKS[name], 600, out=out)
     result = Result(name, seconds=time.monotonic() - began)

@@ -182,8 +182,9 @@ END
 }
 
 # lowest_environment: build/lowest, with the lowest versions that pyproject.toml allows, for a part of
-# the tests; remade when that changed.
+# the tests; remade when that changed. They have no wheels for a Python that came out after them.
 lowest_environment() {
+  "$venv/bin/python" -c 'import sys; sys.exit(sys.version_info >= (3, 13))' || return 0
   local stamp=build/lowest/installed wanted
   wanted=$("$venv/bin/python" -m scripts.lowest)
   [ "$(cat $stamp 2>/dev/null)" != "$wanted" ] || return 0
