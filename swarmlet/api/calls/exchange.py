@@ -205,9 +205,12 @@ class Request:
 
     @property
     def is_of_own_cli(self) -> bool:
+        return self.headers.get("user-agent") == "swarmlet" or self.is_of_first_cli
+
+    @property
+    def is_of_first_cli(self) -> bool:
         """That of release 0.1.0 gives no name, and is known by its version of the API."""
-        name = self.headers.get("user-agent")
-        return name == "swarmlet" or (name is None and self.version == (1, 50))
+        return "user-agent" not in self.headers and self.version == (1, 50)
 
     @property
     def wants_upgrade(self) -> bool:

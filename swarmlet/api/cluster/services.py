@@ -26,6 +26,7 @@ from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
+from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.machines import discarded_in_machines
 from swarmlet.api.convert.resources import discarded_of_service, with_swap_of
 from swarmlet.api.convert.service import read_service_spec, write_service
@@ -111,7 +112,8 @@ async def inspect_service(call: Call) -> Answer:
     # Docker fills in defaults only when asked to. Our clients of every release count on them
     # without asking, and those built on Docker's always say what they want.
     as_written = not call.request.query.flag("insertDefaults", default=True)
-    return json_response(_write(service, view, warnings, masked=call.masked, as_written=as_written))
+    document = _write(service, view, warnings, masked=call.masked, as_written=as_written)
+    return json_response(firstrelease.filled_for(call.request, document, firstrelease.SERVICE))
 
 
 async def update_service(call: Call) -> Sequence[str]:

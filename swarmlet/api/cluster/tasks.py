@@ -21,6 +21,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.history import Row, recent, rows_of
 from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.masking import mask_template
+from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, state_name, task_name, write_task
 from swarmlet.api.host.turns import in_turns
@@ -60,7 +61,8 @@ async def list_tasks(call: Call) -> Answer:
 async def inspect_task(call: Call) -> Answer:
     view = call.view
     row = find_row(view, call.params["id"], masked=call.masked)
-    return json_response(_Writer(view, [row.task], masked=call.masked).write(row))
+    document = _Writer(view, [row.task], masked=call.masked).write(row)
+    return json_response(firstrelease.filled_for(call.request, document, firstrelease.TASK))
 
 
 class _Writer:

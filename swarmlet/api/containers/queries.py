@@ -44,6 +44,7 @@ from swarmlet.api.containers.logoptions import (
     write_runs,
 )
 from swarmlet.api.containers.remote import on_any_node
+from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import (
     Around,
     health_of,
@@ -186,7 +187,8 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
                 endpoint["Aliases"] = list(dict.fromkeys((*(endpoint["Aliases"] or ()), *own)))
     if call.request.query.flag("size"):
         document |= (await sizes_of(node, [found]))[found.id]
-    return document
+    fillings = firstrelease.TASK_CONTAINER if found.task else firstrelease.CONTAINER
+    return firstrelease.filled_for(call.request, document, fillings)
 
 
 def around_of(node: LocalNode) -> Around:

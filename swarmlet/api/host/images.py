@@ -25,6 +25,7 @@ from swarmlet.api.calls.exchange import (
 from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, users_of_images
+from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.images import (
     CONTAINER_FIELDS,
     disk_usage_of,
@@ -136,7 +137,7 @@ async def inspect_image(call: Call) -> Answer:
     is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
     if is_old_compose or call.request.is_before(1, 45):
         document |= {"Container": "", "ContainerConfig": document["Config"]}
-    return json_response(document)
+    return json_response(firstrelease.filled_for(call.request, document, firstrelease.IMAGE))
 
 
 def _find_image(call: Call) -> ImageRecord:

@@ -42,6 +42,7 @@ from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
 from swarmlet.api.containers.found import Found, connected_containers, find_container
+from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint
 from swarmlet.api.convert.network import (
@@ -152,6 +153,7 @@ async def inspect_network(call: Call) -> Answer:
     if call.request.peer is None:
         await _look_around(call.node)
         if scope != "swarm" and (document := _inspect_local(call.node, name)) is not None:
+            document = firstrelease.filled_for(call.request, document, firstrelease.NETWORK)
             return json_response(document)
         if scope == "local" or call.node.status.state is LocalState.INACTIVE:
             raise NotFound("network", name)

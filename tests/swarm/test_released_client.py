@@ -1,0 +1,41 @@
+"""The command line of the first release at today's daemon."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.lab import LabError, eventually
+from tests.lab.release import export
+from tests.standalone.box import box
+from tests.swarm.test_upgrade import RELEASED
+
+pytestmark = pytest.mark.level5
+
+#: Kind, name, template, and what it printed in that release.
+ASKED = (
+    ("container", "library", '{{join .HostConfig.Dns ","}}{{len .HostConfig.MaskedPaths}}', "0"),
+    ("container", "web.1", "{{len .HostConfig.Sysctls}} {{.Config.StopSignal}}", "0 SIGTERM"),
+    ("image", "busybox", "{{len .Config.Env}}", "0"),
+    ("network", "host", "{{len .IPAM.Config}}", "0"),
+    ("service", "web", "{{.Spec.TaskTemplate.RestartPolicy.Window}}", "0"),
+)
+
+
+async def test_its_templates_work_where_docker_has_null_or_nothing(tmp_path: Path) -> None:
+    try:
+        export(RELEASED, tmp_path)
+    except LabError as error:
+        pytest.skip(f"without the history there is no release: {error}")
+    async with box() as b:
+        await b.swarmlet("init", "--advertise-addr", b.host.address)
+        web = "--no-resolve-image", "--name", "web", "busybox", "sleep", "1000"
+        await b.docker("service", "create", "--detach", *web)
+        body = b'{"Image": "busybox", "Cmd": ["true"], "HostConfig": {"Privileged": true}}'
+        await b.host.api("POST", "/containers/create?name=library", body)
+        await eventually(b.names, until=bool)
+        for kind, name, template, wanted in ASKED:
+            words = kind, "inspect", "--format", template, name
+            done = await b.swarmlet(*words, env={"PYTHONPATH": str(tmp_path)})
+            assert done.stdout.strip() == wanted
