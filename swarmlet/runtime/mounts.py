@@ -90,6 +90,8 @@ class MountPoint:
     # Of bundles:
     path: str = ""  # where it stands in the document
     copy_up: bool = False
+    copies_link: bool = False  # if *source* is a symbolic link
+    link: str = ""  # where that link leads: it is made at *target*, and nothing is mounted
     cleared: int = 0  # flags of the host's mount that a bind loses
     #: how it shows the owners of files; none are shown as they are
     uid_mappings: tuple[IdMapping, ...] = ()

@@ -139,6 +139,21 @@ def test_what_is_kept_from_the_engine_is_copied_up(bench: Bench) -> None:
     assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout.startswith("before\n1777\n")
 
 
+def test_a_bind_may_copy_a_link_in_place_of_following_it(bench: Bench) -> None:
+    (bench.base / "file").write_text("bound\n")
+    (bench.base / "link").symlink_to("../file")  # on the host it leads nowhere
+    made = document("sh", "-c", "readlink /new/link; cat /new/link")
+    options = ["rbind", "ro", "copy-symlink"]
+    for name, target in (("link", "/new/link"), ("file", "/file")):
+        source = str(bench.base / name)
+        made["mounts"].append({"destination": target, "source": source, "options": options})
+    for _ in range(2):  # the second start finds the link there
+        assert bench.call("run", "-b", str(bench.bundle(made)), "c").stdout == "../file\nbound\n"
+    made["mounts"][-2]["destination"] = "/bin/sh"
+    done = bench.call("run", "-b", str(bench.bundle(made)), "c", code=1)
+    assert "cannot copy a link to /bin/sh" in done.stderr
+
+
 def test_the_images_null_device_unmasks_nothing(bench: Bench) -> None:
     """What is masked shows /dev/null, which is the image's where nothing is mounted on /dev."""
     made = document("cat", "/proc/keys")

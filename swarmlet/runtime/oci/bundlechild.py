@@ -208,6 +208,13 @@ class BundleChild(Child):
         if flags != flags_of_tmpfs:
             self.mount("", target, "", flags | syscalls.MS_REMOUNT, data)
 
+    def copy_link(self, target: str, link: str) -> None:
+        self.ensure_directory(os.path.dirname(target), 0o755)
+        self.make_link(target, link)
+        if not os.path.islink(target) or os.readlink(target) != link:
+            text = f"cannot copy a link to {target}: the container has something else there"
+            raise LaunchError(errno.EEXIST, text, target)
+
     def change_mount(self, target: str, attributes: int, cleared: int, below: int) -> None:
         here = syscalls.AT_FDCWD
         self.kernel.mount_setattr(here, target, attr_set=attributes, attr_clear=cleared)

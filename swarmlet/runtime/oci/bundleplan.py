@@ -28,6 +28,7 @@ from swarmlet.runtime.oci.steps import (
     ChangeMount,
     ChangeRoot,
     CheckCommand,
+    CopyLink,
     EnterBeside,
     EnterMounts,
     EnterRoot,
@@ -300,6 +301,8 @@ def _remounted(mount: MountPoint) -> list[Any]:
 def put_in_place(mount: MountPoint, groups: Groups) -> list[Any]:
     """Return what mounts *mount*; a tmpfs takes after the folder that it covers, as with runc."""
     steps: list[Any]
+    if mount.link:
+        return [CopyLink(mount.target, mount.link)]
     if mount.copy_up:
         steps = [MountCopy(mount.target, mount.flags, mount.data)]
     elif mount.fstype == "tmpfs" and not mount.slot:

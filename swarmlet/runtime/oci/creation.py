@@ -20,6 +20,7 @@ from swarmlet.runtime.cloning import Newborn, bear, make_namespace, unshare_time
 from swarmlet.runtime.controls import read_if_there, without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.light import signal, suppress
+from swarmlet.runtime.mounts import MountPoint
 from swarmlet.runtime.oci import bundleplan
 from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild
 from swarmlet.runtime.oci.config import Config, read_config
@@ -93,6 +94,7 @@ class Maker(Runtime):
         config = read_config(document, bundle)
         # The kernel mounts nothing on a link.
         config = changed(config, root=os.path.realpath(config.root))
+        config = changed(config, mounts=tuple(map(link_or_mount, config.mounts)))
         if bundleplan.own_users(config):
             config = changed(config, missing_devices=tuple(missing_devices(config)))
         check_host(config)
@@ -373,6 +375,13 @@ def listen(folder: str) -> Channel:
         listener.bind(f"{path}/{UNBORN}")
     listener.listen(8)
     return listener
+
+
+def link_or_mount(mount: MountPoint) -> MountPoint:
+    """With copy-symlink a source that is not a link is bound as usual, as by crun."""
+    if mount.copies_link and os.path.islink(mount.source):
+        return MountPoint(path=mount.path, target=mount.target, link=os.readlink(mount.source))
+    return mount
 
 
 def map_mounts(config: Config, trees: Sequence[int]) -> None:

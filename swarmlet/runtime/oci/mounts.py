@@ -86,7 +86,7 @@ def read_mount(
     propagation = 0
     own = below = (0, 0)
     data: list[str] = []
-    bind = recursive = copy_up = False
+    bind = recursive = copy_up = copies_link = False
     covered: list[MountPoint] = []
     for option in node["options"].items():
         word = option.text()
@@ -104,6 +104,8 @@ def read_mount(
             mapped, maps_below = True, word == "ridmap"
         elif word == "tmpcopyup":
             copy_up = True
+        elif word == "copy-symlink":
+            copies_link = True
         elif word == "remount":
             covered = [one for one in earlier if one.target.rstrip("/") == target.rstrip("/")]
         elif word not in IGNORED:
@@ -156,6 +158,7 @@ def read_mount(
         all_cleared=below[1],
         propagation=propagation,
         copy_up=copy_up,
+        copies_link=copies_link and bind,
         # Not `rw`: engines write it unasked, and it must not open what the host has read-only.
         cleared=own[1] & SAFE & ~below[0],
         uid_mappings=own_uids,

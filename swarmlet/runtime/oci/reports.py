@@ -22,7 +22,7 @@ def features(host: Host, seccomp_actions: list[str], operators: list[str]) -> di
     words = [word for kind in PROPAGATION for word in (kind, f"r{kind}")]
     options = sorted(
         {*SETS, *CLEARS, *RECURSIVE, *words, "bind", "rbind", "tmpcopyup", "idmap", "ridmap"}
-        | {"remount"}
+        | {"remount", "copy-symlink"}
     )
     namespaces = ["cgroup", "ipc", "mount", "network", "pid", "time", "user", "uts"]
     return {

@@ -85,6 +85,14 @@ class MountCopy:
 
 
 @value
+class CopyLink:
+    """Make *target* a link to *link* (the option copy-symlink); nothing else may be there."""
+
+    target: str
+    link: str
+
+
+@value
 class ChangeMount:
     """Set and clear attributes of the mount at *target*; those of *below* also of all in it."""
 
