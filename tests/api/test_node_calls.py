@@ -6,6 +6,7 @@ import dataclasses
 import io
 import json
 import tarfile
+from email.utils import parsedate_to_datetime
 from functools import partial
 from math import inf
 from typing import Any
@@ -57,6 +58,7 @@ async def test_ping_tells_versions_and_the_swarm(api: Api) -> None:
         reply = await api.call(method, "/_ping", node=H3)
         assert (reply.status, reply.text) == (200, body)
         assert reply.headers["api-version"] == "1.57"
+        assert parsedate_to_datetime(reply.headers["date"]).tzname() == "UTC"
         assert (reply.headers["swarm"], reply.headers["pragma"]) == ("active/worker", "no-cache")
 
 

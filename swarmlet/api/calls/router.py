@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import logging
 import re
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
@@ -184,6 +185,7 @@ class Router:
         """*answer* with the headers of every answer, and with its errors made ApiErrors."""
         common = (
             ("Api-Version", "{}.{}".format(*API_VERSION)),
+            ("Date", time.strftime("%a, %d %b %Y %H:%M:%S GMT", time.gmtime())),
             ("Docker-Experimental", "false"),
             ("Ostype", "linux"),
             ("Server", f"swarmlet/{self._node.status.version} (linux)"),
@@ -317,7 +319,7 @@ def _besides(
     headers: tuple[tuple[str, str], ...], common: tuple[tuple[str, str], ...]
 ) -> list[tuple[str, str]]:
     """*headers* less those in *common*: the leader's answer has them as well."""
-    names = {name.lower() for name, _ in common} | {"date"}
+    names = {name.lower() for name, _ in common}
     return [(name, value) for name, value in headers if name.lower() not in names]
 
 
