@@ -92,6 +92,9 @@ async def test_what_is_empty_is_null_or_a_list_as_its_client_sent_it() -> None:
         await b.docker("network", "create", "--config-only", "settings")
         for network in ("host", "none", "settings"):
             assert (await b.inspect(network))["IPAM"]["Config"] is None
+        alone = await b.out("run", "-d", "--network", "none", "busybox", "sleep", "1000")
+        endpoint = (await b.inspect(alone))["NetworkSettings"]["Networks"]["none"]["EndpointID"]
+        assert endpoint == (await b.inspect("none"))["Containers"][alone]["EndpointID"]
         await b.host.api("POST", "/images/create?fromSrc=-&repo=bare", tar_of(("a", b"")))
         assert (await b.inspect("bare"))["Config"]["Env"] is None
 

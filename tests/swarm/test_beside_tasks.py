@@ -64,6 +64,9 @@ async def test_a_task_is_inspected_committed_and_removed_by_hand() -> None:
         assert slot == "1"
         ours = await h1.run("swarmlet", "container", "inspect", "-f", "{{.Id}}", task["ID"])
         assert ours.stdout.strip() == container
+        form = "{{with .HostConfig}}{{json .Dns}} {{json .Ulimits}} {{.Isolation}}{{end}}"
+        shown = await h1.run("docker", "inspect", "-f", form, container)
+        assert shown.stdout == "null [] default\n"
         await h1.run("docker", "commit", container, "kept")
         said = await h1.run("docker", "run", "--rm", "kept", "stat", "-c", "%u", "/own")
         assert said.stdout == "0\n"

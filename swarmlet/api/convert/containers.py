@@ -27,7 +27,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.api.containers.found import Found
 from swarmlet.api.convert.devices import write_devices
-from swarmlet.api.convert.hostwording import write_bindings
+from swarmlet.api.convert.hostwording import as_of_task, write_bindings
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
 from swarmlet.docker.ages import human_age
@@ -140,6 +140,7 @@ def write_container(
     """What `docker inspect` shows."""
     record, config = container.record, container.config
     folder = log_path.rpartition("/")[0] if container.pid else ""
+    host = write_host_config(record)
     return {
         "Id": record.id,
         "Created": timestamp(record.created_at),
@@ -159,7 +160,7 @@ def write_container(
         "ProcessLabel": "",
         "AppArmorProfile": _profile_of(container),
         "ExecIDs": execs or None,
-        "HostConfig": write_host_config(record),
+        "HostConfig": as_of_task(host) if container.task else host,
         "GraphDriver": {"Name": "overlayfs", "Data": None},
         "Mounts": write_points(config.mounts, around.volumes),
         "Config": _write_config(container),
@@ -447,6 +448,7 @@ def _write_endpoint(
     if ":" in own:
         own_ipv6, length_ipv6, gateway_ipv6 = own, str(prefix), gateway
         own, prefix, gateway = "", 0, ""
+    is_on_built_in = container.is_up and attachment.network in BUILT_IN_IDS
     return {
         "IPAMConfig": {name: value for name, value in asked.items() if value} or None,
         "Links": list(attachment.links) or None,
@@ -457,7 +459,7 @@ def _write_endpoint(
         "NetworkID": ""
         if attachment.is_awaited
         else BUILT_IN_IDS.get(attachment.network, attachment.network),
-        "EndpointID": container.id if own or own_ipv6 else "",
+        "EndpointID": container.id if own or own_ipv6 or is_on_built_in else "",
         "Gateway": gateway,
         "IPAddress": own,
         "IPPrefixLen": prefix,

@@ -306,7 +306,7 @@ async def _summary(node: LocalNode, here: LocalStatus) -> dict[str, Any]:
         summary = asked
     else:
         return {}
-    if here.role is not Role.MANAGER:  # as Docker: a worker knows no more than the id
+    if here.role is not Role.MANAGER:  # Docker tells a worker nothing; 0.1.0 told it the id
         return {"Cluster": {"ID": summary["Cluster"]["ID"]}}
     return summary
 
