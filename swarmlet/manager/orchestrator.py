@@ -38,7 +38,7 @@ from swarmlet.manager.placement import NodeIndex, may_keep, may_start
 from swarmlet.manager.resting import Resting
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import UNDER_WAY, advance, missed_update, order_of
-from swarmlet.manager.view import View, is_wanted
+from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
     Desired,
     Global,
@@ -151,7 +151,7 @@ def _retire(tasks: Iterable[Task], desired: Desired) -> list[SetDesired]:
 
 
 def _replicated(
-    view: View, service: Service, tasks: list[Task], replicas: int, rests: Set[int | NodeId]
+    view: View, service: Service, tasks: list[Task], replicas: int, rests: Set[PlaceKey]
 ) -> Steps[Decisions]:
     decisions, removed = Decisions(), Desired.REMOVE
     used = {task.slot for task in tasks if task.desired < removed}
@@ -209,7 +209,7 @@ def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[l
 
 
 def _global(
-    view: View, service: Service, tasks: list[Task], met: Set[NodeId], rests: Set[int | NodeId]
+    view: View, service: Service, tasks: list[Task], met: Set[NodeId], rests: Set[PlaceKey]
 ) -> Decisions:
     """*met*: the nodes that meet its constraints."""
     decisions = Decisions()
@@ -235,7 +235,7 @@ def _job(
     tasks: list[Task],
     places: list[tuple[int, NodeId]],
     most: int,
-    rests: Set[int | NodeId],
+    rests: Set[PlaceKey],
 ) -> Steps[Decisions]:
     """See that a task ends well in each of *places*, in *most* of them at a time."""
     decisions = Decisions()
@@ -270,7 +270,7 @@ def _job(
         if place not in busy:
             if free <= 0 or place in done:
                 continue
-        elif place not in done and (slot or node) in rests:
+        elif place not in done and place_key(mine[0]) in rests:
             continue
         wanted = list(filter(is_wanted, mine))
         if place in done or not _may_run(view, service, node, wanted):

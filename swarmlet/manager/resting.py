@@ -12,6 +12,7 @@ from typing import TypeAlias
 from swarmlet.manager.decisions import TASKS_A_STEP, Steps, paced
 from swarmlet.manager.placement import unmet_constraint
 from swarmlet.manager.updater import SETTLED
+from swarmlet.manager.view import PlaceKey, place_key
 from swarmlet.model import (
     Availability,
     Desired,
@@ -37,9 +38,9 @@ class Resting:
         self._state = state
         self._verdicts: defaultdict[_Terms, dict[NodeId, bool]] = defaultdict(dict)
 
-    def places(self, service: Service, tasks: list[Task]) -> Steps[set[int | NodeId]]:
+    def places(self, service: Service, tasks: list[Task]) -> Steps[set[PlaceKey]]:
         """The slots, or else the nodes, that have one wanted task, which stays where it is."""
-        rests: dict[int | NodeId, bool] = {}
+        rests: dict[PlaceKey, bool] = {}
         versions: dict[int, tuple[_Terms, dict[NodeId, bool]]] = {}
         running = Desired.RUNNING
         for task, pause in paced([t for t in tasks if t.outcome is None and t.desired <= running]):
@@ -48,7 +49,7 @@ class Resting:
                 terms = self._terms(service, task)
                 versions[task.spec_version] = terms, self._verdicts[terms]
             terms, keeps = versions[task.spec_version]
-            place, node = task.slot or task.only_node, task.node or task.only_node
+            place, node = place_key(task), task.node or task.only_node
             if node not in keeps:
                 keeps[node] = self._keeps(node, terms)
             rests[place] = place not in rests and keeps[node]

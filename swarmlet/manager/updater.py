@@ -33,7 +33,7 @@ from swarmlet.manager.outages import (
 )
 from swarmlet.manager.placement import may_keep
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.view import View, is_wanted
+from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
     HOST_NETWORK,
     Availability,
@@ -94,7 +94,7 @@ def advance(
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
         present = [task for task in present if _takes_tasks(view, task.node or task.only_node)]
     passed = yield from _passed_over(view, service, present, config)
-    present = [task for task in present if (task.slot or task.only_node) not in passed]
+    present = [task for task in present if place_key(task) not in passed]
     by_place = yield from _places(view, service, present, config)
     places = [by_place[key] for key in sorted(by_place)]
     failures = yield from taken_down(view, service, tasks, config.monitor, order)
@@ -306,17 +306,17 @@ def _only_moves(view: View, service: Service, task: Task) -> bool:
 
 def _passed_over(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> Steps[set[int | NodeId]]:
+) -> Steps[set[PlaceKey]]:
     """The slots, or else the nodes, that are plainly done or far from their turn.
 
     The next step is the same without them, and costs much less. The first of each kind are not
     among them: those stand for the others.
     """
-    done: list[int | NodeId] = []
-    serving: list[int | NodeId] = []
-    idle: list[int | NodeId] = []
-    filled: set[int | NodeId] = set()
-    unclear: set[int | NodeId] = set()
+    done: list[PlaceKey] = []
+    serving: list[PlaceKey] = []
+    idle: list[PlaceKey] = []
+    filled: set[PlaceKey] = set()
+    unclear: set[PlaceKey] = set()
     older: dict[int, Task] = {}  # one of each version
     steady = {
         node
@@ -327,7 +327,7 @@ def _passed_over(
     goes_in_order = config.parallelism > 0
     for task, pause in paced([t for t in tasks if t.outcome is None or t.spec_version == version]):
         yield from pause
-        place = task.slot or task.only_node
+        place = place_key(task)
         if task.outcome is not None or task.desired > running:
             if task.spec_version == version and task.created_at >= service.spec_version_at:
                 unclear.add(place)  # it may have failed
@@ -345,7 +345,7 @@ def _passed_over(
     kinds = [(done, 1)]
     if goes_in_order and not any(_only_moves(view, service, task) for task in older.values()):
         kinds += [(sorted(serving), config.parallelism), (sorted(idle), config.parallelism)]
-    passed: set[int | NodeId] = set()
+    passed: set[PlaceKey] = set()
     for places, first in kinds:
         passed.update([place for place in places if place not in unclear][first:])
     return passed

@@ -9,7 +9,7 @@ import dataclasses
 import math
 from collections.abc import Collection, Mapping
 from dataclasses import field
-from typing import Any
+from typing import Any, TypeAlias
 
 from swarmlet.model import (
     Connection,
@@ -26,6 +26,9 @@ from swarmlet.model import (
 from swarmlet.quickclass import dataclass
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
+
+#: A slot, or the node of a global service.
+PlaceKey: TypeAlias = int | NodeId
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,6 +212,11 @@ def remember(state: ClusterState, alive: Collection[NodeId], now: float) -> View
         now=now,
         led_from=state.index + 1,
     )
+
+
+def place_key(task: Task) -> PlaceKey:
+    """Task.place without the tuple, which takes long to make and to hash for each of thousands."""
+    return task.slot or task.only_node
 
 
 def is_wanted(task: Task) -> bool:

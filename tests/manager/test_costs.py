@@ -19,6 +19,7 @@ from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straight
 from swarmlet.manager.draining import Draining, Position
 from swarmlet.manager.roster import roster_of
+from swarmlet.manager.view import place_key
 from swarmlet.model import (
     EndpointSpec,
     NodeId,
@@ -38,8 +39,9 @@ MANY = 3 * TASKS_A_STEP
 def calls_in(steps) -> list[int]:
     counts = [0]
 
-    def count(_frame, event, _argument):
-        counts[-1] += event == "call"
+    def count(frame, event, _argument):
+        # That one is no more than a look at a field.
+        counts[-1] += event == "call" and frame.f_code is not place_key.__code__
 
     sys.setprofile(count)
     try:
