@@ -20,6 +20,7 @@ from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rebirth import forget_keys
 from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.model import (
+    Connection,
     ContainerTemplate,
     Desired,
     NodeFacts,
@@ -181,6 +182,30 @@ async def test_after_a_restore_the_key_with_which_a_node_comes_back_is_its_own(
             async with session(dispatcher, hello(), certificate=Mock(public_key=key)):
                 keys = [node.public_keys for node in leadership.store.state.nodes.values()]
                 assert keys == [(b"first",), (b"of the backup",)]
+
+
+async def test_a_node_that_joins_while_assignments_are_worked_out_stays_connected(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    began, joined, prepare = trio.Event(), trio.Event(), Assignments.prepare
+
+    def slowly(assignments: Assignments):
+        began.set()
+        while not joined.is_set():
+            yield
+        yield from prepare(assignments)
+
+    world, new = World(2), NodeId("n3")
+    monkeypatch.setattr(Assignments, "prepare", slowly)
+    async with leading(world) as (leadership, dispatcher):
+        await began.wait()
+        draft = Draft(leadership.store.state)
+        draft.put(dataclasses.replace(world.state.nodes[WORKER], id=new, state=NodeState.DOWN))
+        await leadership.commit(draft)
+        async with session(dispatcher, hello(), node=new):
+            joined.set()
+            await trio.sleep(1)
+            assert leadership.view.connections[new] is Connection.READY
 
 
 async def test_an_assignment_of_any_size_arrives(autojump_clock: MockClock) -> None:

@@ -6,7 +6,7 @@ import random
 
 import pytest
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raft.config import Config
 from raft.machine import ChangeRefused, Committed, NotLeader
@@ -262,6 +262,28 @@ async def test_two_changes_at_once_are_not_made(autojump_clock: MockClock) -> No
                     nursery.start_soon(remove, member)
         assert len(refused) == 1
         assert "another change" in refused[0]
+
+
+async def test_a_removal_is_refused_if_another_change_came_while_it_waited(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(3) as c:
+        await c.settled()
+        leader = await c.leader()
+        going, slow = (member.server for member in c.members if member is not leader)
+        c.wires.farther[slow] = 0.2
+        await c.propose(b"the removal waits until the slow one has this")
+
+        async def remove() -> None:
+            with pytest.raises(ChangeRefused, match="another change was made meanwhile"):
+                await leader.replica.remove(going, timeout=5)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(remove)
+            await wait_all_tasks_blocked()
+            await leader.replica.add_learner(ServerId(12345), b"new", timeout=5)
+        assert going in leader.replica.status.voters
+        assert going not in await leader.replica.remove(going, timeout=5)
 
 
 async def test_lease_reads_work_where_they_are_asked_for(autojump_clock: MockClock) -> None:
