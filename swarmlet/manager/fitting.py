@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import field, replace
 from functools import partial
+from operator import attrgetter
 from typing import Any, TypeAlias
 
 from swarmlet.manager import levels
@@ -39,6 +40,7 @@ from swarmlet.state import ClusterState
 HostPort: TypeAlias = tuple[int, str]
 #: A service, and the number of its version.
 VersionId: TypeAlias = tuple[ServiceId, int]
+version_id: Callable[[Task], VersionId] = attrgetter("service", "spec_version")
 
 BRIDGE_FULL = "too many containers on networks"
 
@@ -92,19 +94,19 @@ class Load:
     known_devices: tuple[str, ...] = ()
     devices: defaultdict[str, int] = field(default_factory=_counts)  # that tasks have alone
 
-    def take(self, version: Version, *, stays: bool = True) -> None:
-        """Add a task. One that is to stop has its share of the node until it has ended."""
+    def take(self, version: Version, tasks: int = 1, *, stays: bool = True) -> None:
+        """Add so many *tasks*. One that is to stop has its share of the node until it has ended."""
         reserved = version.template.reserved
-        self.memory_bytes += reserved.memory_bytes
-        self.nano_cpus += reserved.nano_cpus
-        self.bridge_ports += version.bridge_ports
+        self.memory_bytes += tasks * reserved.memory_bytes
+        self.nano_cpus += tasks * reserved.nano_cpus
+        self.bridge_ports += tasks * version.bridge_ports
         self.host_ports |= version.host_ports
         for kind, count in version.devices.items():
-            self.devices[count_of(self.known_devices, kind)[0]] += count
+            self.devices[count_of(self.known_devices, kind)[0]] += tasks * count
         if stays:
-            self.tasks += 1
-            self.services[version.id[0]] += 1
-            self.versions[version.id] += 1
+            self.tasks += tasks
+            self.services[version.id[0]] += tasks
+            self.versions[version.id] += tasks
 
     def without(self, version: Version) -> Load:
         """Return the load as why_full() would find it after one task of *version* has ended."""

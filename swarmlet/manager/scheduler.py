@@ -15,6 +15,7 @@ from typing import TypeAlias
 
 from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
 from swarmlet.manager.decisions import (
+    TASKS_A_STEP,
     Attempt,
     Connect,
     Decisions,
@@ -31,19 +32,20 @@ from swarmlet.manager.fitting import (
     Needs,
     Version,
     VersionId,
-    host_ports,
     is_plain,
     read_version,
     size_of,
+    version_id,
     why_away,
     why_full,
     why_unfit,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
 from swarmlet.manager.hosts import bridge_ports_of, devices_of, ports_in_use, swarm_ports
-from swarmlet.manager.placement import may_keep
+from swarmlet.manager.placement import NodeIndex, may_keep
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
+    Desired,
     NodeId,
     PublishMode,
     Service,
@@ -62,6 +64,7 @@ PLACED_A_STEP = 10
 TRIES_BEFORE_MOVING = 3
 #: Seconds for which a task is recent after it was made.
 STREAK_WINDOW = 3600.0
+_FAILED = TaskState.FAILED, TaskState.REJECTED
 
 #: Decisions, and why the other tasks have no place.
 Placements: TypeAlias = tuple[Decisions, dict[TaskId, str]]
@@ -86,7 +89,7 @@ class Misfits:
             for id_, known in (self._known.items() if state.networks == self._networks else ())
             if tasks.get(id_) is known[0] and services.get(known[0].service) is known[1]
         }
-        kept = {(task.service, task.spec_version) for task, _, _ in self._known.values()}
+        kept = {version_id(task) for task, _, _ in self._known.values()}
         self.versions = {id_: version for id_, version in self.versions.items() if id_ in kept}
         # All that why_unfit() reads, beside what a task needs.
         grounds = state.nodes, dict(view.connections), dict(view.hosts)
@@ -185,9 +188,7 @@ class _Places:
         self._view = view
         #: The slots that are to try other nodes.
         self._failing = {
-            ((task.service, task.spec_version), task.slot)
-            for task in waiting
-            if task.attempt >= TRIES_BEFORE_MOVING
+            (version_id(task), task.slot) for task in waiting if task.attempt >= TRIES_BEFORE_MOVING
         }
         self._versions = versions
         self._candidates: dict[ServiceId, Candidates] = {}
@@ -211,53 +212,57 @@ class _Places:
     def count(self, asked: Container[ServiceId]) -> Steps[None]:
         """Add to the nodes what their tasks have of them, before any is placed.
 
-        Only tasks of the services *asked* for can be placed then. Most tasks take little of their
+        Only tasks of the services *asked* for can be placed then. Most others take little of their
         node: those are just counted, which is several times as fast.
         """
-        state, loads = self._view.state, self._loads
+        state, loads, running = self._view.state, self._loads, Desired.RUNNING
         plain = {
             id_: service.spec_version
             for id_, service in state.services.items()
-            if is_plain(service)
+            if id_ not in asked and is_plain(service)
         }
-        siblings: list[tuple[ServiceId, NodeId]] = []
+        alike: defaultdict[tuple[ServiceId, int, bool], list[Task]] = defaultdict(list)
         for task, pause in paced(state.tasks.values()):
             yield from pause
-            if task.outcome is not None and task.service not in asked:
-                continue
-            is_like = plain.get(task.service) == task.spec_version and not task.host_ports
-            if not (is_like and is_wanted(task)):
-                self._count(task)
+            if task.outcome is not None:
+                if task.service in asked and task.outcome.state in _FAILED:
+                    self._count_failure(task)
             elif (load := loads.get(task.node)) is not None:
-                load.tasks += 1
-                load.bridge_ports += 1
-                if task.service in asked:
-                    siblings.append((task.service, task.node))
-        for ((service, node), count), pause in paced(Counter(siblings).items()):
-            yield from pause
-            loads[node].services[service] += count
-            loads[node].versions[service, plain[service]] += count
-            self._used[service].add(node)
+                stays = task.desired <= running
+                if plain.get(task.service) == task.spec_version and not task.host_ports:
+                    load.tasks += stays
+                    load.bridge_ports += 1
+                else:
+                    alike[task.service, task.spec_version, stays].append(task)
+        counted = 0
+        for (_, _, stays), tasks in alike.items():
+            if (counted := counted + len(tasks)) >= TASKS_A_STEP:
+                counted = 0
+                yield
+            self._count_alike(tasks, stays=stays)
 
-    def _count(self, task: Task) -> None:
-        load = self._loads.get(task.node)
+    def _count_alike(self, tasks: list[Task], *, stays: bool) -> None:
+        """Add *tasks*, which are of one version, to their nodes."""
+        loads, version = self._loads, self._version_of(tasks[0])
+        if version is None:
+            return
+        counts = Counter([task.node for task in tasks])
+        for node, count in counts.items():
+            loads[node].take(version, count, stays=stays)
+        if stays:
+            self._used[tasks[0].service].update(counts)
+        for task in tasks if version.any_ports else ():
+            chosen = zip(task.host_ports, version.any_ports, strict=False)
+            loads[task.node].host_ports.update(chosen)
+
+    def _count_failure(self, task: Task) -> None:
+        now, id_, load = self._view.now, version_id(task), self._loads.get(task.node)
         if load is None:
             return
-        if task.outcome is None:
-            version = self._version_of(task)
-            if version is not None:
-                stays = is_wanted(task)
-                load.take(version, stays=stays)
-                if stays:
-                    self._used[task.service].add(task.node)
-            if task.host_ports:
-                load.host_ports |= host_ports(self._view.state.ports_of(task))
-        elif task.outcome.state in (TaskState.FAILED, TaskState.REJECTED):
-            now, id_ = self._view.now, (task.service, task.spec_version)
-            if (id_, task.slot) in self._failing and now - task.created_at < STREAK_WINDOW:
-                load.failures[id_] += FAILURES_MAX
-            elif now - task.updated_at < FAILURES_WINDOW:
-                load.failures[id_] += 1
+        if (id_, task.slot) in self._failing and now - task.created_at < STREAK_WINDOW:
+            load.failures[id_] += FAILURES_MAX
+        elif now - task.updated_at < FAILURES_WINDOW:
+            load.failures[id_] += 1
 
     def candidates_for(self, task: Task) -> Candidates | None:
         """The nodes for *task*; None if its service is gone."""
@@ -343,14 +348,14 @@ class _Places:
         return found
 
     def _version_of(self, task: Task) -> Version | None:
-        id_ = task.service, task.spec_version
+        id_ = version_id(task)
         if id_ not in self._versions:
             self._versions[id_] = read_version(self._view.state, task)
         return self._versions[id_]
 
 
 class Room(_Places):
-    """Where tasks would fit, for updates to ask. It places none, and serves one look."""
+    """Where tasks would fit, for updates with a waiting task to ask. It serves one look."""
 
     def __init__(self, view: View) -> None:
         super().__init__(view, (), {})
@@ -358,24 +363,25 @@ class Room(_Places):
         #: A task of each version that waits for a node, by the node that it has to be.
         self._waiting: dict[NodeId, dict[VersionId, Task]] = {}
         self._is_counted = False
+        self._index = NodeIndex(view.state.nodes.values())
 
     def count_all(self) -> Steps[None]:
         """Count what the nodes have, unless that is done. It comes before any question."""
         if self._is_counted:
             return
         self._is_counted = True
-        for task, pause in paced(self._view.state.tasks.values()):
-            yield from pause
-            self._count(task)
-            if not task.node and is_wanted(task):
-                self._waiting.setdefault(task.only_node, {})[task.service, task.spec_version] = task
+        waiting = [t for t in self._view.state.tasks.values() if not t.node and is_wanted(t)]
+        for task in waiting:
+            self._waiting.setdefault(task.only_node, {})[version_id(task)] = task
+        yield from self.count({task.service for task in waiting})
 
     def fits(self, like: Task, node: NodeId) -> bool:
         """Whether another task *like* this one fits on *node*, or anywhere if that is ""."""
-        key = (like.service, like.spec_version), node
+        key = version_id(like), node
         if key not in self._fits:
             version = self._version_of(like)
-            nodes = self._pool_for(version.needs).able if version and not node else [node]
+            constraints = version.needs.placement.constraints if version else ()
+            nodes = [node] if node else self._index.sift(constraints)[0]
             loads = map(self._loads.get, nodes)
             self._fits[key] = any(self._takes(load, like) for load in loads if load)
         return self._fits[key]

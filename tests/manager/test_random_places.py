@@ -15,9 +15,9 @@ import pytest
 from swarmlet.manager import scheduler
 from swarmlet.manager.candidates import FAILURES_MAX, Candidates
 from swarmlet.manager.decisions import at_once, straight
-from swarmlet.manager.fitting import Load, Version, why_full, why_unfit
+from swarmlet.manager.fitting import Load, Version, host_ports, why_full, why_unfit
 from swarmlet.manager.placement import attribute
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     HOST_NETWORK,
     Availability,
@@ -133,7 +133,12 @@ class PlainCandidates:
 class PlainPlaces(scheduler._Places):
     def count(self, asked):
         for task in self._view.state.tasks.values():
-            self._count(task)
+            load, version = self._loads.get(task.node), self._version_of(task)
+            if task.outcome is not None:
+                self._count_failure(task)
+            elif load and version:
+                load.take(version, stays=is_wanted(task))
+                load.host_ports |= host_ports(self._view.state.ports_of(task))
         yield
 
     def candidates_for(self, task):
@@ -235,7 +240,8 @@ class Maker:
 
         for _ in range(rng.choice([0, 2, 10])):
             desired = mostly(Desired.RUNNING, Desired.SHUTDOWN)
-            add(node=rng.choice(nodes), desired=desired, spec_version=rng.choice([1, 2]))
+            version, chosen = rng.choice([1, 2]), rng.choice([(), (scheduler.HOST_PORT_CHOICE[0],)])
+            add(node=rng.choice(nodes), desired=desired, spec_version=version, host_ports=chosen)
         for node in rng.sample(nodes, rng.randrange(2)):
             for _ in range(FAILURES_MAX):
                 add(node=node, outcome=Outcome(state=TaskState.FAILED, at=NOW))
