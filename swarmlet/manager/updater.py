@@ -11,6 +11,8 @@ The update then goes on, but only in places where the next task is sure of its r
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
+from operator import attrgetter
 
 from swarmlet.manager.decisions import (
     Adopt,
@@ -93,7 +95,7 @@ def advance(
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
         present = [task for task in present if _takes_tasks(view, task.node or task.only_node)]
-    passed = yield from _passed_over(view, service, present, config)
+    passed, queues = yield from _passed_over(view, service, present, config)
     present = [task for task in present if place_key(task) not in passed]
     by_place = yield from _places(view, service, present, config)
     places = [by_place[key] for key in sorted(by_place)]
@@ -150,7 +152,8 @@ def advance(
         return Decisions([SetUpdate(service, done)])
     parallelism = config.parallelism or len(places) + len(passed)
     if crowded_out and busy < parallelism:
-        dirty = yield from _with_room(view, dirty, next(iter(crowded_out.values())), order, room)
+        has_room = _room_for(view, next(iter(crowded_out.values())), order, room)
+        dirty = yield from _with_room(dirty, queues, parallelism, has_room)
     # First places that serve no client, as the tasks of an update that this one takes the place of:
     # else both together would take more out of service than either may.
     idle: list[_PlaceUnderUpdate] = []
@@ -226,34 +229,57 @@ def _crowded_out(
     if not waiting:
         return {}
     yield from room.count_all()
-    older = [task for task in tasks if task.node and not is_current(service, task)]
-    before = max(older, key=lambda task: (task.created_at, task.id), default=waiting[0])
-    held = {task.place for task in older if task.outcome is None and view.is_up(task.node)}
+    version, slots = service.spec_version, {task.slot for task in waiting}
+    older = [task for task in tasks if task.node and task.spec_version != version]
+    before = max(older, key=attrgetter("created_at", "id"), default=waiting[0])
+    held = {t.place for t in older if t.slot in slots and t.outcome is None and view.is_up(t.node)}
     return {
         task.place: task
         for task in waiting
         if task.place not in held
-        and not room.fits(task, task.only_node)
         and not room.fits(before, task.only_node)
+        and not room.fits(task, task.only_node)
     }
 
 
+def _room_for(view: View, new: Task, order: UpdateOrder, room: Room) -> Callable[[Task], bool]:
+    """Tells of an old task whether it does not run, or one like *new* will fit on its node."""
+    known: dict[tuple[NodeId, int], bool] = {}
+
+    def has_room(old: Task) -> bool:
+        key = old.node, old.spec_version
+        if key not in known:
+            known[key] = not view.is_up(old.node) or (
+                room.fits_instead(new, old)
+                if order is UpdateOrder.STOP_FIRST
+                else room.fits(new, old.node)
+            )
+        return known[key]
+
+    return has_room
+
+
 def _with_room(
-    view: View, dirty: list[_PlaceUnderUpdate], new: Task, order: UpdateOrder, room: Room
+    dirty: list[_PlaceUnderUpdate],
+    queues: list[list[Task]],
+    most: int,
+    has_room: Callable[[Task], bool],
 ) -> Steps[list[_PlaceUnderUpdate]]:
-    """The *dirty* places where nothing runs, or a task like *new* will fit on the same node."""
+    """The *dirty* places that have room, and the first *most* such of each of the *queues*."""
     found = []
     for place, pause in paced(dirty):
         yield from pause
-        if all(
-            room.fits_instead(new, old)
-            if order is UpdateOrder.STOP_FIRST
-            else room.fits(new, old.node)
-            for old in place.old
-            if view.is_up(old.node)
-        ):
+        if all(map(has_room, place.old)):
             found.append(place)
-    return found
+    for queue in queues:
+        enough = len(found) + most
+        for old, pause in paced(queue):
+            yield from pause
+            if has_room(old):
+                found.append(_PlaceUnderUpdate([old], []))
+                if len(found) == enough:
+                    break
+    return sorted(found, key=lambda place: place.old[0].place)
 
 
 def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
@@ -306,15 +332,16 @@ def _only_moves(view: View, service: Service, task: Task) -> bool:
 
 def _passed_over(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> Steps[set[PlaceKey]]:
+) -> Steps[tuple[set[PlaceKey], list[list[Task]]]]:
     """The slots, or else the nodes, that are plainly done or far from their turn.
 
     The next step is the same without them, and costs much less. The first of each kind are not
-    among them: those stand for the others.
+    among them: those stand for the others. In case they have no room, the old tasks that are
+    passed over are returned too, in their order: those that serve, and those that do not.
     """
     done: list[PlaceKey] = []
-    serving: list[PlaceKey] = []
-    idle: list[PlaceKey] = []
+    serving: dict[PlaceKey, Task] = {}
+    idle: dict[PlaceKey, Task] = {}
     filled: set[PlaceKey] = set()
     unclear: set[PlaceKey] = set()
     older: dict[int, Task] = {}  # one of each version
@@ -324,7 +351,6 @@ def _passed_over(
         if view.is_up(node) and view.connections.get(node) is not Connection.DISCONNECTED
     }
     version, running, now = service.spec_version, Desired.RUNNING, view.now
-    goes_in_order = config.parallelism > 0
     for task, pause in paced([t for t in tasks if t.outcome is None or t.spec_version == version]):
         yield from pause
         place = place_key(task)
@@ -336,19 +362,18 @@ def _passed_over(
         seen = view.observations.get(task.id) if task.node in steady else None
         if task.spec_version != version:
             older[task.spec_version] = task
-            (serving if (seen.ready if seen else view.is_ready(task)) else idle).append(place)
+            (serving if (seen.ready if seen else view.is_ready(task)) else idle)[place] = task
         elif seen and seen.ready and not seen.ends:
-            if view.ready_since.get(task.id, now) + config.monitor + config.delay < now:
+            since = view.ready_since.get(task.id, now)
+            if since + config.monitor + config.delay < now:
                 done.append(place)
-        elif task.id in view.explanations:
-            goes_in_order = False  # the next may have to be one that has room
-    kinds = [(done, 1)]
-    if goes_in_order and not any(_only_moves(view, service, task) for task in older.values()):
-        kinds += [(sorted(serving), config.parallelism), (sorted(idle), config.parallelism)]
-    passed: set[PlaceKey] = set()
-    for places, first in kinds:
-        passed.update([place for place in places if place not in unclear][first:])
-    return passed
+    passed, queues = set([place for place in done if place not in unclear][1:]), []
+    if config.parallelism and not any(_only_moves(view, service, task) for task in older.values()):
+        for kind in (serving, idle):
+            later = sorted(kind.keys() - unclear)[config.parallelism :]
+            passed.update(later)
+            queues.append([kind[place] for place in later])
+    return passed, queues
 
 
 def _places(

@@ -12,8 +12,11 @@ import pytest
 
 from swarmlet.manager import orchestrator, updater
 from swarmlet.model import (
+    Availability,
+    ContainerTemplate,
     FailureAction,
     Global,
+    Placement,
     Replicated,
     ServiceId,
     ServiceSpec,
@@ -128,20 +131,41 @@ def test_no_order_of_updates_takes_more_out_of_service_than_was_allowed(
     assert world.changes == before
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_an_update_takes_the_same_steps_if_it_passes_over_no_place(seed: int, monkeypatch) -> None:
+def compare_steps(world: World, monkeypatch) -> None:
     def none(*_):
         yield
-        return set()
+        return set(), []
 
+    view = dataclasses.replace(world.view, now=world.now + 1)
+    quick = orchestrator.reconcile(view)
+    with monkeypatch.context() as patch:
+        patch.setattr(updater, "_passed_over", none)
+        thorough = orchestrator.reconcile(view)
+    assert (quick, quick.wake_at) == (thorough, thorough.wake_at)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_update_takes_the_same_steps_if_it_passes_over_no_place(seed: int, monkeypatch) -> None:
     story = Story(seed, Replicated(8))
     for number in range(200):
         if number % 20 == 0:
             story.act(number // 20)
-        view = dataclasses.replace(story.world.view, now=story.world.now + 1)
-        quick = orchestrator.reconcile(view)
-        with monkeypatch.context() as patch:
-            patch.setattr(updater, "_passed_over", none)
-            thorough = orchestrator.reconcile(view)
-        assert (quick, quick.wake_at) == (thorough, thorough.wake_at)
+        compare_steps(story.world, monkeypatch)
         story.world.tick()
+
+
+@pytest.mark.parametrize("parallelism", [1, 3])
+def test_a_place_that_was_passed_over_is_next_if_those_before_have_no_room(
+    parallelism: int, monkeypatch
+) -> None:
+    world = World(3)
+    spec = with_task(service_spec(replicas=13), placement=Placement(max_replicas_per_node=4))
+    spec = dataclasses.replace(spec, update=UpdateConfig(parallelism=parallelism, monitor=1.0))
+    web = world.add_service(spec)
+    world.tick(5)
+    world.drain("n2", Availability.PAUSE)
+    world.update(web, with_task(spec, container=ContainerTemplate(image="busybox:2")))
+    for _ in range(80):
+        compare_steps(world, monkeypatch)
+        world.tick()
+    assert world.images(web).count("busybox:2") == 8

@@ -24,7 +24,7 @@ from swarmlet.model import (
     ServiceSpec,
     UpdateConfig,
 )
-from tests.manager.test_costs import calls_in
+from tests.manager.test_costs import calls_in, running
 from tests.manager.world import World, on_network, service_spec, with_task
 
 
@@ -187,3 +187,14 @@ def test_tasks_that_were_given_up_with_their_node_cost_no_call_each() -> None:
     world.lose("n1")
     world.tick(3)
     assert calls_of(orchestrator.reconcile, world.view) < 100
+
+
+def test_an_update_whose_task_finds_no_node_costs_no_call_for_each_place() -> None:
+    world = running(3000)
+    (web,) = world.state.services.values()
+    world.tick()
+    world.update(web.id, with_task(web.spec, reservations=Resources(memory_bytes=1 << 60)))
+    world.look()
+    assert world.explanations
+    assert calls_of(orchestrator.reconcile, world.view) < 3000
+    assert calls_of(scheduler.schedule, world.view) < 3000
