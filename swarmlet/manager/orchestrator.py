@@ -305,7 +305,9 @@ def _lost(view: View, service: Service, task: Task) -> _Lost | None:
     node = view.state.nodes.get(task.node)
     if node is None:
         return _Lost(told=False)
-    template = view.state.template_of(task) or service.spec.task
+    template = service.spec.task
+    if task.spec_version != service.spec_version:
+        template = view.state.template_of(task) or template
     if not may_keep(template, node):
         return _Lost(told=True)
     if isinstance(service.spec.mode, Global) and missed_update(service, task, node):
@@ -320,18 +322,26 @@ def _lost(view: View, service: Service, task: Task) -> _Lost | None:
 def _fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decisions:
     """See that one place (a slot, or a node of a global service) has its one task."""
     decisions = Decisions()
-    wanted = [task for task in tasks if is_wanted(task)]
-    lost = {task.id: lost for task in wanted if (lost := _lost(view, service, task))}
-    good = sorted((t for t in wanted if t.id not in lost), key=lambda t: _preference(view, t))
-    left = [task for task in wanted if task.id in lost]
-    if good:
+    good: list[Task] = []
+    left: list[Task] = []
+    is_told = False
+    for task in filter(is_wanted, tasks):
+        if lost := _lost(view, service, task):
+            left.append(task)
+            is_told |= lost.told
+        else:
+            good.append(task)
+    if len(good) > 1:
+        good.sort(key=partial(_preference, view))
         updating = service.update is not None and service.update.phase in UNDER_WAY
         versions = {task.spec_version for task in good}
         if len(versions) == 1 or not updating:  # else the update decides
             decisions.extend(_retire(good[1:], Desired.SHUTDOWN))
+    if good:
         if view.is_seen_ready(good[0]):
             decisions.extend(_retire(left, Desired.SHUTDOWN))
-        decisions.add(_wait_for_replacing(view, service, good))
+        if service.spec.replace_after:
+            decisions.add(_wait_for_replacing(view, service, good))
         return decisions
     if left and (failed := _failed_successors(view, service, tasks, left)):
         decisions.add(_start_again(view, service, failed, new, must_move=True))
@@ -340,14 +350,16 @@ def _fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Deci
             decisions.extend(_retire(going, Desired.SHUTDOWN))
         return decisions
     if left:
-        if any(lost[task.id].told for task in left):
+        if is_told:
             start_first = order_of(service, service.spec.update) is UpdateOrder.START_FIRST
             if not start_first:
                 decisions.extend(_retire(left, Desired.SHUTDOWN))
             desired = Desired.RUNNING if start_first else Desired.READY
         else:
             desired = Desired.RUNNING
-        decisions.append(dataclasses.replace(new, desired=desired))
+        decisions.append(
+            new if new.desired is desired else dataclasses.replace(new, desired=desired)
+        )
         return decisions
     decisions.add(_start_again(view, service, tasks, new))
     return decisions
@@ -357,13 +369,16 @@ def _failed_successors(
     view: View, service: Service, tasks: list[Task], left: list[Task]
 ) -> list[Task]:
     """The tasks that were made because those *left* cannot go on, and ended by themselves."""
+    ended = [t for t in tasks if t.outcome and t.desired <= Desired.RUNNING]
+    if not ended:
+        return []
     nodes = [node for task in left if (node := view.state.nodes.get(task.node))]
     since = max(
         *(task.created_at for task in left),
         *(max(node.state_since, node.updated_at) for node in nodes),
         service.spec_version_at,
     )
-    return [t for t in tasks if t.outcome and t.desired <= Desired.RUNNING and t.created_at > since]
+    return [task for task in ended if task.created_at > since]
 
 
 def _must_go(view: View, task: Task) -> bool:
@@ -383,7 +398,7 @@ def _wait_for_replacing(view: View, service: Service, good: list[Task]) -> Decis
     decisions = Decisions()
     for task in good:
         node = view.state.nodes.get(task.node)
-        if node is not None and node.state is NodeState.DOWN and service.spec.replace_after:
+        if node is not None and node.state is NodeState.DOWN:
             due = node.state_since + service.spec.replace_after
             if due > view.now:  # else it is one that is never replaced
                 decisions.wake(due)
