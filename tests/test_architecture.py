@@ -246,6 +246,7 @@ PURE = {
     "swarmlet/manager/allocator.py",
     "swarmlet/manager/assignments.py",
     "swarmlet/manager/readers.py",
+    "swarmlet/manager/editions.py",
     "swarmlet/manager/roster.py",
     "swarmlet/manager/liveness.py",
     "swarmlet/manager/membership.py",

@@ -13,14 +13,15 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
-from operator import attrgetter
 from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.codec import pack
 from swarmlet.manager.copies import cluster_items, find_keepers, images_of
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
+from swarmlet.manager.editions import TABLES, Editions
 from swarmlet.manager.encrypting import can_encrypt
+from swarmlet.manager.fitting import version_id
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.keptlogs import kept_for_their_logs
 from swarmlet.manager.memo import Memo
@@ -55,7 +56,6 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
     endpoint_id,
-    revision_id,
 )
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
@@ -151,16 +151,16 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
+        self._editions: Editions = Editions(view.state, before._editions if before else None)
         self.roster: Roster = roster or at_once(roster_of(view, before.roster if before else None))
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
-        tables = (Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG)
         self._sources = (
             holders,
             self._readers.answers,
             self._log_driver,
-            *(view.state.tables.get(table) for table in tables),
+            *map(view.state.tables.get, TABLES),
         )
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
@@ -249,16 +249,8 @@ class Assignments:
 
     def _own(self, placed: Tasks, node: NodeId, made: Memo) -> tuple[_Own, bool]:
         """The tasks of *node* with what is theirs, and whether none of them failed."""
-        state = self._state
-        services, revisions = made.find(("rows",), (placed,), lambda: (_rows_of(placed), True))
-        source = (
-            placed,
-            self._log_driver,
-            *map(state.tables.get, (Table.SECRET, Table.CONFIG)),
-            *map(state.services.get, services),
-            *map(state.revisions.get, revisions),
-            *self._leaving_on.get(node, ()),
-        )
+        editions = self._editions_of(placed, made, ("versions",))
+        source = placed, self._log_driver, *editions, *self._leaving_on.get(node, ())
         items, networks, images, is_whole = made.find_whole(
             ("tasks",), source, partial(self._placed, placed)
         )
@@ -269,6 +261,10 @@ class Assignments:
                 lacking.update(found or {})
                 is_whole &= found is not None
         return ({**items, **lacking} if lacking else items, networks), is_whole
+
+    def _editions_of(self, tasks: Tasks, made: Memo, key: object) -> Iterator[object]:
+        versions = made.find(key, (tasks,), lambda: (set(map(version_id, tasks.values())), True))
+        return map(self._editions.__getitem__, versions)
 
     def _placed(self, placed: Tasks, made: Memo) -> tuple[_Placed, bool]:
         tasks = [task for task in placed.values() if task.outcome is None]
@@ -294,8 +290,8 @@ class Assignments:
         def pack_own() -> tuple[Items, bool]:
             return {ItemKey(Kind.TASK, task.id): pack(self._assignment(task, template))}, True
 
-        service, ports = state.services.get(task.service), state.asked_ports_of(task)
-        source = task, template, service, ports, self._log_driver, self._leaving.get(task.id)
+        edition = self._editions[version_id(task)]
+        source = task, edition, self._log_driver, self._leaving.get(task.id)
         own = made.find(task.id, source, pack_own)
         if task.outcome is not None:
             return [own]  # it is there for its log alone
@@ -393,19 +389,22 @@ class Assignments:
         key = network, letter
         if key not in self._groups:
             tasks = self._on_network[network][letter]
-            services = self._state.services  # whose ports may have changed
-            of_tasks = map(services.get, dict.fromkeys(map(_service_of, tasks.values())))
-            source = tasks, *of_tasks
+            source = tasks, *self._editions_of(tasks, self._made, ("versions", *key))
             make = partial(self._endpoints, network, tasks)
             self._groups[key] = self._made.find_whole(("group", *key), source, make)
         return self._groups[key]
 
     def _endpoints(self, network: NetworkId, tasks: Tasks, made: Memo) -> tuple[_Group, bool]:
+        def make(task: Task) -> tuple[Items, bool]:
+            """With its key: to make, hash and compare a new one takes longer than all else."""
+            key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network))
+            body = self._attempt(task, lambda: pack(self._endpoint(task, network)))
+            return (_EMPTY, False) if body is None else ({key: body}, True)
+
         items: dict[ItemKey, bytes] = {}
         for task in tasks.values():
-            key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network))
-            also = self._view.is_ready(task), self._state.services.get(task.service)
-            self._add(made, items, task, key, partial(self._endpoint, task, network), *also)
+            source = task, self._view.is_ready(task), self._editions[version_id(task)]
+            items.update(made.find(task.id, source, partial(make, task)))
         return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
 
     def _network_items(
@@ -547,12 +546,6 @@ class Assignments:
                     yield ItemKey(kind, reference.id), pack(view)
 
 
-def _rows_of(tasks: Tasks) -> tuple[list[ServiceId], list[str]]:
-    """The ids of the services and of the revisions that the items of *tasks* may be made from."""
-    versions = {(task.service, task.spec_version) for task in tasks.values()}
-    return [service for service, _ in versions], [revision_id(*one) for one in versions]
-
-
 def _by_network(state: ClusterState) -> dict[str, list[Service]]:
     found: dict[str, list[Service]] = {}
     for service in state.services.values():
@@ -566,7 +559,6 @@ def _by_network(state: ClusterState) -> dict[str, list[Service]]:
 #: Of a template for a host name that is told to all nodes, each of which fills it in.
 HOSTNAME_CHARACTERS_MAX = 255
 _EMPTY: Items = {}
-_service_of = attrgetter("service")
 
 
 def difference(old: Items, new: Items) -> News:
@@ -574,5 +566,6 @@ def difference(old: Items, new: Items) -> News:
     if old is new:
         return {}, []
     puts = {key: body for key, body in new.items() if old.get(key) != body}
-    removes = [key for key in old if key not in new]
-    return puts, removes
+    if len(old) + sum(key not in old for key in puts) == len(new):
+        return puts, []  # without hashing each key once more
+    return puts, [key for key in old if key not in new]

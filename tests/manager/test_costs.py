@@ -252,7 +252,7 @@ def test_a_change_of_one_service_packs_no_task_of_another(monkeypatch) -> None:
     made = Mock(wraps=Assignments._assignment)
     monkeypatch.setattr(Assignments, "_assignment", lambda own, *more: made(own, *more))
     told(before)
-    assert [call.args[1].service for call in made.call_args_list] == [small, small]
+    assert [call.args[1].service for call in made.call_args_list] == [small]
 
 
 @pytest.mark.parametrize("mode", PublishMode)

@@ -1,0 +1,51 @@
+"""What the items of a task are made from, beside the task. Pure.
+
+Most changes of a service (its replicas, the state of its update, a newer version) alter nothing
+that nodes are told of the tasks which it has, and a new secret alters nothing at all. Their edition
+is then the very object of before, by which a memo knows that thousands need not be packed again.
+"""
+
+from __future__ import annotations
+
+from operator import is_
+
+from swarmlet.manager.fitting import VersionId
+from swarmlet.model import Table, revision_id
+from swarmlet.state import ClusterState
+
+TABLES = Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG
+
+
+class Editions(dict[VersionId, object]):
+    """Each is worked out when it is first asked for."""
+
+    def __init__(self, state: ClusterState, before: Editions | None) -> None:
+        self._state = state
+        self._tables: tuple[object, ...] = tuple(map(state.tables.get, TABLES))
+        self._before: dict[VersionId, object] = before.copy() if before else {}
+        if before is not None and all(map(is_, self._tables, before._tables)):
+            self.update(before)
+            self._before = before._before
+
+    def __missing__(self, id_: VersionId) -> object:
+        now, before = _edition(self._state, id_), self._before.get(id_)
+        return self.setdefault(id_, before if before == now else now)
+
+
+def _edition(state: ClusterState, id_: VersionId) -> object:
+    """All that assignments.py and keptlogs.py read in TABLES for a task of that version."""
+    service, found = state.services.get(id_[0]), list[object]()
+    if service is not None:
+        spec = service.spec
+        run = service.spec_version if spec.is_job else None
+        found += spec.name, spec.labels, service.registry_auth, service.ports, run
+    if service is not None and service.spec_version == id_[1]:
+        template, ports = service.spec.task, service.ports
+    elif (revision := state.revisions.get(revision_id(*id_))) is not None:
+        template, ports = revision.task, revision.ports
+    else:
+        return found
+    for container in template.containers:
+        found += [state.find(Table.SECRET, one.id) for one in container.secrets]
+        found += [state.find(Table.CONFIG, one.id) for one in container.configs]
+    return template, ports, found
