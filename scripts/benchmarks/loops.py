@@ -12,6 +12,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
+from itertools import count
 from typing import Any, TypeAlias, TypeVar
 
 from scripts.benchmarks.report import OURS, Report
@@ -25,12 +26,14 @@ from swarmlet.manager.roster import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
+    Availability,
     Cluster,
     ClusterId,
     ClusterSpec,
     Connection,
     ContainerTemplate,
     Desired,
+    FileReference,
     Global,
     Network,
     NetworkAttachment,
@@ -46,11 +49,13 @@ from swarmlet.model import (
     Outcome,
     Placement,
     PortConfig,
+    PublishMode,
     Replicated,
     ReplicatedJob,
     Resources,
     Revision,
     Role,
+    Secret,
     Service,
     ServiceId,
     ServiceSpec,
@@ -59,6 +64,7 @@ from swarmlet.model import (
     TaskState,
     TaskTemplate,
     UpdateConfig,
+    UpdateOrder,
     UpdatePhase,
     UpdateStatus,
     revision_id,
@@ -69,6 +75,7 @@ T = TypeVar("T")
 Loop: TypeAlias = Callable[[View, Attempt], Steps[Decisions]]
 #: The services for so many nodes.
 Shape: TypeAlias = Callable[[int], list[Service]]
+Told: TypeAlias = tuple[dict[NodeId, Plan], Assignments]
 
 NODES, REPLICAS = 1000, 100
 NETWORKS = 20
@@ -90,12 +97,14 @@ class Scene:
         self.holders = {DIGEST: frozenset(node.id for node in nodes[1:])}
         names = sorted({one.target for row in services for one in row.spec.task.networks})
         networks = [_network(*pair) for pair in enumerate([INGRESS_NAME, *names])]
+        secrets = [one.id for row in services for one in row.spec.task.container.secrets]
         cluster = Cluster(id=ClusterId("c"), level=SCHEMA)
         tables: dict[Table, Mapping[str, Any]] = {
             Table.CLUSTER: {cluster.id: cluster},
             Table.NODE: {row.id: row for row in nodes},
             Table.SERVICE: {row.id: row for row in services},
             Table.NETWORK: {row.id: row for row in networks},
+            Table.SECRET: {name: _secret(name) for name in secrets},
         }
         self.view = View(
             state=ClusterState(1, tables),
@@ -145,14 +154,21 @@ class Scene:
         found: list[Decision] = []
 
         def steps() -> Iterator[None]:
-            decisions, _ = yield from scheduler.schedule_in_steps(
+            decisions, explanations = yield from scheduler.schedule_in_steps(
                 self.view, straight, self._misfits
             )
             found.extend(decisions)
+            self.view = dataclasses.replace(self.view, explanations=explanations)
             yield
 
         self.longest(what, steps())
         return found
+
+    def look(self, what: str) -> None:
+        """One pass of each loop that decides."""
+        self.write("", self.decide(f"{what}: wanted"))
+        self.write("", self.place(f"{what}: placed"))
+        self.write("", self.decide(f"{what}: seen", reaper.reap_in_steps))
 
     def run_all(self) -> None:
         """Let every task have been running for a while."""
@@ -164,12 +180,6 @@ class Scene:
             ready_since=dict.fromkeys(tasks, NOW),
             now=NOW + 60,
         )
-
-    def fill(self) -> None:
-        """Make and run the tasks that are missing."""
-        self.write("", self.decide(""))
-        self.write("", self.place(""))
-        self.run_all()
 
     def put(self, rows: Iterable[Object]) -> None:
         """Write *rows*, which are of one table."""
@@ -185,7 +195,7 @@ class Scene:
 
     def tell(
         self, what: str, told: Mapping[NodeId, Plan], before: Assignments | None = None
-    ) -> tuple[dict[NodeId, Plan], Assignments]:
+    ) -> Told:
         """Work out what every node is to be told."""
         plans: dict[NodeId, Plan] = {}
         made: list[Assignments] = []
@@ -249,23 +259,47 @@ def single_changes(scene: Scene) -> None:
     told = scene.tell("one more: told", *told)
     scene.put([_service(len(state.services), 0)])
     told = scene.tell("a new service: told", *told)
+    scene.put([_secret("new")])
+    told = scene.tell("a new secret: told", *told)
     scene.holders = {DIGEST: frozenset(state.nodes)}
     told = scene.tell("an image pulled: told", *told)
     scene.put([_node(len(state.nodes))])
     scene.decide("a new node: wanted")
     scene.place("a new node: placed")
-    scene.tell("a new node: told", *told)
+    told = scene.tell("a new node: told", *told)
     before, first = scene.view, next(iter(state.services.values()))
+    drained = NodeSpec(role=Role.WORKER, availability=Availability.DRAIN)
+    scene.put([dataclasses.replace(_node(1), spec=drained)])
+    scene.look("a node drained")
+    scene.tell("a node drained: told", *told)
+    scene.view = before
     if not first.spec.is_job:
-        id_ = revision_id(first.id, first.spec_version)
-        scene.put([Revision(id=id_, service=first.id, spec_version=1, task=first.spec.task)])
-        scene.put([_with(_updated(first), update=UpdateConfig())])
-        scene.decide("a step of an update: wanted")
-        _replace_half(scene, first)
-        scene.write("", scene.decide("amid an update: wanted"))
-        scene.place("amid an update: placed")
-        scene.decide("amid an update: seen", reaper.reap_in_steps)
+        updates(scene, first, told)
         scene.view = before
+
+
+def updates(scene: Scene, row: Service, told: Told) -> None:
+    id_, task = revision_id(row.id, row.spec_version), row.spec.task
+    scene.put([Revision(id=id_, service=row.id, spec_version=1, task=task, ports=row.ports)])
+    before, new = scene.view, _with(_updated(row), update=UpdateConfig())
+    scene.put([new])
+    scene.decide("a step of an update: wanted")
+    scene.tell("an update begun: told", *told)
+    scene.put([_with_task(new, reservations=Resources(memory_bytes=9 << 30))])
+    scene.look("")
+    scene.look("a new task fits nowhere")
+    scene.view = before
+    _replace_half(scene, row)
+    half, back = scene.view, UpdateStatus(phase=UpdatePhase.ROLLBACK_STARTED, started_at=NOW)
+    for what, changed in {
+        "amid an update": new,
+        "amid start-first": _with(new, update=UpdateConfig(order=UpdateOrder.START_FIRST)),
+        "amid a rollback": dataclasses.replace(new, update=back),
+    }.items():
+        scene.view = half
+        scene.put([changed])
+        scene.place("")
+        scene.look(what)
 
 
 def _many(nodes: int) -> list[Service]:
@@ -318,12 +352,46 @@ def _each_on_its_network(nodes: int) -> list[Service]:
     ]
 
 
+def _spread(nodes: int) -> list[Service]:
+    placement = Placement(spread=("node.labels.zone", "node.labels.rack"))
+    return [_with_task(row, placement=placement) for row in _one(nodes)]
+
+
+def _limited(nodes: int) -> list[Service]:
+    """A few of its tasks find no room."""
+    return [_with_task(_service(0, 10 * nodes + 20), placement=Placement(max_replicas_per_node=10))]
+
+
+def _reserving(nodes: int) -> list[Service]:
+    return [_with_task(row, reservations=Resources(memory_bytes=1 << 20)) for row in _many(nodes)]
+
+
+def _on_host_ports(nodes: int) -> list[Service]:
+    """Every other one leaves the choice to the scheduler."""
+    ports = (
+        PortConfig(target=80, published=number % 2 * number, mode=PublishMode.HOST)
+        for number in count(8000)
+    )
+    return [dataclasses.replace(row, ports=(next(ports),)) for row in _many(nodes)]
+
+
+def _with_secrets(nodes: int) -> list[Service]:
+    def container(row: Service) -> ContainerTemplate:
+        names = (f"{row.id}-{number}" for number in range(20))
+        files = tuple(FileReference(id=name, name=name, target=name) for name in names)
+        return dataclasses.replace(row.spec.task.container, secrets=files)
+
+    return [_with_task(row, container=container(row)) for row in _many(nodes)]
+
+
 def _lose_half(scene: Scene) -> None:
     nodes = list(scene.view.state.nodes.values())[::2]
     scene.put(dataclasses.replace(node, state=NodeState.DOWN, state_since=NOW) for node in nodes)
     scene.write("", scene.decide("lost: wanted"))
-    scene.fill()
-    scene.fill()  # the lost ones are given up, now that others run
+    scene.write("", scene.place("lost: placed"))
+    scene.decide("lost: waiting for the new")
+    scene.run_all()
+    scene.write("", scene.decide("lost: given up"))
 
 
 def _replace_half(scene: Scene, row: Service) -> None:
@@ -370,13 +438,23 @@ OTHERS: dict[str, tuple[Shape, *tuple[Callable[[Scene], None], ...]]] = {
     "published": (_published,),
     "a network each": (_each_on_its_network,),
     "one network": (_on_one_network,),
+    "spread": (_spread,),
+    "limited": (_limited,),
+    "reserving": (_reserving,),
+    "host ports": (_on_host_ports,),
+    "secrets": (_with_secrets,),
 }
 
 
 def _node(number: int) -> Node:
     name = f"n{number:04}"
     facts = NodeFacts(hostname=name, nano_cpus=4 * 10**9, memory_bytes=8 << 30, address="10.0.0.1")
-    return Node(id=NodeId(name), spec=NodeSpec(role=Role.WORKER), facts=facts, version=1)
+    spec = NodeSpec(role=Role.WORKER, labels={"zone": str(number % 5), "rack": str(number // 50)})
+    return Node(id=NodeId(name), spec=spec, facts=facts, version=1)
+
+
+def _secret(name: str) -> Secret:
+    return Secret(id=name, name=name, data=bytes(1000), version=1)
 
 
 def _network(number: int, name: str) -> Network:
@@ -405,6 +483,10 @@ def _service(number: int, replicas: int, *constraints: str, memory: int = 0) -> 
 
 def _with(row: Service, **changes: Any) -> Service:
     return dataclasses.replace(row, spec=dataclasses.replace(row.spec, **changes))
+
+
+def _with_task(row: Service, **changes: Any) -> Service:
+    return _with(row, task=dataclasses.replace(row.spec.task, **changes))
 
 
 def _emptied(row: Service) -> Service:
