@@ -59,7 +59,8 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
 
         for host, name in zip(s.hosts, ("ufw", "firewalld"), strict=True):
             found = await finding(host)
-            assert found["detail"].startswith(f"{name} has no rule for port 7947 or the interfaces")
+            lacking = "port 7947 or port 4789 or the interfaces"
+            assert found["detail"].startswith(f"{name} has no rule for {lacking}")
             await typed(host, found["fix"])
             assert (await finding(host))["detail"] == f"{name} lets the swarm pass"
 
@@ -83,6 +84,10 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
                     await host.run("docker", "exec", task, "wget", "-qO-", f"http://{target}/")
 
         await all_arrives()
+        await typed(with_ufw, "ip6tables -D ufw6-before-input 1")
+        await typed(with_ufw, "iptables -D ufw-user-forward -o swl-+ -j ACCEPT")
+        lacking = "the interfaces of containers or IPv6 clients of published ports"
+        assert (await finding(with_ufw))["detail"] == f"ufw has no rule for {lacking}"
         await typed(with_ufw, "ufw reload")
         await typed(with_firewalld, "firewall-cmd --complete-reload")
         await all_arrives()

@@ -25,7 +25,7 @@ def firewall(group: str, port: int, data_path_port: int) -> Finding:
     name, detail, optional = "", "drops nothing by default", False
     if os.geteuid() == 0:
         try:
-            name, error = _look(open_nft(), port)
+            name, error = _look(open_nft(), port, data_path_port)
             detail, optional = f"{name} lets the swarm pass" if name else detail, True
         except OSError as failure:
             error = f"cannot be read: {failure}"
@@ -33,7 +33,7 @@ def firewall(group: str, port: int, data_path_port: int) -> Finding:
     return feature(group, "firewall", error, why=WHY, fix=fix, optional=optional, detail=detail)
 
 
-def _look(nft: Nft, port: int) -> tuple[str, str | None]:
+def _look(nft: Nft, *ports: int) -> tuple[str, str | None]:
     """Return the firewall's name, "" for an unknown one, and how it is in the way."""
     listing = nft("list chains\n")
     chains = dropping(listing)
@@ -44,9 +44,22 @@ def _look(nft: Nft, port: int) -> tuple[str, str | None]:
     else:
         return "", f"drops by default in {', '.join(chains)}" if chains else None
     rules = nft(f"list table {table}\n")
-    lacking = [] if re.search(rf"dports? .*\b{port}\b", rules) else [f"port {port}"]
-    lacking += [] if '"swl-' in rules else ["the interfaces of containers"]
+    lacking = [f"port {port}" for port in ports if not names_port(rules, port)]
+    if not all(re.search(f'{way}ifname .*"swl-', rules) for way in "io"):
+        lacking.append("the interfaces of containers")
+    if name == "ufw" and "ip6 filter INPUT" in chains and "chain ufw6-user-input " in listing:
+        # Some builds of nft cannot put a match of iptables into words: it may be the one.
+        accepted = r'(\bdnat\b|xt match "?conntrack).* accept'
+        if not re.search(accepted, nft("list table ip6 filter\n"), re.IGNORECASE):
+            lacking.append("IPv6 clients of published ports")
     return name, f"{name} has no rule for {' or '.join(lacking)}" if lacking else None
+
+
+def names_port(rules: str, port: int) -> bool:
+    """Whether one of *rules* is for *port*, alone or in a list or range. Pure."""
+    named = " ".join(re.findall(r"dports? ([-\d:,{ ]+)", rules))
+    spans = re.findall(r"(\d+)(?:[-:](\d+))?", named)
+    return any(int(first) <= port <= int(last or first) for first, last in spans)
 
 
 def opening(name: str, port: int, data_path_port: int) -> str:
