@@ -5,15 +5,20 @@ A firewall of the host may let less through: its rules are its own.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
 from dataclasses import replace
+from functools import cache
 from ipaddress import ip_address, ip_network
 from itertools import groupby
+from socket import AF_INET, AF_INET6
 from typing import TypeAlias
 
 import trio
 
+from overlay.netlink import read_addresses, read_links
 from overlay.publishing import runs, span
+from overlay.resources import HOST
+from overlay.rtnetlink import NetlinkSocket
 from overlay.sockets import read_listeners
 from overlay.topology import Listener, Protocol
 from swarmlet.agent.network import HostNetwork
@@ -26,6 +31,8 @@ from swarmlet.session import ClusterView, Kind, NodeView, ServiceView, TaskAssig
 EVERY_ADDRESS = "*"
 #: By protocol and port: the addresses, and which program.
 _Programs: TypeAlias = Mapping[tuple[str, int], tuple[set[str], str]]
+#: Whether the host has an address (or one in a network) and an interface; "" is any.
+_Has: TypeAlias = Callable[[str, str], bool]
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -59,12 +66,34 @@ class _Published:
 async def exposed(host: HostNetwork, records: Iterable[ContainerRecord]) -> list[Exposed]:
     records = list(records)
     reached = host.topology.port_addresses if host.topology else {}
-    asked = *_of_services(host, reached), *_of_containers(r for r in records if r.id in reached)
+    has = await trio.to_thread.run_sync(_read_places)
+    running = (record for record in records if record.id in reached)
+    asked = *_of_services(host, reached, has), *_of_containers(running, has)
     published = {one for one in asked if not _is_loopback(one.address)}
     around = host.surroundings
     programs = await trio.to_thread.run_sync(_programs, around.own_sockets(), around.listeners)
     ports = _beside_programs(published, programs, dict(_of_swarm(host)))
     return sorted({*ports, *_on_lans(host, records), *_by_routes(host, records)})
+
+
+def _read_places() -> _Has:
+    """Look at which addresses and interfaces this host has now. Sync."""
+    with NetlinkSocket() as sock:
+        links = read_links(sock, HOST)
+        own = [
+            one for family in (AF_INET, AF_INET6) for _, _, one, _ in read_addresses(sock, family)
+        ]
+
+    @cache  # a range asks for each of its ports
+    def has(address: str, interface: str) -> bool:
+        if interface and interface not in links:
+            return False
+        within = ip_network(address or "::", strict=False)
+        first = within.network_address
+        # Link-local ones are not read: better a row too many.
+        return first.is_unspecified or first.is_link_local or any(one in within for one in own)
+
+    return has
 
 
 def _beside_programs(
@@ -107,7 +136,7 @@ def _as_ranges(ports: Iterable[_Published]) -> Iterator[Exposed]:
             yield Exposed(first, one.protocol, one.address, target, rule, last * (last != first))
 
 
-def _of_services(host: HostNetwork, reached: Container[str]) -> Iterator[_Published]:
+def _of_services(host: HostNetwork, reached: Container[str], has: _Has) -> Iterator[_Published]:
     """*reached*: the sandboxes that ports of this host lead to."""
     owners = [
         (f"service {service.name}", f"tasks of {service.name}", service.ports, False)
@@ -119,16 +148,16 @@ def _of_services(host: HostNetwork, reached: Container[str]) -> Iterator[_Publis
         if task.id in reached
     ]
     for owner, answers, ports, is_of_task in owners:
-        for port in ports:
+        for port in (one for one in ports if has(one.ip, one.iface)):
             address, shift = port.ip or port.iface or EVERY_ADDRESS, port.target - port.published
             protocol = port.protocol.value
             yield _Published(owner, answers, protocol, address, is_of_task, shift, port.published)
 
 
-def _of_containers(records: Iterable[ContainerRecord]) -> Iterator[_Published]:
+def _of_containers(records: Iterable[ContainerRecord], has: _Has) -> Iterator[_Published]:
     for record in records:
         owner = f"container {record.name}"
-        for port in record.ports:
+        for port in (one for one in record.ports if has(one.address, "")):
             address, shift = port.address or EVERY_ADDRESS, port.target - port.port
             yield _Published(owner, record.name, port.protocol, address, False, shift, port.port)
 

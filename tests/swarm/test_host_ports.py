@@ -75,12 +75,15 @@ async def test_ports_that_lead_nowhere_or_are_on_the_loopback_are_not_exposed() 
     async with swarm(1, 0) as s:
         h1 = s.first
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "--internal", "shut")
-        services = {
+        services: dict[str, tuple[str, ...]] = {
             "open": ("--publish", "mode=host,published=8080,target=80"),
             "shut": ("--publish", "mode=host,published=8081,target=80", "--network", "shut"),
             "near": ("--publish", "ip=127.0.0.1,published=8082,target=80"),
             "bare": ("--publish", "mode=host,published=80,target=80", "--network", "host"),
         }
+        places = "ip=10.99.0.5", "ip=fd00:99::/64", "iface=lan1", f"ip={h1.address},iface=lan1"
+        later = [f"--publish={at},published=809{n},target=80" for n, at in enumerate(places)]
+        services["open"] += tuple(later)
         for name, flags in services.items():
             await s.create(name, *flags, command=SERVE_NAME)
         assert await exposed_at(h1, "8080/tcp")
@@ -89,6 +92,12 @@ async def test_ports_that_lead_nowhere_or_are_on_the_loopback_are_not_exposed() 
         assert "127.0.0.1:8082->80/tcp" in (await h1.run("swarmlet", "service", "ls")).stdout
         (row,) = await eventually(lambda: exposed_at(h1, "80/tcp"), until=bool)
         assert row.endswith("the program listens there")
+        assert "--publish 809" not in (await h1.run("swarmlet", "net", "exposed")).stdout
+        card = "ip link add lan1 type bridge; sysctl -qw net.ipv6.conf.lan1.disable_ipv6=0; "
+        card += "ip address add 10.99.0.5 dev lan1; ip address add fd00:99::5 dev lan1"
+        await h1.run("sh", "-ec", card)
+        listed = (await h1.run("swarmlet", "net", "exposed")).stdout
+        assert listed.count("--publish 809") == len(places)
 
 
 async def test_a_card_with_the_addresses_of_a_network_is_told() -> None:
