@@ -32,6 +32,7 @@ from overlay.topology import (
 from swarmlet.agent import sixports
 from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
 from swarmlet.boundary import Boundary
+from tests.lab import eventually
 from tests.lab.connections import is_probed
 
 GATEWAY = GatewayPort(address=ip_address("127.0.0.1"), mac="02:00:00:00:00:01")
@@ -108,6 +109,24 @@ async def test_what_the_daemons_end_cuts_short_does_not_look_whole() -> None:
         for end in client, server:
             with pytest.raises(trio.BrokenResourceError):
                 await end.receive_some()
+
+
+async def test_an_answer_that_is_whole_reaches_a_slow_client_after_the_daemons_end() -> None:
+    answer = bytes(16_000)  # more than the client has room for: the rest waits in our socket
+    (tcp,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    slow = trio.socket.socket()
+    slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+    await slow.connect(tcp.socket.getsockname())
+    async with tcp, trio.SocketStream(slow) as client:
+        to_client = await tcp.accept()
+        to_server = await trio.testing.open_stream_to_socket_listener(tcp)
+        async with await tcp.accept() as server:
+            await server.send_all(answer)
+        async with to_client, to_server, trio.open_nursery() as nursery:
+            nursery.start_soon(sixports._proxy, to_client, to_server)
+            await eventually(lambda: to_client.socket.did_shutdown_SHUT_WR, until=bool)
+            nursery.cancel_scope.cancel()
+        assert b"".join([piece async for piece in client]) == answer
 
 
 async def test_a_server_that_says_no_more_still_hears_all() -> None:
