@@ -64,6 +64,7 @@ RTM_NEWRULE, RTM_DELRULE, RTM_GETRULE = 32, 33, 34
 RTN_UNICAST, RTN_LOCAL, RTN_BROADCAST, RTN_ANYCAST, RTN_MULTICAST = 1, 2, 3, 4, 5
 RT_SCOPE_UNIVERSE, RT_SCOPE_LINK = 0, 253
 RTNH_F_ONLINK = 4
+RTPROT_KERNEL = 2
 RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTA_TABLE = 1, 4, 5, 7, 8, 15
 RTAX_MTU = 2
 RT_TABLE_UNSPEC = 0
@@ -331,8 +332,21 @@ def _vxlan(namespace: str, name: str, data: Attributes) -> Vxlan:
 
 
 def _read_addresses(sock: NetlinkSocket, namespace: str, ours: Mapping[int, Link]) -> set[Resource]:
+    def has_route(link: Link, address: IPAddress, length: int) -> bool:
+        # A sandbox that can remove it manages its own routes.
+        if namespace != HOST or not link.settings.up or length == address.max_prefixlen:
+            return True
+        subnet = ipaddress.ip_network((address, length), strict=False).network_address.packed
+        request = RTMSG.pack(family_of(address), 0, 0, 0, 0, RTPROT_KERNEL, 0, RTN_UNICAST, 0)
+        # Not filtered by the link: that would fail if it has just been deleted.
+        routes = (body for body in sock.dump(RTM_GETROUTE, request) if body[1] == length)
+        found = (attributes(body[RTMSG.size :]) for body in routes)
+        return (subnet, link.index) in ((r.get(RTA_DST), number(r.get(RTA_OIF))) for r in found)
+
     return {
-        InterfaceAddress(namespace, ours[index].name, address, length)
+        InterfaceAddress(
+            namespace, ours[index].name, address, length, has_route(ours[index], address, length)
+        )
         for family in _FAMILIES
         for index, length, address, _ in read_addresses(sock, family, link_local=namespace != HOST)
         if index in ours

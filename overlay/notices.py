@@ -16,12 +16,24 @@ import struct
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import trio
 
 from overlay.faults import Faults
 from overlay.naming import Naming
-from overlay.netlink import FRA_PROTOCOL, IFA_ADDRESS, IFLA_MTU, PROTOCOL, read_links
+from overlay.netlink import (
+    FRA_PROTOCOL,
+    IFADDR,
+    IFINFO,
+    IFLA_ADDRESS,
+    IFLA_MTU,
+    PROTOCOL,
+    RTA_OIF,
+    RTMSG,
+    RTPROT_KERNEL,
+    read_links,
+)
 from overlay.passage import BRIDGE_CHAINS, CHAIN, TABLES
 from overlay.resources import HOST
 from overlay.rtnetlink import (
@@ -39,7 +51,7 @@ LINKS, ADDRESSES, ROUTES, RULES = 0x1, 0x10, 0x40, 0x80
 ADDRESSES_6, ROUTES_6 = 0x100, 0x400
 SETTINGS, SETTINGS_6 = 1 << 23, 1 << 24  # RTNLGRP_IPV4_NETCONF and IPV6
 RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_DELROUTE, RTM_DELRULE = 16, 17, 21, 25, 33
-IFLA_IFNAME = IFA_LABEL = 3
+IFLA_IFNAME = 3
 IFF_UP = 0x1
 ROUTE_GROUPS = LINKS | ADDRESSES | ROUTES | RULES | ADDRESSES_6 | ROUTES_6 | SETTINGS | SETTINGS_6
 # linux/netconf.h: of all interfaces, and whether the host forwards
@@ -62,10 +74,20 @@ _HEADER = struct.Struct("=IHHII")
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """Whether rules of ours were changed, and whether links, addresses or routes."""
+    """Whether rules of ours were changed, and whether links, addresses or routes.
+
+    *deleted*: a link of ours is gone.
+    """
 
     rules: bool
     others: bool
+    deleted: bool = False
+
+
+class _Link(NamedTuple):
+    name: str
+    mtu_bytes: int
+    mac: str
 
 
 class Notices:
@@ -76,7 +98,7 @@ class Notices:
         self._faults = Faults()
         with ExitStack() as stack:
             self._sockets = tuple(
-                stack.enter_context(_subscribed(protocol, groups))
+                stack.enter_context(subscribed(protocol, groups))
                 for protocol, groups in (
                     (ROUTE, ROUTE_GROUPS),
                     (NETFILTER, 1 << (NFNLGRP_NFTABLES - 1)),
@@ -84,7 +106,10 @@ class Notices:
             )
             with NetlinkSocket() as sock:
                 links = read_links(sock, HOST)
-            self._mtus = {name: link.settings.mtu_bytes for name, link in links.items()}
+            self._links = {
+                link.index: _Link(name, link.settings.mtu_bytes, link.settings.mac)
+                for name, link in links.items()
+            }
             self._stack = stack.pop_all()
 
     def __enter__(self) -> Notices:
@@ -106,14 +131,14 @@ class Notices:
 
     def read(self) -> Told:
         """Return what of ours was changed. Of a flood, the rest is left for the next call."""
-        rules = others = False
+        rules = others = deleted = False
         for sock in self._sockets:
-            for kind, body in _messages(sock):
+            for kind, body in messages(sock):
                 if sock.proto == NETFILTER:  # also what was lost there
                     rules = rules or self._counts(kind, body)  # a map's elements come one by one
-                else:
-                    others |= self._counts(kind, body)
-        return Told(rules=rules, others=others)
+                elif self._counts(kind, body):
+                    others, deleted = True, deleted or kind == RTM_DELLINK
+        return Told(rules=rules, others=others, deleted=deleted)
 
     def _counts(self, kind: int, body: bytes) -> bool:
         try:
@@ -127,32 +152,41 @@ class Notices:
             return True  # more was told than was kept
         if kind >> 8 == NFNL_SUBSYS_NFTABLES:
             return self._concerns_rules(kind & 0xFF, body)
-        prefix = f"{self._naming.prefix}-"
         if kind in (RTM_NEWLINK, RTM_DELLINK):
-            return self._concerns_link(kind, body, prefix)
-        if kind == RTM_DELADDR and body[0] == socket.AF_INET6:
-            # It does not come with the name of its link: any unique local one may be ours.
-            return attributes(body[8:]).get(IFA_ADDRESS, b"")[:1] == b"\xfd"
+            return self._concerns_link(kind, body)
         if kind == RTM_DELADDR:
-            return string(attributes(body[8:]).get(IFA_LABEL)).startswith(prefix)
+            return self._may_be_ours(IFADDR.unpack_from(body)[4])
         if kind == RTM_NEWNETCONF:  # `sysctl --system` may set what a file says
             found = attributes(body[4:])
             is_of_all = number(found.get(NETCONFA_IFINDEX)) == ALL_INTERFACES
             return is_of_all and found.get(NETCONFA_FORWARDING) == bytes(4)
+        if kind == RTM_DELROUTE and body[5] == RTPROT_KERNEL:  # it came with an address
+            return self._may_be_ours(number(attributes(body[RTMSG.size :]).get(RTA_OIF)))
         if kind == RTM_DELROUTE:
             return body[5] == PROTOCOL
         return kind == RTM_DELRULE and number(attributes(body[12:]).get(FRA_PROTOCOL)) == PROTOCOL
 
-    def _concerns_link(self, kind: int, body: bytes, prefix: str) -> bool:
-        (flags,) = struct.unpack_from("=I", body, 8)
-        found = attributes(body[16:])
-        name, mtu_bytes = string(found.get(IFLA_IFNAME)), number(found.get(IFLA_MTU))
-        before = self._mtus.pop(name, mtu_bytes)
-        if name.startswith(prefix):
-            return kind == RTM_DELLINK or not flags & IFF_UP
-        if kind == RTM_NEWLINK:
-            self._mtus[name] = mtu_bytes
-        return mtu_bytes != before
+    def _may_be_ours(self, index: int) -> bool:
+        """The notice of a link that is not known was lost."""
+        link = self._links.get(index)
+        return link is None or link.name.startswith(f"{self._naming.prefix}-")
+
+    def _concerns_link(self, kind: int, body: bytes) -> bool:
+        family, _, index, flags, _ = IFINFO.unpack_from(body)
+        if family == socket.AF_BRIDGE:
+            return False  # of its being a port: the link itself stays
+        found = attributes(body[IFINFO.size :])
+        mac = found.get(IFLA_ADDRESS, b"").hex(":")
+        now = _Link(string(found.get(IFLA_IFNAME)), number(found.get(IFLA_MTU)), mac)
+        before = self._links.setdefault(index, now)
+        is_ours = self._may_be_ours(index)
+        if kind == RTM_DELLINK:
+            del self._links[index]
+            return is_ours
+        self._links[index] = now
+        if is_ours:
+            return now != before or not flags & IFF_UP
+        return now.mtu_bytes != before.mtu_bytes
 
     def _concerns_rules(self, kind: int, body: bytes) -> bool:
         found = attributes(body[4:])
@@ -169,7 +203,7 @@ class Notices:
         return CHAIN in named and kind in (NFT_MSG_NEWCHAIN, *DELETIONS)
 
 
-def _subscribed(protocol: int, groups: int) -> socket.socket:
+def subscribed(protocol: int, groups: int) -> socket.socket:
     kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
     sock = socket.socket(socket.AF_NETLINK, kind, protocol)
     try:
@@ -180,7 +214,7 @@ def _subscribed(protocol: int, groups: int) -> socket.socket:
     return sock
 
 
-def _messages(sock: socket.socket) -> Iterator[tuple[int, bytes]]:
+def messages(sock: socket.socket) -> Iterator[tuple[int, bytes]]:
     """What *sock* was told: kinds and bodies; -1 where something was lost."""
     for _ in range(DATAGRAMS_MAX):
         try:

@@ -174,10 +174,14 @@ class Shaper:
 
 @dataclass(frozen=True, slots=True)
 class InterfaceAddress:
+    """One that has lost the kernel's route to its subnet is another one, and so is made again."""
+
     namespace: str
     link: str
     address: IPAddress
     prefix_length: int
+    # Not in its text, as with Route.
+    has_route: bool = field(default=True, repr=False)
 
     @property
     def key(self) -> Key:

@@ -191,10 +191,10 @@ async def test_counting_kills_for_memory(
 async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(notices, "_subscribed", lambda proto, _: nullcontext(Mock(proto=proto)))
+    monkeypatch.setattr(notices, "subscribed", lambda proto, _: nullcontext(Mock(proto=proto)))
     monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
     monkeypatch.setattr(notices, "read_links", lambda *_: {})
-    monkeypatch.setattr(notices, "_messages", lambda _: [(notices.RTM_NEWLINK, b"")])
+    monkeypatch.setattr(notices, "messages", lambda _: [(notices.RTM_NEWLINK, b"")])
     with notices.Notices(Naming()) as told:
         assert told.read().others
     assert tracebacks(caplog) == 1
@@ -207,7 +207,7 @@ def test_a_flood_of_notices_is_read_in_parts(monkeypatch: pytest.MonkeyPatch) ->
     flood = [route_removed(0)] * notices.DATAGRAMS_MAX
     routes = Mock(recv=Mock(side_effect=[*flood, route_removed(PROTOCOL), BlockingIOError]))
     rules = Mock(recv=Mock(side_effect=BlockingIOError))
-    monkeypatch.setattr(notices, "_subscribed", Mock(side_effect=map(nullcontext, (routes, rules))))
+    monkeypatch.setattr(notices, "subscribed", Mock(side_effect=map(nullcontext, (routes, rules))))
     monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
     monkeypatch.setattr(notices, "read_links", lambda *_: {})
     with notices.Notices(Naming()) as told:

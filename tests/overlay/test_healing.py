@@ -15,7 +15,7 @@ import trio
 from overlay import NotConverged, netlink, netns, nftables, resources
 from overlay.notices import Notices, Told
 from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS
-from overlay.topology import Topology
+from overlay.topology import Topology, VirtualIp
 from tests.lab import eventually
 from tests.overlay.lab import (
     Host,
@@ -30,7 +30,7 @@ from tests.overlay.lab import (
     topology_of,
 )
 from tests.overlay.oracle import picture, picture_of
-from tests.overlay.shop import SHOP, WEB, wanted
+from tests.overlay.shop import SHOP, VIP, WEB, wanted
 
 pytestmark = pytest.mark.level4
 
@@ -138,6 +138,8 @@ async def test_what_somebody_breaks_is_healed(
         "ip link delete swl-ingress",
         "ip link set swl-gw down",
         "ip address flush dev swl-ingress",
+        "ip route flush dev swl-ingress",
+        "ip link set swl-gw address 02:99:00:00:00:01",
         "sysctl -qw net.ipv4.ip_forward=0",
     ],
 )
@@ -156,18 +158,22 @@ async def test_damage_that_the_kernel_tells_of_does_not_wait_for_the_next_look(
         assert host.reconciler.statistics().passes <= passes + 4
 
 
+@pytest.mark.parametrize("damage", ["nft flush ruleset"])
 async def test_damage_during_a_change_is_found_as_soon(
-    lab: Lab, host: Host, monkeypatch: pytest.MonkeyPatch
+    lab: Lab, host: Host, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:
     async with reconciling(host):
         await host.reconciler.converge(wanted(lab, host))
         await rest_until_told(host)
         before = picture(host)
+        fewer = VirtualIp(network=SHOP.id, address=VIP, backends=(WEB[0].address(SHOP),))
+        await host.reconciler.converge(wanted(lab, host, virtual_ips=(fewer,)))
+        await rest(host)
         forget = host.reconciler._forget
 
         async def meddle(topology: Topology) -> None:
             monkeypatch.undo()
-            run_in(host.namespace, "nft", "flush", "ruleset")
+            run_in(host.namespace, *damage.split())
             await forget(topology)
 
         # The last step of a change: all that the kernel tells of might be our own doing.
