@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from overlay import naming
-from overlay.resources import HOST, Resource
+from overlay.resources import HOST, Resource, Veth
 
 #: A sandbox's links, its rules, a network, or the host's own: what, and its id.
 Part: TypeAlias = tuple[str, str]
@@ -48,3 +48,9 @@ def changes(old: Parts, new: Parts) -> tuple[frozenset[Resource], frozenset[Reso
     before = nothing.union(*(old.get(part, nothing) for part in parts))
     after = nothing.union(*(new.get(part, nothing) for part in parts))
     return before - after, after - before
+
+
+def bridges_of_host(parts: Parts) -> set[str]:
+    """Return the namespaces of the bridges on which the host has an interface."""
+    shared = (r for (kind, _), some in parts.items() if kind not in (LINKS, RULES) for r in some)
+    return {r.namespace for r in shared if isinstance(r, Veth) and r.peer_namespace == HOST}

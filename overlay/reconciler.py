@@ -36,8 +36,9 @@ from overlay.naming import Naming
 from overlay.netns import run_in_netns
 from overlay.nftables import has_legacy_tables, has_others
 from overlay.notices import Notices
-from overlay.parts import Parts, changes, links_of, within
+from overlay.parts import Parts, bridges_of_host, changes, links_of, within
 from overlay.plan import Operation, doubtful, plan
+from overlay.reopening import Reopenings
 from overlay.resources import HOST, Resource
 from overlay.shortcuts import can_cut_short
 from overlay.steps import NotConverged, apply_blindly, describe, look_and_mend
@@ -144,6 +145,7 @@ class Reconciler:
         self._topology: Topology | None = None
         self._remembered: Topology | None = None  # the one that the kernel's flows are of
         self._announcer = Announcer(self._directory)
+        self._reopenings = Reopenings(self._directory, self._naming, self._look_at)
         self._designer = Designer(self._naming)
         self._backlog = Backlog()
         self._desired: Parts | None = None
@@ -167,7 +169,7 @@ class Reconciler:
             nursery.start_soon(self._announcer.run)
             nursery.start_soon(self._expect_firewall)
             task_status.started()
-            await self._keep()
+            await self._keep(nursery)
 
     async def _follow_notices(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -201,7 +203,7 @@ class Reconciler:
             async with self._changing:
                 told = notices.read()
                 if told.rules:  # ports are dead meanwhile, and a thousand sandboxes take a second
-                    self._doubt_host()
+                    self._doubt(HOST)
             if told.rules or told.others:
                 self._next_wish().everything |= told.others
                 await trio.sleep(NOTICE_SECONDS)
@@ -222,7 +224,12 @@ class Reconciler:
                 if is_there:
                     self._next_wish().everything = True
 
-    async def _keep(self) -> None:
+    async def _look_at(self, sandbox: str) -> None:
+        async with self._changing:
+            self._doubt(sandbox)
+        self._next_wish()
+
+    async def _keep(self, nursery: trio.Nursery) -> None:
         looked_at = trio.current_time()
         while True:
             with trio.move_on_after(self._heal_seconds):
@@ -237,7 +244,7 @@ class Reconciler:
                 wish.done.set()
             else:
                 async with self._changing:
-                    await self._grant(wish)
+                    await self._grant(wish, nursery)
                     await self._suspect(wish)
 
     async def _suspect(self, wish: _Wish) -> None:
@@ -252,6 +259,8 @@ class Reconciler:
             return  # nothing was changed here, or all is well again: _follow_notices() sees to it
         try:
             told = self._notices.read()
+            if told.deleted:  # a pair of interfaces is made from its bridge's end
+                self._doubt(*bridges_of_host(self._desired or {}))
             if wish.error:
                 return  # it is tried again in any case
             if not (told.others or (told.rules and not await self._in_kernel(Pass.has_own_rules))):
@@ -260,13 +269,13 @@ class Reconciler:
             self._memory.faults.reason_of(exc, "notices")  # anything may have been told
             if wish.error:
                 return
-        self._doubt_host()
+        self._doubt(HOST)
         if self._wish is None:
             self._next_wish().again = True
 
-    def _doubt_host(self) -> None:
+    def _doubt(self, *namespaces: str) -> None:
         if self._unsure is not None:
-            self._unsure |= {HOST}
+            self._unsure |= set(namespaces)
 
     async def converge(
         self, topology: Topology, gives_way: Callable[[], bool] = lambda: False
@@ -355,7 +364,7 @@ class Reconciler:
         self._wake.set()
         return self._wish
 
-    async def _grant(self, wish: _Wish) -> None:
+    async def _grant(self, wish: _Wish, nursery: trio.Nursery) -> None:
         if wish.topology is not None:
             known = self._topology
             if known is None or known.underlay != wish.topology.underlay:
@@ -372,6 +381,7 @@ class Reconciler:
                     wish.error = await self._try(self._topology, wish)
                 await self._forget(self._topology)
             await self._announcer.follow(self._topology)
+            await self._reopenings.follow(self._topology, nursery)
         except Exception as exc:
             # Waiting callers are told, and the next look is at everything: this loop is shared.
             self._memory.faults.reason_of(exc, "all")

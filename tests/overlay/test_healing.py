@@ -158,7 +158,7 @@ async def test_damage_that_the_kernel_tells_of_does_not_wait_for_the_next_look(
         assert host.reconciler.statistics().passes <= passes + 4
 
 
-@pytest.mark.parametrize("damage", ["nft flush ruleset"])
+@pytest.mark.parametrize("damage", ["nft flush ruleset", "ip link delete swl-ingress"])
 async def test_damage_during_a_change_is_found_as_soon(
     lab: Lab, host: Host, monkeypatch: pytest.MonkeyPatch, damage: str
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -9,7 +10,17 @@ from pathlib import Path
 import pytest
 
 from overlay.topology import Network, Topology
-from tests.overlay.lab import Host, Lab, laboratory, reconciling, rest, run_in, topology_of
+from tests.lab import eventually
+from tests.overlay.lab import (
+    Host,
+    Lab,
+    laboratory,
+    reconciling,
+    rest,
+    rest_until_told,
+    run_in,
+    topology_of,
+)
 from tests.overlay.oracle import picture
 from tests.overlay.shop import OFFICE, SHOP, WEB
 
@@ -120,10 +131,15 @@ async def test_the_ways_back_of_the_mesh_wait_for_an_interface_that_it_has_shut(
     host = lab.hosts[0]
     async with reconciling(host):
         await host.reconciler.converge(managing(lab))
-        await rest(host)
+        await rest_until_told(host)
         before = picture(host)
         inside(host, "ip link set eth0 down")
         assert await host.reconciler.heal() == 0
         inside(host, "ip link set eth0 up")
-        assert await host.reconciler.heal()
-        assert picture(host) == before
+        await eventually(lambda: picture(host), until=lambda now: now == before)
+        # The socket that told of it must not keep the namespace alive.
+        with host.sandbox(TASK.name).open() as kept:
+            await host.reconciler.converge(topology_of(lab, host, []))
+            path = Path(f"/proc/{os.getpid()}/fd/{kept.fileno()}")
+            groups = "awk", "NR > 1 && $4 != 0", "/proc/net/netlink"
+            await eventually(lambda: run_in(path, *groups), until=lambda listening: not listening)
