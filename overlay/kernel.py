@@ -20,6 +20,7 @@ from overlay.clashes import Care, example, has_zones
 from overlay.faults import Faults
 from overlay.handshakes import keep_out_of_zones
 from overlay.indexes import index_in_order, new_index
+from overlay.linklocal import follow_mac
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
 from overlay.plan import Create, Delete, Operation, link_of
 from overlay.resources import (
@@ -455,13 +456,14 @@ class Pass:
         create = isinstance(operation, Create)
         match operation.resource:
             case LinkSettings() as settings:
-                index = self._visits.index(settings.namespace, settings.name)
+                link = self._visits.link(settings.namespace, settings.name)
+                follow_mac(self._visits.socket(settings.namespace), link, settings.mac)
                 master = (
                     self._visits.index(settings.namespace, settings.master)
                     if settings.master
                     else 0
                 )
-                return netlinkwrites.apply_settings(settings, index, master)
+                return netlinkwrites.apply_settings(settings, link.index, master)
             case PortSettings() as port:
                 return netlinkwrites.apply_port(port, self._visits.index(port.namespace, port.name))
             case Shaper(namespace, link, rate):

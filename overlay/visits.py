@@ -24,7 +24,7 @@ class Visits:
         self._stack = ExitStack()
         self._descriptors: dict[str, int] = {}
         self._sockets: dict[str, NetlinkSocket] = {}
-        self._indexes: dict[tuple[str, str], int] = {}
+        self._links: dict[tuple[str, str], netlink.Link] = {}
         self._shortcuts: dict[str, Shortcuts] = {}
         self._here: str | None = None
 
@@ -49,7 +49,7 @@ class Visits:
         return {(namespace, self.inode(namespace)) for namespace in self._descriptors}
 
     def lose_link(self, namespace: str, name: str) -> None:
-        self._indexes.pop((namespace, name), None)
+        self._links.pop((namespace, name), None)
 
     def _path(self, namespace: str) -> Path:
         assert namespace != HOST
@@ -90,18 +90,21 @@ class Visits:
         self._shortcuts.pop(namespace, None)
         if sock := self._sockets.pop(namespace, None):
             sock.close()
-        self._indexes = {key: i for key, i in self._indexes.items() if key[0] != namespace}
+        self._links = {key: link for key, link in self._links.items() if key[0] != namespace}
 
     def index(self, namespace: str, name: str) -> int:
-        """Return the index of our link *name*.
+        return self.link(namespace, name).index
+
+    def link(self, namespace: str, name: str) -> netlink.Link:
+        """Return our link *name*, as it was when it was first asked for.
 
         Raises:
             OSError: there is none, or it is another program's.
         """
         key = (namespace, name)
-        if key not in self._indexes:
+        if key not in self._links:
             link = netlink.find_link(self.socket(namespace), namespace, name)
             if name != "lo" and not netlink.is_ours(link, namespace, self.naming):
                 raise NetlinkError(errno.EPERM, f"interface {name} is there and is not ours")
-            self._indexes[key] = link.index
-        return self._indexes[key]
+            self._links[key] = link
+        return self._links[key]

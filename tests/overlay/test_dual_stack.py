@@ -257,3 +257,19 @@ async def test_a_vpn_client_on_such_a_network_may_turn_ipv6_off(tmp_path: Path) 
             await host.reconciler.converge(replace(topology, sandboxes=boxes))
             run_in(host.sandbox("one"), "sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1")
             assert await host.reconciler.heal() == 0
+
+
+async def test_the_link_local_address_follows_the_mac(tmp_path: Path) -> None:
+    """A container that restarts within one pass keeps its interface, and gets another MAC."""
+    mac = "02:99:00:00:00:01"
+    with laboratory(tmp_path, hosts=2) as lab:
+        host = lab.hosts[0]
+        async with reconciling(host):
+            await host.reconciler.converge(before := wanted(lab, host))
+            settle(host.sandbox("one"))
+            (box,) = before.sandboxes
+            box = replace(box, attachments=(replace(box.attachments[0], mac=mac),))
+            await host.reconciler.converge(replace(before, sandboxes=(box,)))
+            assert await host.reconciler.heal() == 0
+        shown = run_in(host.sandbox("one"), "ip", "-br", "address", "show", "eth0", "scope", "link")
+        assert shown.split()[2:] == [f"{link_local_of(mac)}/64"]
