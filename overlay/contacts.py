@@ -13,8 +13,8 @@ from overlay.tables import Chain, Memory
 from overlay.topology import IPNetwork
 
 NAME = "contacts"
-#: A sandbox with more is always looked at. So many fit into one message of netlink: a listing in
-#: several may skip some while others are added.
+#: A sandbox with more is looked at, and its notes begin again. So many fit into one message of
+#: netlink: a listing in several may skip some while others are added.
 CONTACTS_MAX = 120
 
 

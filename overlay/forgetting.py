@@ -75,7 +75,22 @@ def _contacts(visits: Visits, tables: Tables, namespace: str, version: int) -> s
         noted = nftables.elements(name, contacts.NAME)
     except (OSError, KeyError):  # its container's root can make anything of the table
         return None
-    return noted | unnoted if len(noted) < contacts.CONTACTS_MAX else None
+    if len(noted) < contacts.CONTACTS_MAX:
+        return noted | unnoted
+    with suppress(OSError):
+        _empty_notes(visits, tables, key)
+    return None
+
+
+def _empty_notes(visits: Visits, tables: Tables, key: tuple[str, int, str]) -> None:
+    """Most are of tasks that ended long ago. The next look finds which flows are left."""
+    namespace, inode, name = key
+    tables[key] = replace(tables[key], unnoted=None)
+    nftables.open_nft()(f"flush set {name} {contacts.NAME}\n")
+    now = nftables.generation()
+    for own in visits.naming.table, visits.naming.table_6:  # the generation is the namespace's
+        if (known := tables.get((namespace, inode, own))) and known.generation + 1 == now:
+            tables[namespace, inode, own] = replace(known, generation=now)
 
 
 def announce_arrivals(visits: Visits, topology: Topology, survivors: Survivors) -> None:

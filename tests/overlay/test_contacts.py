@@ -125,6 +125,23 @@ async def test_a_flow_that_is_not_noted_ends_all_the_same(lab, why):
         assert not has_flow(client, VIP)
 
 
+async def test_full_notes_begin_again(lab, looks):
+    host = lab.hosts[0]
+    client = host.sandbox("client")
+    async with reconciling(host):
+        await host.reconciler.converge(served_by(lab, (OLD,)))
+        send(client, *(SHOP.subnet[101 + number] for number in range(CONTACTS_MAX)))
+        table = run_in(client, "nft", "-a", "list table ip swl").splitlines()[0]
+        for backend in NEW, OLD, NEW:  # the notes are emptied, then its flows are listed once
+            looks.clear()
+            await host.reconciler.converge(served_by(lab, (backend,)))
+        assert client.stat().st_ino not in looks
+        assert table in run_in(client, "nft", "-a", "list table ip swl"), "it was not made again"
+        send(client, VIP)
+        await host.reconciler.converge(served_by(lab, (OLD,)))
+        assert not has_flow(client, VIP)
+
+
 async def test_a_new_daemon_keeps_the_rules_and_learns_whom_to_leave_alone(lab, looks):
     host = lab.hosts[0]
     other = host.sandbox("other")
