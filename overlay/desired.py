@@ -182,7 +182,7 @@ class _Builder:
         self._tracks_vxlan = tracks_vxlan
         self._names = names
         self._underlay_mtu_bytes = underlay_mtu_bytes
-        self._same = drafts.same
+        self._drafts, self._same = drafts, drafts.same
         self._networks = {n.id: drafts.same(("definition", n.id), n) for n in topology.networks}
         self._virtual = VirtualChains(topology, drafts)
         self._common_chains: dict[tuple[object, ...], tuple[Chain, ...]] = {}
@@ -228,9 +228,8 @@ class _Builder:
         yield from wiring.tracking(HOST)
         yield Passage(HOST, names.links)
         tracks = self._tracks_vxlan
-        yield Ruleset(
-            HOST, names.table, host_ruleset(topology, names, mtu_bytes, tracks_vxlan=tracks)
-        )
+        chains = host_ruleset(topology, names, mtu_bytes, tracks_vxlan=tracks, drafts=self._drafts)
+        yield Ruleset(HOST, names.table, chains)
         gateway_ipv6 = topology.gateway_ipv6
         if gateway_ipv6:
             yield Sysctl(HOST, FORWARDING_6, "1")

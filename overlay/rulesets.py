@@ -36,12 +36,12 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
 from itertools import product
 
 from overlay import clashes, internal, senders
 from overlay.balancing import REFUSAL
 from overlay.clashes import Care
+from overlay.drafts import Drafts
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import (
     PortRange,
@@ -71,15 +71,18 @@ NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
-#: Chains of published ports that are written once, and not again at each change of the host.
-PORT_CHAINS_KEPT = 2048
 
 
 def host_ruleset(
-    topology: Topology, naming: Naming, overlay_mtu_bytes: int, *, tracks_vxlan: bool = True
+    topology: Topology,
+    naming: Naming,
+    overlay_mtu_bytes: int,
+    *,
+    tracks_vxlan: bool = True,
+    drafts: Drafts | None = None,
 ) -> tuple[Chain, ...]:
     """Return the table in the host's own namespace."""
-    ports = port_ranges(topology)
+    ports, drafts = port_ranges(topology), drafts or Drafts()
     ours = naming.inner_links
     gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
     detour = detour_rules(topology, f'"{naming.detour_link}"')
@@ -93,7 +96,7 @@ def host_ruleset(
     return (
         _REFUSE,
         _refusals(ports),
-        *(_port_chain(port) for port in ports if port.backends),
+        *(_port_chain(port, drafts) for port in ports if port.backends),
         Chain(
             "published",
             (
@@ -168,8 +171,7 @@ def host_ruleset(
             "forward",
             (
                 *vxlan["forward"],
-                f"{_SYN} jump clamp",
-                refused,
+                "tcp flags & (syn | rst) != 0 jump handshake",
                 "ct state established,related accept",
                 f"{_UNKNOWN} ip saddr {hidden} oifname != {gateway} drop",
                 f"iifname {ingress} drop",
@@ -183,8 +185,9 @@ def host_ruleset(
             "type filter hook forward priority filter",
         ),
         Chain(
-            "clamp",
+            "handshake",
             (
+                refused,
                 f"oifname {ingress} {clamp}",
                 f"iifname {ingress} {clamp}",
                 # The way out may be narrower than the sandboxes' interfaces (a PPPoE line).
@@ -206,15 +209,9 @@ def host_ruleset(
     )
 
 
-def _port_chain(port: PortRange) -> Chain:
-    """One with a map is not kept: it may be large, and each new backend outdates it."""
-    has_map = len(port.backends) > 1 or port.first != port.last
-    return Chain(port.chain, port.rules) if has_map else _kept_chain(port)
-
-
-@lru_cache(PORT_CHAINS_KEPT)
-def _kept_chain(port: PortRange) -> Chain:
-    return Chain(port.chain, port.rules)
+def _port_chain(port: PortRange, drafts: Drafts) -> Chain:
+    key = "port", port.protocol, port.first, port.within, port.interface
+    return drafts.make(key, port, lambda: Chain(port.chain, port.rules))
 
 
 def _refusals(ports: Iterable[PortRange]) -> Chain:
@@ -534,8 +531,7 @@ _NOT_LOOPBACK = 'ip daddr 127.0.0.0/8 iifname != "loopback0" return'
 #: Such as the end of a connection that is forgotten. It would leave untranslated, and some mobile
 #: carriers hang up on a packet from an address that they have not given.
 _UNKNOWN = "ct state invalid meta l4proto tcp"
-_SYN = "tcp flags & (syn | rst) == syn"
-_CLAMP = f"{_SYN} tcp option maxseg size set"
+_CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"
 _REFUSE = Chain(
     "refuse",
     ("meta l4proto tcp reject with tcp reset", "reject with icmp type port-unreachable"),

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from overlay.balancing import Backend, spread, translation
 from overlay.clashes import Care
+from overlay.drafts import Drafts
 from overlay.naming import Naming
 from overlay.rulesets import entry_chains, host_ruleset, sandbox_ruleset, virtual_chains
 from overlay.tables import Chain, difference, whole
@@ -298,12 +299,17 @@ def test_what_a_program_of_the_host_serves_is_not_taken_from_it() -> None:
 
 
 def test_one_port_more_leaves_the_chains_of_the_others_alone() -> None:
+    drafts = Drafts()
+
     def chain_of_first(*numbers: int) -> Chain:
+        drafts.turn()
         own = cluster().sandboxes[0].id
         ports = (
             HostPort(protocol=Protocol.TCP, port=n, sandbox=own, target_port=80) for n in numbers
         )
-        chains = host_ruleset(replace(cluster(), host_ports=tuple(ports)), Naming("swl"), 1450)
+        chains = host_ruleset(
+            replace(cluster(), host_ports=tuple(ports)), Naming("swl"), 1450, drafts=drafts
+        )
         return next(chain for chain in chains if chain.name == f"tcp-{numbers[0]}")
 
     assert chain_of_first(8080) is chain_of_first(8080, 8081)
