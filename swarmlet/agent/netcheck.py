@@ -203,8 +203,7 @@ class NetCheck:
                     to = names.get(getattr(resource, "mac", ""), "this host")
                     by_hop.setdefault(HOPS[type(resource)], set()).add(to)
             for hop, ends in sorted(by_hop.items()):
-                more = f" and {len(ends) - 1} more" if len(ends) > 1 else ""
-                self._fault(network.name, f"{min(ends)}{more}", hop, advice)
+                self._fault(network.name, _in_short(ends), hop, advice)
 
     async def _check_host(self, vtep: str, node: NodeView) -> None:
         """The node itself, by the port that its swarm has."""
@@ -253,13 +252,13 @@ class NetCheck:
         if source is None:
             return
         answered: dict[str, list[bool]] = {}
-        silent: list[tuple[str, IPAddress]] = []
+        silent: dict[str, list[IPAddress]] = {}
 
         async def ask(vtep: str, address: IPAddress) -> None:
             heard = await _ping(source, address)
             answered.setdefault(vtep, []).append(heard)
             if not heard:
-                silent.append((vtep, address))
+                silent.setdefault(vtep, []).append(address)
 
         remote = {
             address: str(vtep)
@@ -270,25 +269,28 @@ class NetCheck:
             for gateway in self._topology.ingress.gateways:
                 del remote[gateway.address]  # a host passes on there, and answers nothing itself
         await self._at_once(partial(ask, vtep, address) for address, vtep in remote.items())
-        for vtep, address in silent:
-            self._explain(network, vtep, address, any(answered[vtep]))
+        for vtep, addresses in silent.items():
+            ends = {self._name_of(network, address) for address in addresses}
+            self._explain(network, vtep, ends, any(answered[vtep]))
         # By IPv6 where a host has both: its packets may be the larger ones.
         in_order = sorted(remote, key=lambda address: address.version)
         reached = {remote[one]: one for one in in_order if all(answered[remote[one]])}
         reached.pop(self._own, None)
         checks = [partial(self._check_size, network, source, v, a) for v, a in reached.items()]
-        lost = {address for _, address in silent}
+        lost = {address for addresses in silent.values() for address in addresses}
         await self._at_once([*checks, *self._name_checks(network, source, lost)])
 
-    def _explain(self, network: Network, vtep: str, address: IPAddress, others: bool) -> None:
+    def _explain(self, network: Network, vtep: str, ends: Set[str], others: bool) -> None:
+        """A broken way to a host is one fault, however many *ends* are silent behind it."""
         node = self._nodes.get(vtep)
         name = node.name if node is not None else vtep
         if vtep in self._silent:
             return  # said already, once for all that is there
-        to = f"{self._name_of(network, address)} on {name}"
+        to = f"{_in_short(ends)} on {name}"
         if others or vtep == self._own:
             advice = "others on that host answer: it has just ended, or drops pings itself"
-            self._fault(network.name, to, "container", advice)
+            for end in ends:
+                self._fault(network.name, f"{end} on {name}", "container", advice)
         elif node is not None and vtep in self._undialled:
             advice = f"this host is behind a router: open UDP {detour_port(node.port)} on {name}"
             self._fault(network.name, to, "detour", advice)
@@ -369,11 +371,15 @@ class NetCheck:
         if failure := await _connect(node.address, port, lines=2):  # the task may be on a third
             advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
             if failure != REFUSED:
-                advice = f"a firewall is between, or on {node.name}"
+                advice = f"a firewall is between, or on {node.name}, or on its way to a task"
             self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")
 
 
 REFUSED, SILENT = "refuses", "does not answer"
+
+
+def _in_short(names: Set[str]) -> str:
+    return min(names) + (f" and {len(names) - 1} more" if len(names) > 1 else "")
 
 
 async def _connect(address: str, port: int, *, lines: int = 1) -> str:

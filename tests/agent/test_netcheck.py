@@ -97,6 +97,12 @@ async def test_a_host_that_is_away_is_named_once_for_all_on_it(monkeypatch, fail
     assert fault.advice.startswith(f"10.0.0.2:7947 (TCP) {failure}: {cause}")
 
 
+async def test_a_shut_port_is_named_once_for_all_behind_it(monkeypatch):
+    (fault,) = await faults_with(monkeypatch, {"10.128.0.6", "10.128.0.7"})
+    assert fault.hop == "VXLAN port"
+    assert fault.to.endswith(" and 1 more on b")
+
+
 async def test_a_virtual_ip_is_named_only_if_the_tasks_behind_it_answer(monkeypatch):
     assert await faults_with(monkeypatch, set()) == ()
     (fault,) = await faults_with(monkeypatch, {"10.128.0.2"})

@@ -70,7 +70,8 @@ async def test_networks_take_the_data_path() -> None:
             await h2.run("nft", f"{shut} add rule ip t p iif eth0 tcp dport 8080 drop")
             hops = "swarmlet", "net", "check", "--format", "{{.To}} {{.Hop}}: {{.Advice}}"
             assert (await h1.run(*hops, check=False)).stdout == (
-                "h2:8080 published port: does not answer: a firewall is between, or on h2\n"
+                "h2:8080 published port: does not answer: a firewall is between, or on h2, "
+                "or on its way to a task\n"
             )
             settings = (f"/proc/sys/net/ipv4/conf/eth{number}/log_martians" for number in (0, 1))
             assert await inside(h2, "cat", *settings) == "1\n0\n"
