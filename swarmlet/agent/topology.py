@@ -414,6 +414,8 @@ def _host_ports(tasks: Iterable[TaskAssignment]) -> Iterable[HostPort]:
 
 
 def _within(port: PortConfig) -> IPNetwork | None:
+    if port.ip == "0.0.0.0":  # all addresses of IPv4, as with `run -p`
+        return ipaddress.ip_network("0.0.0.0/0")
     return ipaddress.ip_network(port.ip) if port.ip else None
 
 

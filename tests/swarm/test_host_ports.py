@@ -83,10 +83,11 @@ async def test_ports_that_lead_nowhere_or_are_on_the_loopback_are_not_exposed() 
         }
         places = "ip=10.99.0.5", "ip=fd00:99::/64", "iface=lan1", f"ip={h1.address},iface=lan1"
         later = [f"--publish={at},published=809{n},target=80" for n, at in enumerate(places)]
-        services["open"] += tuple(later)
+        services["open"] += (*later, "--publish=ip=0.0.0.0,published=8083,target=80")
         for name, flags in services.items():
             await s.create(name, *flags, command=SERVE_NAME)
         assert await exposed_at(h1, "8080/tcp")
+        await eventually(lambda: s.ask(h1, 8083))
         assert not await exposed_at(h1, "8081/tcp")
         assert not await exposed_at(h1, "8082/tcp")
         assert "127.0.0.1:8082->80/tcp" in (await h1.run("swarmlet", "service", "ls")).stdout
