@@ -6,6 +6,7 @@ import json
 from functools import partial
 
 import pytest
+import trio
 
 from tests.lab import eventually
 from tests.standalone.box import Box, box
@@ -180,3 +181,25 @@ async def test_a_container_may_route_by_either_gateway() -> None:
         )
         await b.host.run("ip", "neighbour", "flush", "dev", "swl-gw")
         await eventually(lambda: _answers(b, f"{b.host.address}:8080"), until=bool)
+
+
+async def test_containers_that_restart_together_lose_the_routes_of_their_last_run() -> None:
+    """One pass of the network may see both the end of one and its next start."""
+    script = "ip route | grep -c default; ip route del default; echo done; exec sleep 1000"
+    names = [f"c{number}" for number in range(6)]
+    async with box() as b:
+
+        async def restart(name: str) -> None:
+            run = "run", "-d", "--name", name, "--cap-add", "NET_ADMIN", "busybox"
+            await b.docker(*run, "sh", "-c", script)
+            for runs in range(1, 5):
+                if runs > 1:
+                    await b.docker("restart", "-t", "0", name)
+                while (log := await b.out("logs", name)).count("done") < runs:  # noqa: ASYNC110
+                    await trio.sleep(0.05)
+                assert log.split() == ["1", "done"] * runs
+
+        with trio.fail_after(120):
+            async with trio.open_nursery() as nursery:
+                for name in names:
+                    nursery.start_soon(restart, name)

@@ -73,6 +73,10 @@ class Sandboxes:
         Raises Taken, NetworkFailed, LocalError.
         """
         if not container.is_up:
+            if os.path.exists(self._host.path_of(container.id)):  # noqa: ASYNC240 (in memory)
+                # Else it would start with the routes and rules that its last run has left.
+                self.show()
+                await self._host.wait_attached(container.id)  # until it is as wished: gone
             container.record = await self._overlays.join(container.record)
         if not nets.has_sandbox(container.record):
             self._give_place(container)
