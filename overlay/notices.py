@@ -218,7 +218,7 @@ def messages(sock: socket.socket) -> Iterator[tuple[int, bytes]]:
     """What *sock* was told: kinds and bodies; -1 where something was lost."""
     for _ in range(DATAGRAMS_MAX):
         try:
-            data = sock.recv(RECEIVE_BYTES)
+            data, (sender, _) = sock.recvfrom(RECEIVE_BYTES)
         except BlockingIOError:
             return
         except OSError as exc:
@@ -226,6 +226,8 @@ def messages(sock: socket.socket) -> Iterator[tuple[int, bytes]]:
                 raise
             yield -1, b""
             continue
+        if sender:
+            continue  # not the kernel: any program with CAP_NET_ADMIN there may write to a group
         offset = 0
         while offset + _HEADER.size <= len(data):
             length, kind, *_ = _HEADER.unpack_from(data, offset)

@@ -201,12 +201,12 @@ async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
 
 
 def test_a_flood_of_notices_is_read_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    def route_removed(protocol: int) -> bytes:
-        return struct.pack("=IH15xB6x", 28, notices.RTM_DELROUTE, protocol)
+    def route_removed(protocol: int) -> tuple[bytes, object]:
+        return struct.pack("=IH15xB6x", 28, notices.RTM_DELROUTE, protocol), (0, notices.ROUTES)
 
     flood = [route_removed(0)] * notices.DATAGRAMS_MAX
-    routes = Mock(recv=Mock(side_effect=[*flood, route_removed(PROTOCOL), BlockingIOError]))
-    rules = Mock(recv=Mock(side_effect=BlockingIOError))
+    routes = Mock(recvfrom=Mock(side_effect=[*flood, route_removed(PROTOCOL), BlockingIOError]))
+    rules = Mock(recvfrom=Mock(side_effect=BlockingIOError))
     monkeypatch.setattr(notices, "subscribed", Mock(side_effect=map(nullcontext, (routes, rules))))
     monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
     monkeypatch.setattr(notices, "read_links", lambda *_: {})

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+import socket
+import struct
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from overlay.netlink import RTM_NEWLINK
+from overlay.notices import LINKS
 from overlay.topology import Network, Topology
 from tests.lab import eventually
 from tests.overlay.lab import (
@@ -19,6 +23,7 @@ from tests.overlay.lab import (
     rest,
     rest_until_told,
     run_in,
+    socket_in,
     topology_of,
 )
 from tests.overlay.oracle import picture
@@ -135,6 +140,9 @@ async def test_the_ways_back_of_the_mesh_wait_for_an_interface_that_it_has_shut(
         before = picture(host)
         inside(host, "ip link set eth0 down")
         assert await host.reconciler.heal() == 0
+        with socket_in(host.sandbox(TASK.name), socket.SOCK_RAW, family=socket.AF_NETLINK) as own:
+            cut_short = struct.pack("=IHHII", 16, RTM_NEWLINK, 0, 0, 0)
+            own.sendto(cut_short, (0, LINKS))  # the task's own notice must not end the watch
         inside(host, "ip link set eth0 up")
         await eventually(lambda: picture(host), until=lambda now: now == before)
         # The socket that told of it must not keep the namespace alive.
