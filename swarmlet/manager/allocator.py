@@ -497,8 +497,12 @@ def _beside(network: Network, reserved: str) -> str:
     ipv6, first = parse_subnet(network.subnet_ipv6), parse_subnet(network.subnet).network_address
     place = int(ipaddress.ip_address(reserved)) - int(ipv6.network_address)
     # What comes before the first subnet has its place counted from the end (ipv6_beside).
-    found = (int(first) + place) % ipv6.num_addresses
-    return str(IPv4Address(found)) if found < 1 << first.max_prefixlen else reserved
+    numbers = int(first) + place, int(first) + place - ipv6.num_addresses
+    for one in network.subnets if 0 <= place < ipv6.num_addresses else ():
+        low, high = map(int, _ends(parse_subnet(one.subnet)))
+        if found := [number for number in numbers if low <= number <= high]:
+            return str(IPv4Address(found[0]))
+    return reserved
 
 
 def gateway_of(one: Subnet, spec: NetworkSpec) -> str:

@@ -30,6 +30,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.lans import flag_of
 from swarmlet.model.specs import Subnet
+from swarmlet.model.subnets import longest_beside
 from swarmlet.model.validation import VXLAN_OPTION, check_address
 from swarmlet.state import ClusterState, Draft
 
@@ -80,6 +81,8 @@ def _new(
     subnet, gateway = allocator.subnet(spec, cluster_of(state))
     more = [dataclasses.replace(one, gateway=gateway_of(one, spec)) for one in spec.more]
     beside = allocator.subnet_ipv6(spec.subnet_ipv6, spec) if spec.has_ipv4 and spec.ipv6 else ""
+    if beside:
+        _check_room(beside, subnet, *(one.subnet for one in more))
     if beside and spec.is_lan and not spec.gateway_ipv6:
         spec = dataclasses.replace(spec, gateway_ipv6=gateway_of(Subnet(subnet=beside), spec))
     now, id_ = leadership.now(), NetworkId(new_id(leadership.rng))
@@ -217,6 +220,15 @@ def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
         attachments.append(dataclasses.replace(attachment, target=id_))
     task = dataclasses.replace(spec.task, networks=tuple(attachments))
     return dataclasses.replace(spec, task=task)
+
+
+def _check_room(subnet_ipv6: str, *subnets: str) -> None:
+    if ipaddress.ip_network(subnet_ipv6).prefixlen > (longest := longest_beside(*subnets)):
+        raise SpecError(
+            "ipam.config[1].subnet",
+            f"{subnet_ipv6} is too small to pair with {' and '.join(subnets)}: "
+            f"use /{longest} or a shorter prefix",
+        )
 
 
 def _check_gateway_ipv6(spec: NetworkSpec) -> None:

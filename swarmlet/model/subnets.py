@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import (
+    IPV6LENGTH,
+    IPv4Address,
+    IPv4Network,
+    IPv6Address,
+    IPv6Network,
+    ip_address,
+    ip_network,
+)
 from itertools import islice
 from typing import TypeAlias
 
@@ -88,11 +96,17 @@ def ipv6_beside(address: str, subnet: str, subnet_ipv6: str) -> IPv6Address:
     """Return the address of IPv6 that who has *address* in *subnet* has in *subnet_ipv6*.
 
     It has the same place there, so nothing has to be allocated or told. An address before or after
-    *subnet*, of another one of the network, has its place counted from there, too: a subnet of IPv6
-    with /96 has room for it.
+    *subnet*, of another one of the network, has its place counted from there, too.
     """
     place = int(ip_address(address)) - int(ip_network(subnet).network_address)
     return IPv6Network(subnet_ipv6)[place]
+
+
+def longest_beside(*subnets: str) -> int:
+    """Return the longest prefix of IPv6 with which ipv6_beside() has room for all of *subnets*."""
+    parsed = [ip_network(subnet) for subnet in subnets]
+    span = max(int(one[-1]) for one in parsed) - min(int(one[0]) for one in parsed)
+    return IPV6LENGTH - span.bit_length()
 
 
 def size_in(text: str) -> int:

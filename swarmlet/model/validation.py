@@ -74,10 +74,8 @@ VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 #: Drivers that a network of the swarm may name. Docker's bridge of the swarm joins the tasks of
 #: each node alone; here it is an overlay as well, which joins those of all nodes.
 SWARM_DRIVERS = ("overlay", "bridge", *LAN_MODES)
-#: Such a subnet has room for what any subnet of IPv4 has.
-IPV6_PREFIX_MAX = 104
-#: And such a one for what any two subnets of IPv4 have (subnets.ipv6_beside).
-IPV6_PREFIX_MAX_OF_SEVERAL = 96
+#: The smallest subnet has eight addresses.
+HOST_BITS_MIN = 3
 
 #: DNS labels with dots between: the name is looked up by other tasks (RFC 1123, 2.1).
 NAME = re.compile(r"[a-zA-Z0-9](?:(?!\.\.)[-a-zA-Z0-9_.])*(?<=[a-zA-Z0-9])\Z")
@@ -513,11 +511,8 @@ def check_network_spec(spec: NetworkSpec) -> None:
         path = "ipam.config[1].subnet"
         if not spec.ipv6:
             raise SpecError(path, f"{spec.subnet_ipv6} is of IPv6, which needs --ipv6")
-        subnet = check_network(spec.subnet_ipv6, path)
-        longest = IPV6_PREFIX_MAX_OF_SEVERAL if spec.more else IPV6_PREFIX_MAX
-        if subnet.version != 6 or subnet.prefixlen > longest:
-            reason = f"{subnet} is not of IPv6 with /{longest} or less, as fd00:20::/64"
-            raise SpecError(path, reason)
+        if check_network(spec.subnet_ipv6, path).version != 6:
+            raise SpecError(path, f"{spec.subnet_ipv6} is not an IPv6 subnet such as fd00:20::/64")
 
 
 def _check_subnet(spec: NetworkSpec, position: int, one: Subnet) -> None:
@@ -525,7 +520,7 @@ def _check_subnet(spec: NetworkSpec, position: int, one: Subnet) -> None:
     subnet = check_network(one.subnet, f"{path}.subnet")
     if subnet.version == 6 and not spec.ipv6:
         raise SpecError(f"{path}.subnet", f"{subnet} is of IPv6, which needs --ipv6")
-    longest = 29 if spec.has_ipv4 else IPV6_PREFIX_MAX
+    longest = subnet.max_prefixlen - HOST_BITS_MIN
     if not 8 <= subnet.prefixlen <= longest:
         raise SpecError(f"{path}.subnet", f"/{subnet.prefixlen} is not /8 to /{longest}")
     for other in spec.subnets[:position]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
+from ipaddress import ip_network
 from typing import Any
 
 import pytest
@@ -14,6 +15,7 @@ from swarmlet.manager.allocator import Allocator, Exhausted
 from swarmlet.manager.rowviews import network_view
 from swarmlet.model import Network, NetworkId, NetworkSpec
 from swarmlet.model.specs import Subnet
+from swarmlet.model.subnets import ipv6_beside
 from swarmlet.state import SCHEMA
 from tests.manager.test_levels import create_network, world_of
 from tests.manager.world import addresses, on_network, service_spec
@@ -91,6 +93,28 @@ def test_an_overlay_keeps_its_gateway_of_ipv6_free_as_a_lan_does() -> None:
     made = overlay("fd00:1::2")
     assert write_network(made)["IPAM"]["Config"][1]["Gateway"] == "fd00:1::2"
     assert Allocator(world.state, world.rng).address(made.id) == "10.5.0.3"
+
+
+@pytest.mark.parametrize("length", [64, 104, 112, 120])
+def test_a_reserved_ipv6_address_stays_free_in_a_subnet_of_any_size(length: int) -> None:
+    world = world_of(SCHEMA, level=SCHEMA)
+    spec = NetworkSpec(name="shop", subnet="10.5.0.0/24", ipv6=True, reserved={"plc": "fd00::2"})
+    made = create_network(replace(spec, subnet_ipv6=f"fd00::/{length}"), world)
+    assert Allocator(world.state, world.rng).address(made.id) == "10.5.0.3"
+
+
+@pytest.mark.parametrize(
+    ("subnet", "more", "longest"),
+    [("", (), 120), ("10.5.0.0/16", (), 112), ("10.5.3.0/24", ("10.5.0.0/24",), 118)],
+)
+def test_the_ipv6_subnet_must_span_those_of_ipv4(subnet, more, longest) -> None:
+    world, others = world_of(SCHEMA, level=SCHEMA), tuple(Subnet(subnet=one) for one in more)
+    spec = NetworkSpec(name="shop", subnet=subnet, more=others, ipv6=True)
+    with pytest.raises(SpecError, match=f"too small .* use /{longest} "):
+        create_network(replace(spec, subnet_ipv6=f"fd00::/{longest + 1}"), world)
+    made = create_network(replace(spec, subnet_ipv6=f"fd00::/{longest}"), world)
+    ends = [str(ip_network(one.subnet)[at]) for one in made.subnets for at in (0, -1)]
+    assert len({ipv6_beside(end, made.subnet, made.subnet_ipv6) for end in ends}) == len(ends)
 
 
 def test_no_address_of_a_lan_is_spent_on_a_virtual_one() -> None:
