@@ -228,7 +228,7 @@ def _without_taken(
     That happens while their host is out of the swarm.
     """
     on = [(s.id, a) for s in local.sandboxes for a in s.attachments if a.network in networks]
-    told = {(e.task, str(e.network)): e.address for e in endpoints} if on else {}
+    told = {(str(e.task), str(e.network)): e.address for e in endpoints} if on else {}
     if all((has := told.get((id_, a.network))) and ip(has) == a.address for id_, a in on):
         return local
     owners: dict[tuple[str, IPAddress], set[str]] = {}
