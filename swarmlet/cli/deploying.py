@@ -255,7 +255,8 @@ class Deployment:
                 f"cannot be changed; remove the stack first: `swarmlet stack rm {self._stack.name}`"
             )
         if change.verb == CREATE:
-            self._app.client.post("/networks/create", document)
+            if warning := self._app.client.post("/networks/create", document).get("Warning"):
+                progress(warning)
             self._tell(change)
 
     def _put_payload(self, kind: str, name: str, document: dict[str, Any]) -> None:

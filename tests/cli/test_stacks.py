@@ -477,3 +477,13 @@ def test_what_is_external_has_to_be_there_only_if_it_is_used(shell: Shell, kind:
     code, _, said = deploy(shell, f"{text}    {kind}s: [key]")
     assert code == 1
     assert f"{kind} key is external and not there" in said
+
+
+def test_a_misspelt_option_does_not_pass_for_encryption(shell: Shell) -> None:
+    hint = "has no effect: did you mean encrypted?"
+    create = "swarmlet network create -d overlay -o"
+    assert shell.type(f"{create} com.docker.network.driver.mtu=1400 plain")[::2] == (0, "")
+    assert hint in shell.type(f"{create} encrytped vault")[2]
+    assert hint in shell.type("swarmlet network ls")[2]
+    text = "{services: {web: {image: a}}, networks: {default: {driver_opts: {Encrypted: ''}}}}"
+    assert hint in deploy(shell, text)[2]

@@ -65,7 +65,9 @@ class Once:
         if self._document is None:
             return Response(self._status)
         document = self._document(made)
-        if warnings:
+        if warnings and "Warning" in document:  # as Docker's answer for a network has it
+            document["Warning"] = "; ".join(warnings)
+        elif warnings:
             document["Warnings"] = list(warnings)
         return json_response(document, self._status)
 

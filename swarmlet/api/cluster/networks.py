@@ -23,6 +23,7 @@ from swarmlet.api.calls.filters import (
 from swarmlet.api.calls.once import Once
 from swarmlet.api.cluster.lookup import error_of, find_network
 from swarmlet.api.convert.network import (
+    misspelt_options,
     read_network_spec,
     with_warnings,
     write_asked,
@@ -69,7 +70,7 @@ def _write(network: Network, view: View) -> dict[str, Any]:
         "with other addresses"
         for used in (address_faults(view, network) if network.subnet else ())
     ]
-    return with_warnings(write_network(network), faults)
+    return with_warnings(write_network(network), faults + misspelt_options(network.spec))
 
 
 async def inspect_network(call: Call) -> Answer:
@@ -89,12 +90,13 @@ async def inspect_network(call: Call) -> Answer:
     return json_response(document)
 
 
-async def _create(call: Call) -> None:
+async def _create(call: Call) -> list[str]:
     spec = read_network_spec(await call.request.body.json())
     if spec.ingress and spec.attachable:
         raise ApiError(400, "the ingress network cannot be attachable; leave out one of the two")
     call.control.see_own_host(await call.node.standalone.networks.look_around())
     await call.control.create_network(spec)
+    return misspelt_options(spec)
 
 
 async def _remove(call: Call) -> None:

@@ -103,6 +103,20 @@ def read_network_options(fields: Fields, *, has_ipv6: bool) -> dict[str, str]:
     return options
 
 
+def misspelt_options(spec: NetworkSpec) -> list[str]:
+    """Unknown options are kept, as by Docker. But a typing error must not pass for encryption."""
+    if not spec.options:
+        return []
+    import difflib  # few networks have options
+
+    return [
+        f"option {name} of network {spec.name} has no effect: did you mean {near}?"
+        for name in spec.options
+        for near in difflib.get_close_matches(name.lower(), ("encrypted", "multicast"), n=1)
+        if near not in spec.options
+    ]
+
+
 def _read_driver(fields: Fields) -> str:
     driver = fields.text("Driver")
     if driver in SWARM_DRIVERS:
