@@ -154,9 +154,10 @@ def test_the_runtimes_of_a_host(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) 
         ("x", "runc: x", 0),
     ],
 )
-def test_complaints_become_ours(message: str, said: str, code: int) -> None:
+@pytest.mark.parametrize("indent", [None, 2])
+def test_complaints_become_ours(message: str, said: str, code: int, indent: int | None) -> None:
     lines = [{"level": "error", "msg": "older"}, {"level": "error", "msg": message}]
-    log = "cut off}\n" + "".join(json.dumps(line) + "\n" for line in lines)
+    log = "cut off}\n" + "".join(json.dumps(line, indent=indent) + "\n" for line in lines)
     failure = explain("c", "runc", log + '{"level": "warning", "msg": "after"}\n')
     assert str(failure).startswith(said)
     assert failure.errno == code

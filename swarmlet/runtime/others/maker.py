@@ -200,12 +200,12 @@ class Other:
 def explain(container_id: str, name: str, log: str) -> RuntimeFailure:
     """Return the last complaint in the *log* of the runtime *name*. Pure."""
     complaints = []
-    for line in log.splitlines():
+    for start in re.finditer("^{", log, re.MULTILINE):  # crun 1.28 gives an entry several lines
         try:
-            entry = json.loads(line)
+            entry, _ = json.JSONDecoder().raw_decode(log, start.start())
         except ValueError:
-            continue  # the first one is cut
-        if isinstance(entry, dict) and entry.get("level") in ("error", "fatal"):
+            continue
+        if entry.get("level") in ("error", "fatal"):
             complaints.append(str(entry.get("msg", "")))
     text = (
         complaints[-1] if complaints else "it failed, and has not said why: is it an OCI runtime?"
