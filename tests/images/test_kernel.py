@@ -190,5 +190,5 @@ async def test_busybox_runs_from_its_image(tmp_path: Path) -> None:
     image = await store.import_rootfs(tmp_path / "one.tar", reference="busybox")
     lowers = await store.unpack(image.digest)
     with overlay(lowers, tmp_path) as merged:
-        script = "id -un; cat /var/www/index.html; env true"
+        script = "PATH=/bin:/usr/bin; id -un; cat /var/www/index.html; env true"
         assert output_of("chroot", merged, "/bin/sh", "-c", script) == "root\nIt works.\n"

@@ -1,6 +1,6 @@
 # Everything that a service of `docker stack deploy` can say and the swarm can keep.
 # external network outside
-version: "3.13"
+version: "3.12"
 x-common: &common
   logging:
     driver: json-file
