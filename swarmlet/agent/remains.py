@@ -72,6 +72,12 @@ class Remains:
             logger.warning("log of a container not kept id=%s reason=%s", container, reason)
             await self.remove(container)
 
+    async def forget(self, entry: Entry) -> None:
+        """Remove the entry's container, if it has one, and keep nothing of it."""
+        if entry.container:
+            await self.remove(entry.container)
+            entry.container = ""
+
     async def remove(self, container: str) -> None:
         try:
             await self._supervisor.remove(container, force=True)

@@ -17,10 +17,11 @@ import trio
 
 from swarmlet.agent import container as containers
 from swarmlet.agent import filling
+from swarmlet.agent.adoption import Adoption
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
 from swarmlet.agent.endings import Endings
-from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of, newer
+from swarmlet.agent.entry import Entry, companion_of, exit_of, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
 from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
@@ -32,7 +33,6 @@ from swarmlet.agent.lifecycle import (
     Operation,
     Phase,
     Prepare,
-    Progress,
     Restart,
     Start,
     Stop,
@@ -44,7 +44,7 @@ from swarmlet.agent.limits import adjust_limits
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.readiness import await_readiness, count_ports, follow_readiness, wait_unused
-from swarmlet.agent.remains import Remains, by_task, recall_failure
+from swarmlet.agent.remains import Remains, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.errors import command_failure
 from swarmlet.agent.standalone.volumes import Volumes
@@ -60,7 +60,7 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
-from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
 from swarmlet.session import Kind, TaskAssignment
 from swarmlet.waiting import Bell, leaf_of, wait_any
@@ -127,7 +127,17 @@ class Worker:
     async def adopt(self, assignment: Assignment) -> None:
         """Take over the containers that outlived the daemon. Before the network's first pass."""
         self._assignment = assignment
-        await self._adopt(assignment)
+        adoption = Adoption(
+            supervisor=self._supervisor,
+            network=self._network,
+            volumes=self._volumes,
+            making=self._making,
+            remains=self._remains,
+            companions=self._companions,
+            why=self._why,
+            note_exit=self._note_exit,
+        )
+        await adoption.run(assignment, self._entries)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Converge to the adopted assignment, then to each new one, until cancelled."""
@@ -192,58 +202,6 @@ class Worker:
                 await self._cleared.wait()
                 # They take turns: as long as one after the other ends, none hangs.
                 patience.deadline = max(patience.deadline, trio.current_time() + HANGS_AFTER)
-
-    async def _adopt(self, assignment: Assignment) -> None:
-        """Take over containers that outlived the daemon; remove those without an assignment."""
-        for task_id, states in by_task(self._supervisor.containers.values()).items():
-            try:
-                task = assignment.find(Kind.TASK, task_id, TaskAssignment)
-                own = [state for state in states if not companion_of(state.id)]
-                if task is not None and own:
-                    entry = Entry(task_id, task, changed_at=time.time())
-                    entry.parts = {companion_of(s.id): Part() for s in states if s not in own}
-                    await self._remains.find_again(entry, own[:-1])
-                    await self._take_over(entry, own[-1])
-                    self._entries[entry.id] = entry
-                    continue
-            except* Exception as failures:
-                # The task begins again, as if it had had no containers.
-                reason = self._why(f"task/{task_id}", failures)
-                logger.warning("containers not taken over task=%s reason=%s", task_id, reason)
-            for state in states:
-                await self._remains.remove(state.id)
-            if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
-                await filling.clear_volumes(self._volumes, self._supervisor, task_id)
-
-    async def _take_over(self, entry: Entry, state: ContainerState) -> None:
-        attempt = attempt_of(state.id)
-        assert entry.task is not None
-        entry.config = self._making.recall(entry.task, state)
-        if state.status.running or self._companions.go_on(entry, entry.task, state.id):
-            entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt)
-            entry.reached, entry.message = TaskState.RUNNING, "started"
-            entry.pid, entry.changed_at = state.pid, state.started_at
-        elif state.status is Status.EXITED and state.exit is not None and not state.exit.lost:
-            entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, exit=exit_of(state))
-            entry.reached = TaskState.RUNNING
-            await self._note_exit(entry, state.id)
-        else:
-            # Half made, or lost in a power cut: a new one is made, which is not a failure.
-            entry.container = state.id
-            if state.exit is None:
-                await self._forget_container(entry)
-            else:
-                entry.log_tail = await self._remains.tail(state.id)
-                await self._remains.lay_aside(entry, exit_of(state))
-                entry.log_tail = ()
-            entry.progress = Progress(phase=Phase.NEW, attempt=attempt + 1)
-            return
-        entry.container = state.id
-        self._network.serve(entry.id, entry.ready)
-        if state.spec.namespaces.network not in ("host", "private"):
-            entry.netns = state.spec.namespaces.network
-            self._network.adopt([entry.id])
-        logger.info("container adopted id=%s status=%s", state.id, state.status.value)
 
     # One task.
 
@@ -546,7 +504,7 @@ class Worker:
             return
         if not self._connected() and not stopped:
             self._tell(entry)
-            await self._forget_container(entry)
+            await self._remains.forget(entry)
             with trio.move_on_after(RETRY_ALONE):
                 await entry.bell.wait()
             attempt = entry.progress.attempt + 1
@@ -579,11 +537,6 @@ class Worker:
         await filling.clear_volumes(self._volumes, self._supervisor, entry.id)
         self._entries.pop(entry.id, None)
         self._cleared.ring()
-
-    async def _forget_container(self, entry: Entry) -> None:
-        if entry.container:
-            await self._remains.remove(entry.container)
-            entry.container = ""
 
     def _reach(self, entry: Entry, state: TaskState, message: str) -> None:
         # What its checks say of a task that runs, as after the daemon's start, changes no state.

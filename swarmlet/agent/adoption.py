@@ -1,0 +1,90 @@
+"""Taking over the containers of tasks that outlived the daemon: how far had each task come?"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Awaitable, Callable
+
+from swarmlet.agent import filling
+from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.companions import Companions
+from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of
+from swarmlet.agent.lifecycle import Phase, Progress
+from swarmlet.agent.making import Making
+from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.remains import Remains, by_task
+from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.model import TaskId, TaskState
+from swarmlet.quickclass import dataclass
+from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.session import Kind, TaskAssignment
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Adoption:
+    """*why* puts a failure into words, *note_exit* notes that a task's container has ended."""
+
+    supervisor: Supervisor
+    network: HostNetwork
+    volumes: Volumes
+    making: Making
+    remains: Remains
+    companions: Companions
+    why: Callable[[str, BaseException], str]
+    note_exit: Callable[[Entry, str], Awaitable[None]]
+
+    async def run(self, assignment: Assignment, entries: dict[TaskId, Entry]) -> None:
+        """Add each assigned task that has containers to *entries*; remove those of other tasks."""
+        for task_id, states in by_task(self.supervisor.containers.values()).items():
+            try:
+                task = assignment.find(Kind.TASK, task_id, TaskAssignment)
+                own = [state for state in states if not companion_of(state.id)]
+                if task is not None and own:
+                    entry = Entry(task_id, task, changed_at=time.time())
+                    entry.parts = {companion_of(s.id): Part() for s in states if s not in own}
+                    await self.remains.find_again(entry, own[:-1])
+                    await self._take_over(entry, own[-1])
+                    entries[entry.id] = entry
+                    continue
+            except* Exception as failures:
+                # The task begins again, as if it had had no containers.
+                reason = self.why(f"task/{task_id}", failures)
+                logger.warning("containers not taken over task=%s reason=%s", task_id, reason)
+            for state in states:
+                await self.remains.remove(state.id)
+            if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
+                await filling.clear_volumes(self.volumes, self.supervisor, task_id)
+
+    async def _take_over(self, entry: Entry, state: ContainerState) -> None:
+        attempt = attempt_of(state.id)
+        assert entry.task is not None
+        entry.config = self.making.recall(entry.task, state)
+        if state.status.running or self.companions.go_on(entry, entry.task, state.id):
+            entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt)
+            entry.reached, entry.message = TaskState.RUNNING, "started"
+            entry.pid, entry.changed_at = state.pid, state.started_at
+        elif state.status is Status.EXITED and state.exit is not None and not state.exit.lost:
+            entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, exit=exit_of(state))
+            entry.reached = TaskState.RUNNING
+            await self.note_exit(entry, state.id)
+        else:
+            # Half made, or lost in a power cut: a new one is made, which is not a failure.
+            entry.container = state.id
+            if state.exit is None:
+                await self.remains.forget(entry)
+            else:
+                entry.log_tail = await self.remains.tail(state.id)
+                await self.remains.lay_aside(entry, exit_of(state))
+                entry.log_tail = ()
+            entry.progress = Progress(phase=Phase.NEW, attempt=attempt + 1)
+            return
+        entry.container = state.id
+        self.network.serve(entry.id, entry.ready)
+        if state.spec.namespaces.network not in ("host", "private"):
+            entry.netns = state.spec.namespaces.network
+            self.network.adopt([entry.id])
+        logger.info("container adopted id=%s status=%s", state.id, state.status.value)
