@@ -80,7 +80,6 @@ class Container:
     kill_at: float = float("inf")  # when the grace of a stop runs out
     restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set
     stays_until: float = 0.0  # before that its end is noted only for a call that changes it
-    returns: bool = False  # it is ended only to be started again
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
     exits: int = 0
     oom_kills_told: int = 0  # of this run
@@ -97,6 +96,7 @@ class Container:
     _work: trio.CancelScope | None = None  # of the lock's holder, if it may be cancelled
     _removers: int = 0
     _restarters: int = 0
+    _returners: int = 0
 
     @property
     def id(self) -> str:
@@ -218,6 +218,19 @@ class Container:
             yield
         finally:
             self._restarters -= 1
+
+    @property
+    def returns(self) -> bool:
+        return self._returners > 0
+
+    @contextmanager
+    def returning(self) -> Iterator[None]:
+        """Within the block it is ended only to be started again: `--rm` does not remove it."""
+        self._returners += 1
+        try:
+            yield
+        finally:
+            self._returners -= 1
 
     @property
     def is_condemned(self) -> bool:

@@ -206,10 +206,9 @@ class Engine(Holdings):
         self, container: Container, *, signal: str = "", grace: float | None = None
     ) -> bool:
         """End it, and let it rest; False if it rested already."""
-        exits = container.exits
         if not await self._let_rest(container):
             return False
-        state = container.state
+        state, exits = container.state, container.exits  # only now: it may be a later run
         if container.runs and state is not None:
             by = signal_number(signal or state.spec.stop_signal)
             self.tell(container, "kill", signal=str(by))
@@ -239,11 +238,8 @@ class Engine(Holdings):
     ) -> None:
         """Stop it if it runs, and start it."""
         with container.restarted():
-            container.returns = True  # so --rm does not remove it in between
-            try:
+            with container.returning():
                 await self.stop(container, signal=signal, grace=grace)
-            finally:
-                container.returns = False
             await self.start(container)
         self.tell(container, "restart")
 
@@ -254,13 +250,13 @@ class Engine(Holdings):
         """
         name, own = _signal_name(signal), container.record.config.stop_signal
         ends = name in (("SIGKILL", _signal_name(own)) if own else ENDING)
-        exits = container.exits
         if not (await self._let_rest(container) if ends else container.runs):
             raise Conflict(
                 f"cannot kill container: {container.name}: container {container.id} is not running"
             )
         if not container.runs:
             return
+        exits = container.exits
         self.tell(container, "kill", signal=str(signal_number(name)))
         await self.supervisor.kill(container.id, name)
         if name == "SIGKILL":

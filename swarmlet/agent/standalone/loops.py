@@ -350,7 +350,8 @@ class Loops:
                 async with container.lock:
                     await self.settle(container)
             case Operation.REJOIN:
-                await self._rejoin(container, rung)
+                with container.returning():
+                    await self._rejoin(container, rung)
             case Operation.START:
                 await self._start_when_due(container, rung)
             case Operation.WAIT:
@@ -468,7 +469,6 @@ class Loops:
     async def _rejoin(self, container: Container, rung: int) -> None:
         """End it, to be started in the namespaces that the containers it shares them with have."""
         logger.info("local container follows another one id=%s", container.id)
-        container.returns = True
         try:
             await self._own.supervisor.stop(container.id)
         except RuntimeFailure as exc:
@@ -478,8 +478,6 @@ class Loops:
         else:
             async with container.lock:
                 await self.settle(container)
-        finally:
-            container.returns = False
 
     async def _start_when_due(self, container: Container, rung: int) -> None:
         """Start it without a caller that waits. A failure counts as a run that failed."""

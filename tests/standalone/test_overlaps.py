@@ -1,0 +1,49 @@
+"""A call comes while another one on the same container is half done: both keep their promises."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.engine import Engine
+from swarmlet.agent.standalone.records import ContainerConfig
+from tests.standalone.test_engine import engine as engine  # the fixture
+
+pytestmark = pytest.mark.level4
+
+
+async def run(engine: Engine, **more) -> Container:
+    config = ContainerConfig(image="busybox", command=("sleep", "999"), network="none", **more)
+    container = await engine.create(config)
+    await engine.start(container)
+    return container
+
+
+async def test_a_stop_does_not_take_the_end_of_an_earlier_run_for_its_own(engine):
+    container = await run(engine)
+
+    async def stop():
+        await engine.stop(container, grace=0)
+        assert container.rests
+
+    async with trio.open_nursery() as nursery, container.lock:
+        await engine.supervisor.stop(container.id, grace=0)
+        nursery.start_soon(engine.start, container)
+        await wait_all_tasks_blocked()
+        nursery.start_soon(stop)
+        await wait_all_tasks_blocked()
+
+
+async def test_restarts_that_overlap_do_not_remove_a_container_with_rm(engine, monkeypatch):
+    container, stop = await run(engine, auto_remove=True), engine.stop
+
+    async def overtaken(*args, **how):
+        monkeypatch.undo()
+        await engine.restart(container, grace=0)
+        await stop(*args, **how)
+
+    monkeypatch.setattr(engine, "stop", overtaken)
+    await engine.restart(container, grace=0)
+    assert container.runs
