@@ -314,7 +314,8 @@ class Supervisor:
             try:
                 await self.kill(container_id, signal or spec.stop_signal)
                 if record.state.status is Status.PAUSED:
-                    await self.unpause(container_id)  # frozen, it cannot act on the signal
+                    with suppress(RuntimeFailure):  # another call was first; SIGKILL works anyway
+                        await self.unpause(container_id)  # frozen, it cannot act on the signal
             except RuntimeFailure as failure:
                 # It may have ended by itself a moment ago.
                 if failure.errno != errno.ESRCH and record.state.exit is None:

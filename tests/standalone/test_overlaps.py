@@ -47,3 +47,20 @@ async def test_restarts_that_overlap_do_not_remove_a_container_with_rm(engine, m
     monkeypatch.setattr(engine, "stop", overtaken)
     await engine.restart(container, grace=0)
     assert container.runs
+
+
+@pytest.mark.parametrize("verb", ["stop", "kill"])
+async def test_a_paused_container_is_ended_though_another_call_lets_it_go_on(
+    engine, monkeypatch, verb
+):
+    container = await run(engine)
+    await engine.pause(container)
+
+    async def overtaken(id_):
+        monkeypatch.undo()
+        await engine.unpause(container)
+        await engine.supervisor.unpause(id_)
+
+    monkeypatch.setattr(engine.supervisor, "unpause", overtaken)
+    await (engine.stop(container, grace=0) if verb == "stop" else engine.kill(container, "TERM"))
+    assert container.rests == (verb == "stop")  # as a first process, sleep does not heed SIGTERM

@@ -262,7 +262,11 @@ class Engine(Holdings):
         if name == "SIGKILL":
             await container.wait_until(lambda: container.rests or container.exits > exits)
         elif ends and container.phase is Phase.PAUSED:
-            await self.unpause(container)  # frozen, it could not act on the signal
+            try:
+                await self.unpause(container)  # frozen, it could not act on the signal
+            except RuntimeFailure:
+                if container.phase is Phase.PAUSED:  # else it has ended, or another call was first
+                    raise
 
     async def pause(self, container: Container, *, passing: bool = False) -> None:
         """Have its processes stand still; a *passing* pause ends with this daemon."""
