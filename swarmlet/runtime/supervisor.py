@@ -361,6 +361,7 @@ class Supervisor:
                 text = f"the container could not be {after.value}: {failure.strerror}"
                 raise RuntimeFailure(container_id, text, errno=failure.errno or 0) from failure
             self.table.change(record, status=after)
+            record.stillness.tell = None  # an earlier pause for copies is over
             if noted:
                 write = partial(write_state, self.table.place_of(container_id).state, record.state)
                 try:

@@ -50,6 +50,7 @@ from swarmlet.runtime.state import (
     write_state,
 )
 from swarmlet.runtime.steps import ChildStep, HostStep, RemoveTree
+from swarmlet.runtime.stillness import Stillness
 from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
@@ -98,6 +99,7 @@ class Record:
     def __init__(self, state: ContainerState) -> None:
         self.state = state
         self.lock = trio.Lock()
+        self.stillness = Stillness()
         self.exited = trio.Event()  # also when it is removed
         self.early_exit: dict[str, Any] | None = None  # it died before "created" was noted
         #: its terminal or the end of its input, which would hang up or end with the zygote's; None:

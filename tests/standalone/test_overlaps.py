@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
+
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standalone.mounting import at_rest
+from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
 from tests.standalone.test_engine import engine as engine  # the fixture
 
 pytestmark = pytest.mark.level4
@@ -64,3 +67,23 @@ async def test_a_paused_container_is_ended_though_another_call_lets_it_go_on(
     monkeypatch.setattr(engine.supervisor, "unpause", overtaken)
     await (engine.stop(container, grace=0) if verb == "stop" else engine.kill(container, "TERM"))
     assert container.rests == (verb == "stop")  # as a first process, sleep does not heed SIGTERM
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["commit first", "backup first"])
+async def test_a_container_stands_still_until_the_last_copy_is_made(engine, order):
+    point = MountPoint(kind=MountKind.VOLUME, source="data", target="/data")
+    container, supervisor = await run(engine, mounts=(point,)), engine.supervisor
+    first, second = [engine.still(container), at_rest(engine.volumes, supervisor, "data")][::order]
+    async with AsyncExitStack() as longer:
+        async with first:
+            await longer.enter_async_context(second)
+        assert supervisor.driver.is_frozen(container.id)
+    assert not supervisor.driver.is_frozen(container.id)
+
+
+async def test_the_end_of_a_copy_does_not_undo_a_users_pause(engine):
+    container = await run(engine)
+    async with engine.still(container):
+        await engine.unpause(container)
+        await engine.pause(container)
+    assert engine.supervisor.driver.is_frozen(container.id)

@@ -54,6 +54,7 @@ from swarmlet.runtime.logs import read_logs
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.stillness import standing_still
 
 logger = logging.getLogger(__name__)
 
@@ -268,11 +269,10 @@ class Engine(Holdings):
                 if container.phase is Phase.PAUSED:  # else it has ended, or another call was first
                     raise
 
-    async def pause(self, container: Container, *, passing: bool = False) -> None:
-        """Have its processes stand still; a *passing* pause ends with this daemon."""
+    async def pause(self, container: Container) -> None:
         if container.phase is not Phase.RUNNING:
             raise not_running(container.name, container.phase)
-        await self.supervisor.pause(container.id, passing=passing)
+        await self.supervisor.pause(container.id)
         container.bell.ring()
         self.tell(container, "pause")
 
@@ -366,18 +366,8 @@ class Engine(Holdings):
     @asynccontextmanager
     async def still(self, container: Container) -> AsyncIterator[None]:
         """Within the block its processes stand still, if it runs: a copy is of one moment."""
-        is_still = False
-        if container.phase is Phase.RUNNING:
-            with suppress(RuntimeFailure):  # it has just ended
-                await self.pause(container, passing=True)
-                is_still = True
-        exits = container.exits
-        try:
+        async with standing_still(self.supervisor, container.id, partial(self.tell, container)):
             yield
-        finally:
-            if is_still and container.exits == exits and container.phase is Phase.PAUSED:
-                with trio.CancelScope(shield=True), suppress(RuntimeFailure):
-                    await self.unpause(container)
 
     def files_of_task(self, state: ContainerState) -> Subject:
         """The files of a container that is a task's."""

@@ -17,7 +17,7 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -29,9 +29,9 @@ from swarmlet.agent.standalone import volumemounts
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.mounttable import file_system_of, is_shared, read_mountinfo
-from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.stillness import standing_still
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell, run_long
 
@@ -203,19 +203,11 @@ async def needs_mounts(volumes: Volumes, record: ContainerRecord) -> bool:
 @asynccontextmanager
 async def at_rest(volumes: Volumes, supervisor: Supervisor, name: str) -> AsyncIterator[None]:
     """Within the block every container that has the volume *name* is frozen."""
-    frozen = []
-    try:
+    async with AsyncExitStack() as stack:
         for state in list(supervisor.containers.values()):
-            if state.status is Status.RUNNING and name in _in_use([state], volumes.folder):
-                with suppress(RuntimeFailure):  # it has just ended
-                    await supervisor.pause(state.id, passing=True)
-                    frozen.append(state.id)
+            if name in _in_use([state], volumes.folder):
+                await stack.enter_async_context(standing_still(supervisor, state.id))
         yield
-    finally:
-        with trio.CancelScope(shield=True):
-            for id_ in frozen:
-                with suppress(RuntimeFailure):
-                    await supervisor.unpause(id_)
 
 
 @asynccontextmanager
