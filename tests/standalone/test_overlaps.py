@@ -10,9 +10,11 @@ from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
+from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.mounting import at_rest
 from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
 from tests.standalone.test_engine import engine as engine  # the fixture
+from tests.standalone.test_meetings import commit
 
 pytestmark = pytest.mark.level4
 
@@ -87,3 +89,17 @@ async def test_the_end_of_a_copy_does_not_undo_a_users_pause(engine):
         await engine.unpause(container)
         await engine.pause(container)
     assert engine.supervisor.driver.is_frozen(container.id)
+
+
+async def test_a_commit_that_a_removal_cuts_off_leaves_no_layer(engine, monkeypatch, tmp_path):
+    container = await run(engine)
+
+    async def overtaken(*_):
+        nursery.start_soon(lambda: engine.remove(container, force=True))
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(engine.images, "take_layer", overtaken)
+    async with trio.open_nursery() as nursery:
+        with pytest.raises(NoSuch):
+            await commit(engine, container)
+    assert list((tmp_path / "images/ingest").iterdir()) == []

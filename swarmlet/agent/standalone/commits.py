@@ -51,10 +51,15 @@ async def commit(
         file = images.new_layer()
         left_out = (*RUNTIME_PLACES, MTAB) if has_runtimes_mtab(disk.upper) else RUNTIME_PLACES
         store = partial(store_layer, disk, file, left_out=left_out)
-        with moving_files():
-            layer, diff_id = await run_stoppable(store)
-        hold(layer.digest)
-        await images.take_layer(file, layer.digest)
+        try:
+            with moving_files():
+                layer, diff_id = await run_stoppable(store)
+            hold(layer.digest)
+            await images.take_layer(file, layer.digest)
+        except BaseException:  # as when the container is removed while the disk takes the layer
+            with trio.CancelScope(shield=True):
+                await trio.Path(file).unlink(missing_ok=True)
+            raise
         moment = datetime.now(UTC).isoformat().replace("+00:00", "Z")
         history = History(moment, command, author, comment)
         config = replace(
