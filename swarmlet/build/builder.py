@@ -74,6 +74,7 @@ class Builder:
         self._turns = trio.Semaphore(BUILDS_MAX)
         self._is_clean = False
         self._sweeping = threading.Lock()
+        self._cleaning = trio.Lock()
         self._start_soon = start_soon
         self._lender = Lender(start_soon)
 
@@ -167,7 +168,8 @@ class Builder:
                 remove_tree(left)
 
         try:
-            await run_long(clean)
+            async with self._cleaning:  # two would take folders away under each other
+                await run_long(clean)
         except OSError as exc:  # the next build tries again
             logger.warning("files of builds not removed reason=%s", exc)
 

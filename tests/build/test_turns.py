@@ -82,6 +82,23 @@ async def test_the_first_build_does_not_take_the_second_for_a_leftover(yard, mon
     assert list(map(is_dir, made)) == [True, True]
 
 
+async def test_builds_that_end_together_do_not_remove_the_same_folder(yard, monkeypatch):
+    removed, remove_tree, second = [], builder.remove_tree, threading.Event()
+
+    def remove_slowly(path):
+        removed.append(path)
+        if len(removed) > 1:
+            second.set()
+        second.wait(0.2)  # in vain, if it waits for its turn
+        remove_tree(path)
+
+    monkeypatch.setattr(builder, "remove_tree", remove_slowly)
+    with yard.builder.lend_folder():
+        pass
+    await yard.builder._clean()
+    assert len(removed) == 1
+
+
 async def test_builds_at_the_same_time_share_their_steps(yard):
     made = set()
 
