@@ -50,9 +50,21 @@ async def test_an_upgrade_moves_no_task_and_loses_no_request(tmp_path: Path) -> 
         for host in reversed(s.hosts):
             await _upgrade(host, excuses)
             await trio.sleep(WATCHED_SECONDS)
+            if host is s.hosts[-1]:
+                await _is_told_to_upgrade_the_leader(host)
         # Its input was open all the time, though the zygote that held it was replaced.
         typed = await s.first.run("swarmlet", "attach", "shell", stdin="exit 7\n", check=False)
         assert typed.code == 7
+
+
+async def _is_told_to_upgrade_the_leader(host: Host) -> None:
+    """The first release describes an overlay, and gives no container an address on it."""
+    await host.run("swarmlet", "network", "create", "-d", "overlay", "--attachable", "open")
+    image = (await host.run("swarmlet", "image", "ls", "--all", "--quiet")).stdout.split()[0]
+    refused = await host.run(
+        "swarmlet", "run", "--rm", "--network=open", image, "true", check=False
+    )
+    assert "upgrade it first" in refused.stderr
 
 
 async def _upgrade(host: Host, excuses: Excuses) -> None:
