@@ -158,3 +158,21 @@ def test_sizes_of_a_deep_tree_and_of_links(tmp_path: Path) -> None:
         assert usage_of(top)[1] == len(set(subprocess.check_output(inodes).split()))
     finally:
         remove_tree(top)
+
+
+@pytest.mark.parametrize("depth", [1, trees.DEPTH_MAX])
+def test_a_folder_may_vanish_just_as_it_is_found(tmp_path: Path, monkeypatch, depth: int) -> None:
+    tmp_path.joinpath(*["d"] * depth, "last").mkdir(parents=True)
+    unlink = os.unlink
+
+    def unlink_beside_another(name, *, dir_fd):
+        try:
+            unlink(name, dir_fd=dir_fd)
+        finally:
+            if name == "last":
+                os.rmdir(name, dir_fd=dir_fd)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", unlink_beside_another)
+        remove_tree(tmp_path / "d")
+    assert not (tmp_path / "d").exists()

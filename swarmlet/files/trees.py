@@ -107,10 +107,13 @@ def _empty(
             continue  # another program removed it
         except IsADirectoryError:
             pass
-        if depth == DEPTH_MAX:
-            os.rename(name, next(names), src_dir_fd=folder, dst_dir_fd=top)
+        try:
+            if depth == DEPTH_MAX:
+                os.rename(name, next(names), src_dir_fd=folder, dst_dir_fd=top)
+                continue
+            inner = os.open(name, FOLDER, dir_fd=folder)
+        except FileNotFoundError:
             continue
-        inner = os.open(name, FOLDER, dir_fd=folder)
         try:
             _empty(inner, top, names, removed, helpers, depth=depth + 1)
             _is_removed(name, folder)  # if not, neither is top, and it is its turn again
