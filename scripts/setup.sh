@@ -84,6 +84,14 @@ docker_client() {
     say "no docker client to be had: tests that need it are skipped"
 }
 
+# newer_docker_client: the tests type flags of Docker's client 28, and Debian 12 and 13 have older ones.
+newer_docker_client() {
+  local major; major=$(docker --version 2>/dev/null | grep -oE '[0-9]+' | head -1)
+  [ "${major:-0}" -lt 28 ] || return 0
+  from_forge build/docker docker-cli=28.3.1 && ln -sf "$PWD/build/docker/bin/docker" "$venv/bin/docker" ||
+    { say "Docker's client 28 is not to be had: a few tests fail with an older one"; docker_client; }
+}
+
 # docker_plugins: Docker's Compose and buildx of Debian 13, into build/plugins. Their packages would bring
 # Docker's daemon along on some machines, and Debian 12 has only the Compose of old.
 docker_plugins() {
@@ -150,10 +158,15 @@ clients_environment() {
     { say "no clients to be had: tests/clients is skipped"; rm -rf $place; }
 }
 
+# from_forge DIR PACKAGE...: install packages of conda-forge in DIR.
+from_forge() {
+  command -v micromamba >/dev/null || { say "micromamba is missing, which brings programs of conda-forge"; return 1; }
+  quietly micromamba create -y -q -p "$PWD/$1" --override-channels -c conda-forge "${@:2}"
+}
+
 # forge_programs DIR FILE: the programs that FILE names, from conda-forge, with links in DIR/bin.
 forge_programs() {
-  command -v micromamba >/dev/null || { say "micromamba is missing, which brings programs of conda-forge"; return 1; }
-  quietly micromamba create -y -q -p "$PWD/$1/forge" --override-channels -c conda-forge --file "$2" || return 1
+  from_forge "$1/forge" --file "$2" || return 1
   local name
   for name in docker-compose node npm traefik; do ln -sf "../forge/bin/$name" "$1/bin/$name"; done
 }
@@ -162,9 +175,7 @@ forge_programs() {
 kubelet_program() {
   [ ! -x build/kubernetes/bin/kubelet ] || return 0
   say "making build/kubernetes"
-  command -v micromamba >/dev/null &&
-    quietly micromamba create -y -q -p "$PWD/build/kubernetes" --override-channels -c conda-forge kubernetes-node=1.34 ||
-    say "no kubelet to be had: its test is skipped"
+  from_forge build/kubernetes kubernetes-node=1.34 || say "no kubelet to be had: its test is skipped"
 }
 
 # docker_collection DIR: Ansible's community.docker, which PyPI has only in a package with all collections.

@@ -63,7 +63,8 @@ SETTINGS = {
 #: No distribution has BuildKit's own daemon, but dockerd has BuildKit in it. `buildctl` is what
 #: buildx calls in the container: to see whether it is ready, and to speak gRPC by an exec.
 BUILDKITD = (
-    f"#!/bin/sh -e\n{SHIELD}{MAKE_ROOM}exec dockerd --iptables=false --data-root /var/lib/buildkit"
+    f"#!/bin/sh -e\n{SHIELD}{MAKE_ROOM}exec dockerd --iptables=false --userland-proxy=false "
+    "--data-root /var/lib/buildkit"
 )
 BUILDCTL = r"""#!/bin/sh
 [ "$1" = dial-stdio ] || exec docker ps
