@@ -203,3 +203,13 @@ async def test_containers_that_restart_together_lose_the_routes_of_their_last_ru
             async with trio.open_nursery() as nursery:
                 for name in names:
                     nursery.start_soon(restart, name)
+
+
+async def test_a_restart_policy_gives_new_routes_and_the_same_address() -> None:
+    script = "ip route del default && hostname -i; exit 1"
+    async with box() as b:
+        options = "--name", "vpn", "--cap-add", "NET_ADMIN", "--restart", "on-failure:2"
+        await b.docker("run", "-d", *options, "busybox", "sh", "-c", script)
+        await b.wait_state("vpn", "exited")
+        first, *later = (await b.out("logs", "vpn")).splitlines()
+        assert later == [first, first]

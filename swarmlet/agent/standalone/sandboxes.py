@@ -53,6 +53,7 @@ class Sandboxes:
         self._host = host
         self._supervisor = supervisor
         self._drafts = Drafts()
+        self._dropped: set[str] = set()  # containers that wait for their last sandbox to go
         self._is_shown = True
 
     def adopt(self) -> None:
@@ -72,11 +73,8 @@ class Sandboxes:
 
         Raises Taken, NetworkFailed, LocalError.
         """
+        await self._drop_last_sandbox(container)
         if not container.is_up:
-            if os.path.exists(self._host.path_of(container.id)):  # noqa: ASYNC240 (in memory)
-                # Else it would start with the routes and rules that its last run has left.
-                self.show()
-                await self._host.wait_attached(container.id)  # until it is as wished: gone
             container.record = await self._overlays.join(container.record)
         if not nets.has_sandbox(container.record):
             self._give_place(container)
@@ -93,6 +91,32 @@ class Sandboxes:
                 stack.enter_context(self._host.given(record.id, namespace))
             self.show()
             await self._host.wait_attached(record.id)
+
+    async def _drop_last_sandbox(self, container: Container) -> None:
+        """Else it would start with the routes and rules that its last run has left.
+
+        One that its policy restarts is still up, and keeps its addresses and ports.
+        """
+        if not os.path.exists(self._host.path_of(container.id)):  # noqa: ASYNC240 (in memory)
+            return
+        if container.is_up and container in self._used_by_others(container):
+            return
+        self._dropped.add(container.id)
+        try:
+            self.show()
+            await self._host.wait_attached(container.id)  # until it is as wished: gone
+        finally:
+            self._dropped.remove(container.id)
+
+    def _used_by_others(self, container: Container) -> list[Container | None]:
+        """The containers whose networks are shared by any but *container*."""
+        return [
+            self._table.owner_of(other)
+            for other in self._table.values()
+            if other.record.config.network_of
+            and other is not container
+            and other.stage in (Stage.STARTING, Stage.RUNNING)
+        ]
 
     def check_bridge(self, record: ContainerRecord) -> None:
         """Raises Taken if *record* asks for a MAC on the default bridge that another one has."""
@@ -159,13 +183,7 @@ class Sandboxes:
         if owner is None and not container.is_up:
             container.record = nets.detach(container.record)  # a start may have got no further
             return
-        in_use = [
-            self._table.owner_of(other)
-            for other in self._table.values()
-            if other.record.config.network_of
-            and other is not container
-            and other.stage in (Stage.STARTING, Stage.RUNNING)
-        ]
+        in_use = self._used_by_others(container)
         for one in (container, owner):
             if one is container or (one is not None and one.rests):
                 one.is_up = one in in_use
@@ -187,7 +205,7 @@ class Sandboxes:
     def show(self) -> None:
         """Have the host's network be what the containers need now."""
         self._is_shown = True
-        containers = [container for container in self._table.values() if container.is_up]
+        containers = [c for c in self._table.values() if c.is_up and c.id not in self._dropped]
         up = [container.record for container in containers]
         managed = {owner.id for owner in map(self._managed_by, containers) if owner is not None}
         passing = frozenset(record.id for record in up if recordfiles.is_fleeting(record))
