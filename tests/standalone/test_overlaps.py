@@ -103,3 +103,15 @@ async def test_a_commit_that_a_removal_cuts_off_leaves_no_layer(engine, monkeypa
         with pytest.raises(NoSuch):
             await commit(engine, container)
     assert list((tmp_path / "images/ingest").iterdir()) == []
+
+
+async def test_leaving_a_network_is_an_event_though_the_process_ends_meanwhile(engine, monkeypatch):
+    container, told = await run(engine), []
+
+    async def overtaken(*_):
+        await engine.supervisor.stop(container.id, grace=0)
+
+    monkeypatch.setattr(engine.overlays, "leave", overtaken)
+    monkeypatch.setattr(engine.networks, "tell", lambda action, *_: told.append(action))
+    await engine.disconnect(container, "none")
+    assert told == ["disconnect"]

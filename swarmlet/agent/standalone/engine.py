@@ -538,7 +538,7 @@ class Engine(Holdings):
                 with suppress(NetworkFailed):
                     await self._reconnect(container, before)
                 raise
-        if container.runs:  # else it joins when it starts
+        if container.stage is Stage.RUNNING:  # else it joins when it starts
             self.networks.tell("connect", network, record)
 
     async def disconnect(self, container: Container, network: str) -> None:
@@ -547,7 +547,7 @@ class Engine(Holdings):
             record = self.networks.disconnected(before, network, is_up=container.is_up)
             await self._reconnect(container, record)
             await self.overlays.leave(container)
-        if container.runs:
+        if container.stage is Stage.RUNNING:
             self.networks.tell("disconnect", network, before)
 
     async def _reconnect(self, container: Container, record: ContainerRecord) -> None:
