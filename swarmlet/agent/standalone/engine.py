@@ -322,7 +322,7 @@ class Engine(Holdings):
         if self.supervisor.state_of(container.id) is not None:
             return self.supervisor.logs(container.id, follow=follow, **chosen)
         require_file(container.id, log_of(container.record, ""))
-        return read_logs(str(self.starter.saved_log(container.record)), **chosen)
+        return read_logs(str(self.starter.saved_log(container.record).path), **chosen)
 
     async def attach(self, container: Container) -> Session:
         """Return its streams: of the present run, or as soon as the next one is made.

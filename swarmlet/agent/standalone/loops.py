@@ -277,11 +277,12 @@ class Loops:
         if container.files or container.variables:
             process = changed(spec.process, env=(*spec.process.env, *container.variables))
             spec = changed(spec, files=container.files, process=process)
+        log = self._own.starter.saved_log(record)
         if container.state is not None:
-            await trio.to_thread.run_sync(self._own.starter.save_log, record)
+            await trio.to_thread.run_sync(log.save)
             await self._own.supervisor.remove(container.id, force=True)
-        if self._own.starter.has_log(record):
-            await trio.to_thread.run_sync(self._own.starter.restore_log, record)
+        if log.exists():
+            await trio.to_thread.run_sync(log.restore)
         await self._own.supervisor.create(container.id, spec)
         stays = record.config.auto_remove and not container.attachers
         while container.attachers:
@@ -306,7 +307,7 @@ class Loops:
         with trio.CancelScope(shield=True):
             if container.state is not None:
                 try:
-                    await trio.to_thread.run_sync(self._own.starter.save_log, before)
+                    await trio.to_thread.run_sync(self._own.starter.saved_log(before).save)
                 except OSError as exc:
                     logger.warning("log of a container not kept id=%s reason=%s", before.id, exc)
                 await self._own.remove_from_runtime(container.id)

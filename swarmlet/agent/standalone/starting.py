@@ -45,7 +45,7 @@ from swarmlet.agent.standalone.mounting import (
     volumes_of,
     wait_for_servers,
 )
-from swarmlet.agent.standalone.netfiles import NET_FILES, network_beside, with_files_of
+from swarmlet.agent.standalone.netfiles import network_beside, with_files_of
 from swarmlet.agent.standalone.networks import has_sandbox
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.recordfiles import FLEETING, KEPT, forget, is_fleeting
@@ -67,6 +67,7 @@ from swarmlet.agent.standalone.rootfs import (
     Stored,
     Subject,
 )
+from swarmlet.agent.standalone.savedlog import SavedLog
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.volumefill import (
     fill_volume,
@@ -435,31 +436,10 @@ class Starter:
 
     # The log goes from one run to the next, as one set of files with one bound.
 
-    def save_log(self, record: ContainerRecord) -> None:
-        """Take the log out of the supervisor's folder, which goes away with the last run."""
-        safe = self.place(record) / LOG_FOLDER
-        # Those that share its network have the NET_FILES mounted, so the next run must use them.
-        for name in (f"{record.id}-json.log*", *NET_FILES):
-            for path in (self._runtime_folder / record.id).glob(name):
-                safe.mkdir(mode=0o700, exist_ok=True)
-                path.rename(safe / path.name)
-
-    def has_log(self, record: ContainerRecord) -> bool:
-        """Whether an earlier run left one."""
-        return (self.place(record) / LOG_FOLDER).is_dir()
-
-    def saved_log(self, record: ContainerRecord) -> Path:
-        """Where the log is while the supervisor knows of no run: a start may have failed."""
-        return self.place(record) / LOG_FOLDER / f"{record.id}-json.log"
-
-    def restore_log(self, record: ContainerRecord) -> None:
-        """Put it where the next run goes on writing it."""
-        safe = self.place(record) / LOG_FOLDER
-        folder = self._runtime_folder / record.id
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        for path in safe.iterdir():
-            path.rename(folder / path.name)
-        safe.rmdir()
+    def saved_log(self, record: ContainerRecord) -> SavedLog:
+        return SavedLog(
+            record.id, self.place(record) / LOG_FOLDER, self._runtime_folder / record.id
+        )
 
     async def store(self, record: ContainerRecord) -> None:
         """Keep the record. A full disk is borne: until the next change is stored, another life of
