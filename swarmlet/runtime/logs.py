@@ -64,6 +64,7 @@ class Choice(TypedDict, total=False):
     stderr: bool
     timed: bool
     piece_bytes: int
+    aside: str
 
 
 async def read_logs(
@@ -77,6 +78,7 @@ async def read_logs(
     stderr: bool = True,
     timed: bool = True,
     piece_bytes: int = READ_BYTES,
+    aside: str = "",
     ended: Callable[[], bool] = lambda: True,
 ) -> AsyncGenerator[list[Entries], None]:
     """Yield the entries of the log at *path*, oldest first, in pieces of those that are there.
@@ -85,13 +87,14 @@ async def read_logs(
     log ends now, however fast it grows. *tail* counts entries of both streams, as Docker does.
     Without *timed*, lines of one stream come together, with one time, which is quicker.
     A piece is of *piece_bytes* of the file at most, or of one entry; its reader may empty it.
+    *aside* is a second path, to which the files may be moved and back while they are read.
     """
     wanted = {name for name, on in (("stdout", stdout), ("stderr", stderr)) if on}
     # Python knows microseconds: entries of the whole last one are included.
     last_moment = until.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f999Z") if until else ""
     first_moment = sortable_time(since) if since else ""
     timed = timed or bool(last_moment)
-    reader = _Reader(path, follow=follow, piece_bytes=piece_bytes)
+    reader = _Reader(path, follow=follow, piece_bytes=piece_bytes, aside=aside)
     # Before the first read: what is written after it wakes us.
     changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
     bulk, in_a_row = contextlib.ExitStack(), 0
@@ -192,19 +195,19 @@ def _has_exited(path: str) -> bool:
     return os.path.exists(f"{folder}/{EXIT_FILE}") or not (os.path.exists(path) or _listing(path))
 
 
-def _listing(path: str) -> dict[str, int]:
-    """Return the files of the set at *path*, oldest first, with their inodes.
+def _listing(*paths: str) -> dict[str, int]:
+    """Return the files of the set at any of *paths*, oldest first, with their inodes.
 
     In a rotation a number may be missing, and a file that is compressed is there twice.
     """
-    folder, name = os.path.split(path)
     found: dict[int, tuple[str, int]] = {}
-    with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
-        for entry in entries:
-            if entry.name.startswith(name) and (ours := _ROTATED.fullmatch(entry.name, len(name))):
-                number = int(ours[1] or 0)
-                if number not in found or not ours[2]:
-                    found[number] = entry.path, entry.inode()
+    for folder, name in map(os.path.split, paths):
+        with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
+            for one in entries:
+                if one.name.startswith(name) and (ours := _ROTATED.fullmatch(one.name, len(name))):
+                    number = int(ours[1] or 0)
+                    if number not in found or not ours[2]:
+                        found[number] = one.path, one.inode()
     return dict(found[number] for number in sorted(found, reverse=True))
 
 
@@ -377,9 +380,12 @@ class _Reader:
 
     _all: ClassVar[set[_Reader]] = set()  # that are not closed
 
-    def __init__(self, path: str, *, follow: bool, piece_bytes: int = READ_BYTES) -> None:
+    def __init__(
+        self, path: str, *, follow: bool, piece_bytes: int = READ_BYTES, aside: str = ""
+    ) -> None:
         self._all.add(self)
         self._path = path
+        self._paths = (path, aside) if aside else (path,)
         self._follow = follow
         self._piece_bytes = min(piece_bytes, READ_BYTES)
         self._file: _File | None = None
@@ -510,11 +516,11 @@ class _Reader:
 
         A rotation in between gives the names to other files: then it chooses again.
         """
-        before, tries = _listing(self._path), LOOKS_MAX
+        before, tries = _listing(*self._paths), LOOKS_MAX
         while True:
             place = choose(list(before)) if before else None
             file = self._open(list(before)[place]) if place is not None else None
-            after, tries = _listing(self._path), tries - 1
+            after, tries = _listing(*self._paths), tries - 1
             if after == before or not tries:
                 return file
             if file is not None:

@@ -319,10 +319,11 @@ class Engine(Holdings):
             raise NoSuch("container", container.name)
         if container.stage is Stage.REMOVING:  # clients look for these words
             raise Conflict(f"container {container.name} is dead or marked for removal: no log")
+        chosen["aside"] = str(self.starter.saved_log(container.record).path)
         if self.supervisor.state_of(container.id) is not None:
             return self.supervisor.logs(container.id, follow=follow, **chosen)
         require_file(container.id, log_of(container.record, ""))
-        return read_logs(str(self.starter.saved_log(container.record).path), **chosen)
+        return read_logs(self.supervisor.table.place_of(container.id).log, **chosen)
 
     async def attach(self, container: Container) -> Session:
         """Return its streams: of the present run, or as soon as the next one is made.

@@ -284,6 +284,8 @@ class Loops:
         if log.exists():
             await trio.to_thread.run_sync(log.restore)
         await self._own.supervisor.create(container.id, spec)
+        if log.exists():
+            await trio.to_thread.run_sync(log.drop)
         stays = record.config.auto_remove and not container.attachers
         while container.attachers:
             session = await self._own.supervisor.attach(container.id)
@@ -306,11 +308,7 @@ class Loops:
         """A start has failed: the container is as it was, with the reason."""
         with trio.CancelScope(shield=True):
             if container.state is not None:
-                try:
-                    await trio.to_thread.run_sync(self._own.starter.saved_log(before).save)
-                except OSError as exc:
-                    logger.warning("log of a container not kept id=%s reason=%s", before.id, exc)
-                await self._own.remove_from_runtime(container.id)
+                await self._remove_run(before)
             ended = before.ended
             if failure is not None:
                 container.error = str(failure)
@@ -325,6 +323,14 @@ class Loops:
             )
             await self._own.sandboxes.disconnect(container)
             await self._own.starter.store(container.record)
+
+    async def _remove_run(self, record: ContainerRecord) -> None:
+        """Remove a run that never began, but not the log of those before."""
+        try:
+            await trio.to_thread.run_sync(self._own.starter.saved_log(record).save)
+        except OSError as exc:
+            logger.warning("log of a container not kept id=%s reason=%s", record.id, exc)
+        await self._own.remove_from_runtime(record.id)
 
     # The loop.
 
@@ -369,7 +375,7 @@ class Loops:
             await self._remove_unasked(container, volumes=False)
             return
         if state is not None and state.status is not Status.EXITED:
-            await self._own.remove_from_runtime(record.id)  # cut off between making and starting
+            await self._remove_run(record)  # cut off between making and starting
             state = None
         end = state.exit if state is not None else None
         if record.wanted and end is not None and not end.lost:

@@ -27,8 +27,21 @@ class SavedLog:
         return self._safe.is_dir()
 
     def restore(self) -> None:
-        """Put it where the next run goes on writing it."""
+        """Put it where the next run goes on writing it.
+
+        It stays saved too: the supervisor removes the folder of a run that could not be made.
+        """
         self._of_run.mkdir(mode=0o700, parents=True, exist_ok=True)
         for path in self._safe.iterdir():
-            path.rename(self._of_run / path.name)
+            target = self._of_run / path.name
+            if path.name in NET_FILES:
+                path.rename(target)
+            else:
+                target.unlink(missing_ok=True)
+                target.hardlink_to(path)
+
+    def drop(self) -> None:
+        """The next run is made, and has the log."""
+        for path in self._safe.iterdir():
+            path.unlink()
         self._safe.rmdir()
