@@ -278,9 +278,13 @@ class Supervisor:
 
     async def wait(self, container_id: str) -> ExitStatus:
         """Wait until the container has exited and its output is in the log."""
-        record = self.table.find(container_id)
+        return await self._wait(self.table.find(container_id))
+
+    async def _wait(self, record: Record) -> ExitStatus:
+        """By the record: after a restart the id is that of the next run."""
         await record.exited.wait()
         if record.state.exit is None:
+            container_id = record.state.id
             raise NoSuchContainer(container_id, f"the container {container_id} was removed")
         return record.state.exit
 
@@ -321,12 +325,12 @@ class Supervisor:
                 if failure.errno != errno.ESRCH and record.state.exit is None:
                     raise
             with trio.move_on_after(spec.stop_grace if grace is None else grace):
-                await self.wait(container_id)
+                await self._wait(record)
         if record.state.exit is None:
             self.tell(container_id, "kill", signal=str(signals.SIGKILL.value))
             await trio.to_thread.run_sync(self.driver.kill, container_id)
         with trio.move_on_after(HANGS_AFTER):
-            status = record.state.exit or await self.wait(container_id)
+            status = record.state.exit or await self._wait(record)
             self.tell(container_id, "stop")
             return status
         text = "the container was killed and does not end: it waits in the kernel"
@@ -550,13 +554,12 @@ class Supervisor:
         record = self.table.find(container_id)
         spec = record.state.spec
         answer = await self.table.ask("attach", container_id)
-
-        async def wait() -> ExitStatus:
-            return await self.wait(container_id)
+        wait = partial(self._wait, record)
 
         async def end_input() -> None:
             record.let_go()
-            await self.table.request("close_stdin", id=container_id)
+            if not record.exited.is_set():
+                await self.table.request("close_stdin", id=container_id)
 
         if answer.fields["terminal"]:
             output, master = answer.descriptors

@@ -63,6 +63,13 @@ class Attacher:
             await self._session.aclose()
 
 
+@dataclass(slots=True)
+class Exit:
+    """The end of one run, for those who wait for it: the record has only that of the last."""
+
+    code: int | None = None
+
+
 @dataclass(slots=True, eq=False)
 class Container:
     """Owned by the engine.
@@ -82,6 +89,7 @@ class Container:
     stays_until: float = 0.0  # before that its end is noted only for a call that changes it
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
     exits: int = 0
+    next_exit: Exit = field(default_factory=Exit)
     oom_kills_told: int = 0  # of this run
     error: str = ""
     fault: str = ""  # what went wrong here while it was handled, or why it is held back
@@ -179,6 +187,11 @@ class Container:
         assert stage in FOLLOWING[self.stage], f"{self.id}: {self.stage} -> {stage}"
         self.stage = stage
         self.bell.ring()
+
+    def count_exit(self, code: int) -> None:
+        self.exits += 1
+        self.next_exit.code = code
+        self.next_exit = Exit()
 
     async def wait_until(self, holds: Callable[[], bool]) -> None:
         """Return when *holds*, or when it is gone."""

@@ -22,7 +22,7 @@ from swarmlet.agent.building import log_of, merge, resources_of
 from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
-from swarmlet.agent.standalone.container import Attacher, Container, Phase
+from swarmlet.agent.standalone.container import Attacher, Container, Exit, Phase
 from swarmlet.agent.standalone.cpus import check_cpus
 from swarmlet.agent.standalone.devices import io_limits
 from swarmlet.agent.standalone.errors import Conflict, Invalid, LocalError, NoSuch, not_running
@@ -293,16 +293,18 @@ class Engine(Holdings):
         The conditions are not-running, next-exit and removed. As with Docker, the first also holds
         at an end after which the container is started again.
         """
-        exits = container.exits
+        end = container.next_exit
+        if condition == "not-running" and container.rests:
+            end = Exit(container.code)
         conditions: dict[str, Callable[[], bool]] = {
-            "not-running": lambda: container.rests or container.exits > exits,
-            "next-exit": lambda: container.exits > exits,
+            "not-running": lambda: container.rests or end.code is not None,
+            "next-exit": lambda: end.code is not None,
             "removed": lambda: False,  # nothing else ends a wait
         }
 
         async def wait() -> int:
             await container.wait_until(conditions[condition])
-            return container.code
+            return container.code if end.code is None or condition == "removed" else end.code
 
         return wait
 

@@ -260,6 +260,8 @@ class Loops:
         logger.info("local container started id=%s name=%s", container.id, container.name)
         self._own.tell_around(container, began=True)
         self._own.tell(container, "start")
+        with suppress(RuntimeFailure):  # it has ended already
+            await self._serve_attachers(container)  # those that came during its launch
         for other in [c for c in self._own.table.values() if c.record.config.links and c.runs]:
             await self._own.starter.follow_links(other.record, container)
 
@@ -287,12 +289,7 @@ class Loops:
         if log.exists():
             await trio.to_thread.run_sync(log.drop)
         stays = record.config.auto_remove and not container.attachers
-        while container.attachers:
-            session = await self._own.supervisor.attach(container.id)
-            if container.attachers:
-                container.attachers.pop(0).give(session)
-            else:  # the client that asked for it has given up meanwhile
-                await session.aclose()
+        await self._serve_attachers(container)
         await self._own.supervisor.start(container.id)
         container.stays_until = trio.current_time() + SHORTEST_STAY if stays else 0.0
         state = container.state
@@ -301,6 +298,14 @@ class Loops:
         # As in Docker the last checks stay: they say why a container had to be restarted.
         status = Health.STARTING if has_check(container.record) else Health.NONE
         container.health = HealthLog(status, checks=container.health.checks)
+
+    async def _serve_attachers(self, container: Container) -> None:
+        while container.attachers:
+            session = await self._own.supervisor.attach(container.id)
+            if container.attachers:
+                container.attachers.pop(0).give(session)
+            else:  # the client that asked for it has given up meanwhile
+                await session.aclose()
 
     async def _unmake(
         self, container: Container, before: ContainerRecord, failure: LocalError | None
@@ -446,7 +451,7 @@ class Loops:
             if rests:
                 await self.rest(container)
         finally:
-            container.exits += 1
+            container.count_exit(code)
             self._own.tell(container, "die", execDuration=ran, exitCode=str(code), **again)
         if not rests:
             await self._follow(container, follows)
