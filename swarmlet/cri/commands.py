@@ -15,6 +15,9 @@ from swarmlet.api.client import ClientError
 from swarmlet.docker.multiplexing import STDOUT, FrameReader
 from swarmlet.quickclass import dataclass
 
+#: Seconds between two looks at a command that is to be killed, and has no process yet.
+LOOK_AGAIN = 0.02
+
 Take = Callable[[int, bytes], Awaitable[None]]
 
 
@@ -46,8 +49,9 @@ async def run_command(
     }
     made = await daemon.ask("POST", f"/containers/{command.container}/exec", document)
     path = f"/exec/{made['Id']}"
-    stream = await daemon.upgrade(f"{path}/start", {"Tty": command.terminal})
+    stream = None
     try:
+        stream = await daemon.upgrade(f"{path}/start", {"Tty": command.terminal})
         async with trio.open_nursery() as nursery:
             if feed is not None:
                 nursery.start_soon(feed, stream, made["Id"])
@@ -57,12 +61,16 @@ async def run_command(
     except BaseException:
         with trio.CancelScope(shield=True), trio.move_on_after(5), suppress(ClientError):
             found = await daemon.ask("GET", f"{path}/json")
+            while found["Running"] and not found["Pid"]:
+                await trio.sleep(LOOK_AGAIN)
+                found = await daemon.ask("GET", f"{path}/json")
             if found["Running"] and found["Pid"] > 1:
                 with suppress(ProcessLookupError):
                     os.killpg(found["Pid"], signal.SIGKILL)  # it leads a session of its own
         raise
     finally:
-        await trio.aclose_forcefully(stream)
+        if stream is not None:
+            await trio.aclose_forcefully(stream)
     return int(found["ExitCode"] or 0)
 
 

@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -56,6 +57,7 @@ class Runtime:
         self._daemon = daemon
         self._logs = logs
         self._streaming = streaming
+        self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
         self._lowest_oom_score = find_lowest_oom_score()
         self._limits_huge_pages = _has_controller("hugetlb")
         self.handlers: dict[str, Handler] = {
@@ -117,6 +119,16 @@ class Runtime:
 
     # Pods.
 
+    def _turn_at(self, pod: str) -> trio.Lock:
+        """Held to add to a pod or to end it: an end would miss what is being made or started."""
+        return self._turns.setdefault(pod, trio.Lock())
+
+    async def _post(self, path: str, document: Any = None, **query: Any) -> Any:
+        """Wait for the answer even if the client gives up: the daemon goes on all the same."""
+        await trio.lowlevel.checkpoint_if_cancelled()
+        with trio.CancelScope(shield=True):
+            return await self._daemon.ask("POST", path, document, **query)
+
     async def _run_pod(self, request: Any) -> Any:
         if request.runtime_handler:
             text = f"runtime handler {request.runtime_handler!r} is not known; leave it out"
@@ -124,12 +136,12 @@ class Runtime:
         name, document = records.write_sandbox(request.config)
         self._fit(document["HostConfig"])
         try:
-            made = await self._daemon.ask("POST", "/containers/create", document, name=name)
+            made = await self._post("/containers/create", document, name=name)
         except Refused as exc:
             if exc.status != 404:
                 raise
             await self._make_pause_image()
-            made = await self._daemon.ask("POST", "/containers/create", document, name=name)
+            made = await self._post("/containers/create", document, name=name)
         try:
             await self._daemon.ask("POST", f"/containers/{made['Id']}/start")
         except BaseException:
@@ -153,21 +165,25 @@ class Runtime:
 
     async def _stop_pod(self, request: Any) -> Any:
         pod = await self._find(request.pod_sandbox_id, SANDBOX)
-        # Its containers outlive a pod that was removed by hand.
-        rows = await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id)
-        running = [row["Id"] for row in rows if records.state_of(row["State"]) == Running.RUNNING]
-        # By force, as the interface says: a kubelet has given them their time with StopContainer.
-        await for_each(running, lambda id_: self._stop_one(id_, 0), at_once=STOPS_AT_ONCE)
-        if pod:
-            await self._stop_one(pod, 0)
+        async with self._turn_at(pod or request.pod_sandbox_id):
+            # Its containers outlive a pod that was removed by hand.
+            rows = await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id)
+            running = [
+                row["Id"] for row in rows if records.state_of(row["State"]) == Running.RUNNING
+            ]
+            # By force, as the interface says: they have had their time with StopContainer.
+            await for_each(running, lambda id_: self._stop_one(id_, 0), at_once=STOPS_AT_ONCE)
+            if pod:
+                await self._stop_one(pod, 0)
         return MESSAGES["StopPodSandboxResponse"]()
 
     async def _remove_pod(self, request: Any) -> Any:
         pod = await self._find(request.pod_sandbox_id, SANDBOX)
-        for row in await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id):
-            await self._remove_one(row["Id"])
-        if pod:
-            await self._remove_one(pod)
+        async with self._turn_at(pod or request.pod_sandbox_id):
+            for row in await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id):
+                await self._remove_one(row["Id"])
+            if pod:
+                await self._remove_one(pod)
         return MESSAGES["RemovePodSandboxResponse"]()
 
     async def _pod_status(self, request: Any) -> Any:
@@ -189,14 +205,16 @@ class Runtime:
     # Containers.
 
     async def _create(self, request: Any) -> Any:
-        pod = await self._find_running(request.pod_sandbox_id, SANDBOX)
+        pod = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
         config, sandbox = request.config, request.sandbox_config
         await self._name_user(config)
         file = records.seccomp_file(config)
         seccomp = "" if file is None else await trio.to_thread.run_sync(_read_profile, file)
         name, document = records.write_container(pod, config, sandbox, seccomp)
         self._fit(document["HostConfig"])
-        made = await self._daemon.ask("POST", "/containers/create", document, name=name, strict=1)
+        async with self._turn_at(pod):
+            await self._find_running(pod, SANDBOX)
+            made = await self._post("/containers/create", document, name=name, strict=1)
         return MESSAGES["CreateContainerResponse"](container_id=made["Id"])
 
     async def _name_user(self, config: Any) -> None:
@@ -209,15 +227,22 @@ class Runtime:
 
     async def _start(self, request: Any) -> Any:
         found = await self._inspect(request.container_id, CONTAINER)
+        async with self._turn_at(found["Config"]["Labels"][POD]):
+            await self._start_one(found["Id"])
+        return MESSAGES["StartContainerResponse"]()
+
+    async def _start_one(self, id_: str) -> None:
+        found = await self._inspect(id_, CONTAINER)
         state = records.state_of(found["State"]["Status"], found["State"]["Error"])
         if state != Running.CREATED:
             # The daemon would run it again; in Kubernetes each attempt is a container of its own.
             how = "is running" if state == Running.RUNNING else "has exited"
             text = f"container {found['Id']} {how}, and starts only once; create another"
             raise Status(Code.FAILED_PRECONDITION, text)
-        await self._daemon.ask("POST", f"/containers/{found['Id']}/start")
-        self._logs.follow(found["Id"], records.log_path(found["Config"]["Labels"]))
-        return MESSAGES["StartContainerResponse"]()
+        try:
+            await self._post(f"/containers/{id_}/start")
+        finally:  # it may also run if the daemon has not answered
+            self._logs.follow(id_, records.log_path(found["Config"]["Labels"]))
 
     async def _stop(self, request: Any) -> Any:
         if id_ := await self._find(request.container_id, CONTAINER):

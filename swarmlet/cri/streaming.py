@@ -138,13 +138,16 @@ class Streaming:
         request = offer.request
         options = {"stream": True, "stdin": request.stdin, "stdout": True, "stderr": True}
         path = f"/containers/{offer.container}"
-        terminal = (await self._daemon.ask("GET", f"{path}/json"))["Config"]["Tty"]
         stream = await self._daemon.upgrade(f"{path}/attach", **options)
         try:
+            # Only now: if it has ended, the daemon waits for a next run, which never comes.
+            found = await self._daemon.ask("GET", f"{path}/json")
+            if not found["State"]["Pid"]:
+                raise ClientError(f"container {offer.container} is not running")
             async with trio.open_nursery() as nursery:
                 feed = partial(self._feed, channels, "/containers/", stream, offer.container)
                 nursery.start_soon(feed)
-                await read_output(stream, take, terminal=terminal)
+                await read_output(stream, take, terminal=found["Config"]["Tty"])
                 nursery.cancel_scope.cancel()
         finally:
             await trio.aclose_forcefully(stream)

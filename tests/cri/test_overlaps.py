@@ -1,0 +1,122 @@
+"""Calls that a kubelet gives up, or makes at the same time, with a real daemon."""
+
+from __future__ import annotations
+
+import subprocess
+from contextlib import suppress
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+
+from swarmlet.api.asking import Daemon
+from swarmlet.cri import commands, runtime
+from swarmlet.cri.logs import Logs
+from swarmlet.cri.messages import MESSAGES
+from swarmlet.cri.streaming import Offer, Streaming
+from swarmlet.grpc.connection import Status
+from tests.cri.test_runtime import POD
+from tests.lab import eventually
+from tests.lab.host import enter
+from tests.standalone.box import box
+
+pytestmark = pytest.mark.level5
+
+
+class Node(Daemon):
+    """The runtime service, and its client of the daemon."""
+
+    def __init__(self, host, nursery, folder):
+        super().__init__(host)
+        self.streaming = Streaming(self)
+        self.config = POD | {"log_directory": str(folder)}
+        self._runtime = runtime.Runtime(self, Logs(self, nursery), self.streaming)
+        self._scopes = {}
+
+    async def _begin(self, method, path, *more, **how):
+        begun = await super()._begin(method, path, *more, **how)
+        if scope := self._scopes.pop(path.rpartition("/")[2], None):
+            scope.cancel()
+        return begun
+
+    def given_up_at(self, verb):
+        """A scope that is cancelled when the daemon has taken a call of *verb*."""
+        return self._scopes.setdefault(verb, trio.CancelScope())
+
+    async def call(self, name, **fields):
+        return await self._runtime.handlers[name](MESSAGES[f"{name}Request"](**fields))
+
+    async def pod(self):
+        return (await self.call("RunPodSandbox", config=self.config)).pod_sandbox_id
+
+    async def container(self, pod):
+        config = {"metadata": {"name": "main"}, "image": {"image": "busybox"}, "log_path": "log"}
+        config |= {"command": ["sh", "-c", "echo hello; exec sleep 999"]}
+        fields = {"pod_sandbox_id": pod, "config": config, "sandbox_config": self.config}
+        return (await self.call("CreateContainer", **fields)).container_id
+
+
+def kill_in(host, group, number):
+    """The daemon's pids are those of its host: out here they name other processes."""
+    subprocess.run([*enter(host.pid), "sh", "-c", f"kill -{number:d} -{group}"], check=False)
+
+
+@pytest.fixture
+async def node(tmp_path, monkeypatch):
+    monkeypatch.setattr(runtime, "find_lowest_oom_score", lambda: 1000)
+    async with box() as b, trio.open_nursery() as nursery:
+        monkeypatch.setattr(commands, "os", SimpleNamespace(killpg=partial(kill_in, b.host)))
+        yield Node(f"unix://{b.host.socket}", nursery, tmp_path)
+        nursery.cancel_scope.cancel()
+
+
+async def together(*calls) -> int:
+    """Return how many of them were not refused."""
+    done = []
+
+    async def one(call):
+        with suppress(Status):
+            done.append(await call())
+
+    async with trio.open_nursery() as nursery:
+        for call in calls:
+            nursery.start_soon(one, call)
+    return len(done)
+
+
+async def test_calls_that_are_given_up_leave_nothing_half_done(node, tmp_path):
+    await node.call("RemovePodSandbox", pod_sandbox_id=await node.pod())  # makes the pods' image
+    with node.given_up_at("create"):
+        await node.pod()
+    main = await node.container(await node.pod())
+
+    with node.given_up_at("start"):
+        await node.call("StartContainer", container_id=main)
+    await eventually((tmp_path / "log").read_text, until=lambda text: "hello" in text)
+
+    for _ in range(5):
+        with node.given_up_at("start"):
+            await node.call("ExecSync", container_id=main, cmd=["sleep", "777"])
+    listed = partial(node.call, "ExecSync", container_id=main, cmd=["ps"])
+    await eventually(listed, until=lambda done: b"sleep 777" not in done.stdout, within=10)
+
+
+async def test_calls_that_meet_keep_their_promises(node):
+    pod = await node.pod()
+    main = await node.container(pod)
+    start = partial(node.call, "StartContainer", container_id=main)
+    assert await together(start, start) == 1
+
+    # It ends between the kubelet's call for an address and the client's connection.
+    await node.call("StopContainer", container_id=main)
+    channels = AsyncMock(receive=trio.sleep_forever)
+    with trio.fail_after(10):
+        await node.streaming._serve(Offer("attach", main, MESSAGES["AttachRequest"](), 0), channels)
+    assert b"is not running" in channels.send.call_args.args[1]
+
+    await node.call("RemoveContainer", container_id=main)
+    remove = partial(node.call, "RemovePodSandbox", pod_sandbox_id=pod)
+    await together(partial(node.container, pod), remove)
+    assert await node.ask("GET", "/containers/json", all=True) == []
