@@ -15,7 +15,7 @@ from swarmlet.files.trees import remove_tree
 from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import Channel
-from swarmlet.runtime.failures import RuntimeFailure, of_step
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, of_step
 from swarmlet.runtime.light import contextmanager, signal, suppress
 from swarmlet.runtime.oci.records import DEFAULT_PARENT, GO, START, Record, Store, state_of
 from swarmlet.runtime.steps import KillCgroup, RemoveCgroup, RemoveTree
@@ -147,19 +147,25 @@ class Runtime:
 
     def delete(self, container_id: str, *, force: bool = False) -> None:
         try:
-            record = self.store.read(container_id)
-        except RuntimeFailure:
+            self._delete(container_id, force)
+        except NoSuchContainer:
             if not force:
                 raise
-            remove_tree(self.store.folder(container_id))
-            return
+
+    def _delete(self, container_id: str, force: bool) -> None:
         with self.store.locked(container_id):
+            try:
+                record = self.store.read(container_id)
+                config = self._config_with("poststop", record)
+            except NoSuchContainer:
+                if force:  # what a create or a delete left that was cut off
+                    remove_tree(self.store.folder(container_id))
+                raise
             status = self.store.status(record)
             # As runc and crun: what never ran may go at once.
             if status not in ("stopped", "creating", "created") and not force:
                 text = f"cannot delete container {container_id} that is not stopped: {status}"
                 raise RuntimeFailure(container_id, text, advice="kill it first, or use --force")
-            config = self._config_with("poststop", record)
             self._remove(record)
         self._call_late(record, "poststop", config, "stopped")
 
@@ -175,12 +181,13 @@ class Runtime:
             unmount(*record.mounted)
 
     def freeze(self, container_id: str, *, frozen: bool) -> None:
-        record = self.store.read(container_id)
-        status = self.store.status(record)
-        if status not in (("running", "created") if frozen else ("paused",)):
-            done = "pause" if frozen else "resume"
-            raise RuntimeFailure(container_id, f"cannot {done} a container that is {status}")
-        record.driver(self.host).freeze(record.group, frozen=frozen)
+        with self.store.locked(container_id):
+            record = self.store.read(container_id)
+            status = self.store.status(record)
+            if status not in (("running", "created") if frozen else ("paused",)):
+                done = "pause" if frozen else "resume"
+                raise RuntimeFailure(container_id, f"cannot {done} a container that is {status}")
+            record.driver(self.host).freeze(record.group, frozen=frozen)
 
     def processes(self, container_id: str) -> list[int]:
         record = self.store.read(container_id)

@@ -112,14 +112,15 @@ class Store:
             value = _read(f"{self.folder(container_id)}/{STATE}")
             return Record(**value)
         except (OSError, ValueError, TypeError):
-            # What podman and containerd look for, to tell this from a failure.
-            text = f"container does not exist: {container_id}"
-            raise NoSuchContainer(container_id, text) from None
+            raise _missing(container_id) from None
 
     def document(self, record: Record) -> dict[str, Any]:
         """Return the document, which was found good when the container was made."""
         if record.id not in self._documents:
-            self._documents[record.id] = _read(f"{self.folder(record.id)}/{CONFIG}")
+            try:
+                self._documents[record.id] = _read(f"{self.folder(record.id)}/{CONFIG}")
+            except FileNotFoundError:  # deleted since its record was read
+                raise _missing(record.id) from None
         found: dict[str, Any] = self._documents[record.id]
         return found
 
@@ -156,10 +157,11 @@ class Store:
         try:
             fd = os.open(self.folder(container_id), os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         except FileNotFoundError:
-            text = f"container does not exist: {container_id}"
-            raise NoSuchContainer(container_id, text) from None
+            raise _missing(container_id) from None
         try:
             fcntl.flock(fd, fcntl.LOCK_EX)
+            if not _is_at(fd, self.folder(container_id)):  # deleted, and perhaps made again
+                raise _missing(container_id)
             yield
         finally:
             os.close(fd)
@@ -177,6 +179,18 @@ def state_of(record: Record, status: str, annotations: Any) -> dict[str, Any]:
         "created": record.created,
         "owner": record.owner,
     }
+
+
+def _missing(container_id: str) -> NoSuchContainer:
+    # What podman and containerd look for, to tell this from a failure.
+    return NoSuchContainer(container_id, f"container does not exist: {container_id}")
+
+
+def _is_at(fd: int, path: str) -> bool:
+    try:
+        return os.path.samestat(os.fstat(fd), os.stat(path))
+    except FileNotFoundError:
+        return False
 
 
 def _write(path: str, value: object) -> None:
