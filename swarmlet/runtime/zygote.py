@@ -98,9 +98,9 @@ class Zygote:
         self._exits = Exits(self.poller)
         self._retries: dict[tuple[str, str], int] = {}
         self._clients = Clients(listener, self.poller, lambda name: getattr(self, f"_do_{name}"))
-        self._wake, wake_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._wake, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         # Wakes the loop: a handler in Python would run at any line of it.
-        signal.set_wakeup_fd(wake_writer, warn_on_full_buffer=False)
+        signal.set_wakeup_fd(self._waker, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         self.poller.watch(self._wake, select.EPOLLIN, lambda _: self._reap())
 
@@ -109,6 +109,8 @@ class Zygote:
         while not self.stopping:
             if not self.poller.contain(self._turn):
                 time.sleep(FAULT_PAUSE)  # noqa: TID251 (this is the zygote, not the daemon)
+        while self._reap_one():
+            pass  # the next zygote could not learn how they ended
         for container in self.containers.values():
             for pump in container.pumps.values():
                 # An unfinished line is logged now: the next zygote does not have it.
@@ -377,18 +379,25 @@ class Zygote:
     def _reap(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.read(self._wake, 4096)
+        # The last output of one takes up to 12 ms: requests are answered before the next.
+        if self._reap_one():
+            os.write(self._waker, b"\0")
+
+    def _reap_one(self) -> bool:
+        """Reap children up to the first that is a container or an exec; False if there is none."""
         while True:
             try:
                 pid, wait_status = os.waitpid(-1, os.WNOHANG)
             except ChildProcessError:
-                return
+                return False
             if pid == 0:
-                return
+                return False
             container = self.by_pid.pop(pid, None)
             if container is None:
                 self.poller.contain(self._reaped_other, pid, wait_status)
             elif not container.forgotten:
                 self._end_surely(container, wait_status)
+                return True
 
     def _reaped_other(self, pid: int, wait_status: int) -> None:
         for other in self.containers.values():
