@@ -6,6 +6,7 @@ import os
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 
 import trio
 
@@ -58,20 +59,31 @@ async def run_command(
             await read_output(stream, take, terminal=command.terminal)
             nursery.cancel_scope.cancel()
         found = await daemon.ask("GET", f"{path}/json")
+        if found["ExitCode"] is None:  # a probe must not pass by that
+            raise ClientError("the connection to the daemon ended before the command did")
     except BaseException:
         with trio.CancelScope(shield=True), trio.move_on_after(5), suppress(ClientError):
             found = await daemon.ask("GET", f"{path}/json")
             while found["Running"] and not found["Pid"]:
                 await trio.sleep(LOOK_AGAIN)
                 found = await daemon.ask("GET", f"{path}/json")
-            if found["Running"] and found["Pid"] > 1:
-                with suppress(ProcessLookupError):
-                    os.killpg(found["Pid"], signal.SIGKILL)  # it leads a session of its own
+            if found["Running"]:
+                kill(found["Pid"], command.container)
         raise
     finally:
         if stream is not None:
             await trio.aclose_forcefully(stream)
-    return int(found["ExitCode"] or 0)
+    return int(found["ExitCode"])
+
+
+def kill(pid: int, container: str) -> None:
+    """Kill the process group that *pid* leads, if that is a process of *container*.
+
+    Outside of the daemon's PID namespace the number names another process.
+    """
+    with suppress(FileNotFoundError, ProcessLookupError):
+        if pid > 1 and container in Path(f"/proc/{pid}/cgroup").read_text():
+            os.killpg(pid, signal.SIGKILL)
 
 
 async def read_output(stream: RawStream, take: Take, *, terminal: bool) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 from contextlib import suppress
 from functools import partial
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -58,18 +57,24 @@ class Node(Daemon):
         return (await self.call("CreateContainer", **fields)).container_id
 
 
-def kill_in(host, group, number):
+def kill_in(host, group, _container):
     """The daemon's pids are those of its host: out here they name other processes."""
-    subprocess.run([*enter(host.pid), "sh", "-c", f"kill -{number:d} -{group}"], check=False)
+    subprocess.run([*enter(host.pid), "sh", "-c", f"kill -9 -{group}"], check=False)
 
 
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(runtime, "find_lowest_oom_score", lambda: 1000)
     async with box() as b, trio.open_nursery() as nursery:
-        monkeypatch.setattr(commands, "os", SimpleNamespace(killpg=partial(kill_in, b.host)))
+        monkeypatch.setattr(commands, "kill", partial(kill_in, b.host))
         yield Node(f"unix://{b.host.socket}", nursery, tmp_path)
         nursery.cancel_scope.cancel()
+
+
+def test_a_stranger_with_the_pid_of_a_probe_is_not_killed():
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as stranger:
+        commands.kill(stranger.pid, "c" * 64)
+    assert stranger.returncode == 0
 
 
 async def together(*calls) -> int:
