@@ -64,7 +64,8 @@ class LocalTopology:
     """What this host's own containers need beside the assignment.
 
     *faults* say why containers are left out of it, by their ids. *of_tasks* are the networks
-    that tasks were connected to by hand.
+    that tasks were connected to by hand. Containers that are *renewed* have no sandbox for a
+    moment, and keep their addresses on the host's bridge.
     """
 
     networks: tuple[Network, ...] = ()
@@ -74,6 +75,7 @@ class LocalTopology:
     names: tuple[Name, ...] = ()
     faults: Mapping[str, str] = field(default_factory=dict)
     of_tasks: Mapping[str, LocalSandbox] = field(default_factory=dict)
+    renewed: frozenset[str] = frozenset()
 
     def with_tasks(self, ids: Collection[str]) -> LocalTopology:
         """Take the sandboxes with those *ids* for what tasks have beside their own networks."""

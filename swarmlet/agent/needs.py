@@ -109,7 +109,8 @@ class Needs:
         self.left_out = {}
         # As of now: they may change while the disk is written.
         sandboxes, local = frozenset(self.sandboxes), self.local
-        wanted = dict.fromkeys(sandboxes, "") | {one.id: one.mac for one in local.sandboxes}
+        wanted = dict.fromkeys(sandboxes | (local.renewed & self._gateways.keys()), "")
+        wanted |= {one.id: one.mac for one in local.sandboxes}
         gateways, crowded = give_gateways(self._gateway, self._gateways, wanted)
         lasting = {id_: n for id_, n in gateways.items() if id_ not in self.passing}
         if not lasting.items() <= self._kept.items():

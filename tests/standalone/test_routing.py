@@ -206,10 +206,13 @@ async def test_containers_that_restart_together_lose_the_routes_of_their_last_ru
 
 
 async def test_a_restart_policy_gives_new_routes_and_the_same_address() -> None:
-    script = "ip route del default && hostname -i; exit 1"
+    script = "ip route del default && hostname -i; until [ -e /l/go ]; do sleep 0.05; done; exit 1"
     async with box() as b:
+        await b.docker("run", "-d", "--name", "lower", "busybox", "sleep", "1000")
         options = "--name", "vpn", "--cap-add", "NET_ADMIN", "--restart", "on-failure:2"
-        await b.docker("run", "-d", *options, "busybox", "sh", "-c", script)
+        await b.docker("run", "-dv", f"{b.lab.folder}:/l", *options, "busybox", "sh", "-c", script)
+        await b.docker("rm", "-f", "lower")  # its address would be the next to be given
+        (b.lab.folder / "go").touch()
         await b.wait_state("vpn", "exited")
         first, *later = (await b.out("logs", "vpn")).splitlines()
         assert later == [first, first]

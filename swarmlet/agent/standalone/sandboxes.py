@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
+from dataclasses import replace
 
 import trio
 
@@ -211,6 +212,7 @@ class Sandboxes:
         passing = frozenset(record.id for record in up if recordfiles.is_fleeting(record))
         tasks = [record for record in self._tasks() if record.config.attachments]
         topology = nets.topology_of([*up, *tasks], self._networks.table, self._drafts, managed)
+        topology = replace(topology, renewed=frozenset(self._dropped))
         self._host.set_local(topology.with_tasks({record.id for record in tasks}), passing)
 
     # Namespaces that are shared.
