@@ -9,11 +9,7 @@ host's forwarding entries and neighbours are read by pyroute2 (overlay/witness.p
 
 from __future__ import annotations
 
-import os
-import socket
-import struct
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
@@ -25,25 +21,26 @@ from overlay import NotConverged, views
 from overlay.desired import overlay_mtu_bytes
 from overlay.dns import Kind as Question
 from overlay.naming import overlay_namespace
-from overlay.netns import run_in_netns
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from swarmlet.agent.cards import source_toward
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
-from swarmlet.agent.echo import open_echo
 from swarmlet.agent.errands import ErrandFailed, run_errand
+from swarmlet.agent.netprobes import (
+    AT_ONCE,
+    HOST,
+    REFUSED,
+    Fault,
+    connect,
+    in_short,
+    ping,
+    resolves,
+)
 from swarmlet.agent.network import HostNetwork
 from swarmlet.model import detour_port, tunnel_port
 from swarmlet.quickclass import dataclass
 from swarmlet.session import Kind, NodeView
-from swarmlet.waiting import leaf_of
 
-#: Seconds for one answer, and how often it is asked for: a busy host may lose one.
-PATIENCE, TRIES = 1.0, 3
-#: Questions that are under way at a time.
-AT_ONCE = 50
-RESOLVER = "127.0.0.11", 53
-HOST = Path("/proc/self/ns/net")
 #: What a frame meets at its network's bridge, and what that hop is called.
 HOPS: Mapping[type[Resource], str] = {
     Vxlan: "interface",
@@ -53,17 +50,6 @@ HOPS: Mapping[type[Resource], str] = {
     Neighbour: "ARP",
 }
 MEDDLING = "another program changes the host's network"
-
-
-@dataclass(frozen=True, slots=True)
-class Fault:
-    """*hop*: the first thing on the way that does not work; *advice*: the likely cause, and what to
-    do."""
-
-    network: str
-    to: str
-    hop: str
-    advice: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,13 +189,13 @@ class NetCheck:
                     to = names.get(getattr(resource, "mac", ""), "this host")
                     by_hop.setdefault(HOPS[type(resource)], set()).add(to)
             for hop, ends in sorted(by_hop.items()):
-                self._fault(network.name, _in_short(ends), hop, advice)
+                self._fault(network.name, in_short(ends), hop, advice)
 
     async def _check_host(self, vtep: str, node: NodeView) -> None:
         """The node itself, by the port that its swarm has."""
         if vtep == self._own:
             return
-        failure = await _connect(node.address, node.port)
+        failure = await connect(node.address, node.port)
         if failure:
             self._silent[vtep] = failure
             cause = "the host is off, its cable is out, or a firewall is between"
@@ -229,7 +215,7 @@ class NetCheck:
         elif (
             vtep != node.address
             and is_detour(end := ip_address(vtep))
-            and not await _ping(HOST, end)
+            and not await ping(HOST, end)
         ):
             self._undialled.add(vtep)
 
@@ -255,7 +241,7 @@ class NetCheck:
         silent: dict[str, list[IPAddress]] = {}
 
         async def ask(vtep: str, address: IPAddress) -> None:
-            heard = await _ping(source, address)
+            heard = await ping(source, address)
             answered.setdefault(vtep, []).append(heard)
             if not heard:
                 silent.setdefault(vtep, []).append(address)
@@ -286,7 +272,7 @@ class NetCheck:
         name = node.name if node is not None else vtep
         if vtep in self._silent:
             return  # said already, once for all that is there
-        to = f"{_in_short(ends)} on {name}"
+        to = f"{in_short(ends)} on {name}"
         if others or vtep == self._own:
             advice = "others on that host answer: it has just ended, or drops pings itself"
             for end in ends:
@@ -315,7 +301,7 @@ class NetCheck:
         if address.version == 4:  # where IPv6 needs fragments, the kernel asks IPv4 to send less
             network = replace(network, subnet_ipv6=None)
         mtu_bytes = overlay_mtu_bytes(self._host.common_mtu_bytes, network)
-        if not await _ping(source, address, size_bytes=mtu_bytes):
+        if not await ping(source, address, size_bytes=mtu_bytes):
             node = self._nodes.get(vtep)
             advice = (
                 f"packets of {mtu_bytes} bytes are lost, small ones arrive: something between has "
@@ -345,12 +331,12 @@ class NetCheck:
                 yield partial(self._check_virtual_ip, network, source, vip.address)
 
     async def _check_name(self, network: Network, source: Path, name: str, of_ipv6: bool) -> None:
-        if not await _resolves(source, name, Question.AAAA if of_ipv6 else Question.A):
+        if not await resolves(source, name, Question.AAAA if of_ipv6 else Question.A):
             advice = "127.0.0.11 does not answer in containers: see the log of the daemon"
             self._fault(network.name, name, "name", advice)
 
     async def _check_virtual_ip(self, network: Network, source: Path, address: IPAddress) -> None:
-        if not await _ping(source, address):
+        if not await ping(source, address):
             to = f"{self._name_of(network, address)} ({address})"
             advice = "no task behind it answers: see `swarmlet service ps`"
             self._fault(network.name, to, "virtual IP", advice)
@@ -368,65 +354,11 @@ class NetCheck:
                     yield partial(self._check_port, node, port)
 
     async def _check_port(self, node: NodeView, port: int) -> None:
-        if failure := await _connect(node.address, port, lines=2):  # the task may be on a third
+        if failure := await connect(node.address, port, lines=2):  # the task may be on a third
             advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
             if failure != REFUSED:
                 advice = f"a firewall is between, or on {node.name}, or on its way to a task"
             self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")
-
-
-REFUSED, SILENT = "refuses", "does not answer"
-
-
-def _in_short(names: Set[str]) -> str:
-    return min(names) + (f" and {len(names) - 1} more" if len(names) > 1 else "")
-
-
-async def _connect(address: str, port: int, *, lines: int = 1) -> str:
-    """Return how a connection over so many *lines* fails, "" if it does not."""
-    failure = SILENT
-    # The kernel asks again by itself, and takes a late answer: on a long line each is.
-    with trio.move_on_after(lines * TRIES * PATIENCE):
-        for _ in range(TRIES):
-            try:
-                stream = await trio.open_tcp_stream(address, port)
-            except OSError as exc:
-                refused = isinstance(leaf_of(exc.__cause__ or exc), ConnectionRefusedError)
-                failure = REFUSED if refused else SILENT
-                continue
-            await trio.aclose_forcefully(stream)
-            return ""
-    return failure
-
-
-async def _ping(source: Path, address: IPAddress, *, size_bytes: int = 0) -> bool:
-    """Whether *address* answers an echo request from *source*; of *size_bytes*, in one piece."""
-    with suppress(OSError):
-        async with open_echo(address, source) as echo:
-            for _ in range(TRIES):
-                with trio.move_on_after(PATIENCE):
-                    await echo.send(size_bytes)
-                    await echo.receive()
-                    return True
-    return False
-
-
-async def _resolves(source: Path, name: str, kind: Question) -> bool:
-    """Whether the resolver that containers have answers with an address."""
-    identity = os.urandom(2)
-    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
-    question = identity + struct.pack("!5H", 0x100, 1, 0, 0, 0) + labels
-    question += struct.pack("!xHH", kind, 1)
-    open_socket = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
-    with suppress(OSError):
-        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
-        with trio.socket.from_stdlib_socket(opened) as sock:
-            for _ in range(TRIES):
-                with trio.move_on_after(PATIENCE):
-                    await sock.sendto(question, RESOLVER)
-                    answer = await sock.recv(1 << 12)
-                    return answer[:2] == identity and struct.unpack_from("!H", answer, 6)[0] > 0
-    return False
 
 
 async def check(host: HostNetwork, only: str = "") -> Checked:

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from swarmlet.agent import netcheck
+from swarmlet.agent import netcheck, netprobes
 from swarmlet.session import Kind
 from tests.agent.test_topology import INGRESS, SHOP, built, network, node, usual
 
@@ -59,9 +59,9 @@ async def test_a_container_that_ends_meanwhile_is_not_a_fault(monkeypatch, ends)
     async def connects(*_):
         return ""
 
-    monkeypatch.setattr(netcheck, "_ping", silent)
-    monkeypatch.setattr(netcheck, "_resolves", silent)
-    monkeypatch.setattr(netcheck, "_connect", connects)
+    monkeypatch.setattr(netcheck, "ping", silent)
+    monkeypatch.setattr(netcheck, "resolves", silent)
+    monkeypatch.setattr(netcheck, "connect", connects)
     faults = (await netcheck.check(host, SHOP)).faults
     assert {fault.hop for fault in faults} == (
         set() if ends else {"container", "VXLAN port", "name"}
@@ -81,15 +81,15 @@ async def faults_with(monkeypatch, silent, failure="", host=None, fits=1500):
     async def connect(*_):
         return failure
 
-    monkeypatch.setattr(netcheck, "_ping", ping)
-    monkeypatch.setattr(netcheck, "_resolves", resolves)
-    monkeypatch.setattr(netcheck, "_connect", connect)
+    monkeypatch.setattr(netcheck, "ping", ping)
+    monkeypatch.setattr(netcheck, "resolves", resolves)
+    monkeypatch.setattr(netcheck, "connect", connect)
     return (await netcheck.check(host or Host(), SHOP)).faults
 
 
 @pytest.mark.parametrize(
     ("failure", "cause"),
-    [(netcheck.SILENT, "the host is off"), (netcheck.REFUSED, "its daemon does not run")],
+    [(netprobes.SILENT, "the host is off"), (netprobes.REFUSED, "its daemon does not run")],
 )
 async def test_a_host_that_is_away_is_named_once_for_all_on_it(monkeypatch, failure, cause):
     (fault,) = await faults_with(monkeypatch, {"10.128.0.6", "10.128.0.7"}, failure)
@@ -114,7 +114,7 @@ async def test_a_virtual_ip_is_named_only_if_the_tasks_behind_it_answer(monkeypa
 async def test_a_port_that_refuses_is_told_from_one_that_is_silent():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
-        assert await netcheck._connect(*closed.getsockname()) == netcheck.REFUSED
+        assert await netprobes.connect(*closed.getsockname()) == netprobes.REFUSED
 
 
 async def test_a_broken_hop_is_waited_for_once_for_all_networks_and_ports(
@@ -128,14 +128,14 @@ async def test_a_broken_hop_is_waited_for_once_for_all_networks_and_ports(
         if port == 7947:
             return ""
         await trio.sleep(3)
-        return netcheck.SILENT
+        return netprobes.SILENT
 
     async def resolves(*_):
         return True
 
-    monkeypatch.setattr(netcheck, "_ping", ping)
-    monkeypatch.setattr(netcheck, "_resolves", resolves)
-    monkeypatch.setattr(netcheck, "_connect", connect)
+    monkeypatch.setattr(netcheck, "ping", ping)
+    monkeypatch.setattr(netcheck, "resolves", resolves)
+    monkeypatch.setattr(netcheck, "connect", connect)
     faults = (await netcheck.check(Host())).faults
     assert [name for name, _ in groupby(fault.network for fault in faults)] == [INGRESS, SHOP, ""]
     assert trio.current_time() == 3
@@ -165,5 +165,5 @@ async def test_behind_a_router_the_detour_and_the_relay_are_named(monkeypatch):
     host.detour = SimpleNamespace(relay_to={c.address: b.detour_address}.get)
     faults = await faults_with(monkeypatch, {"240.0.0.2", "10.128.0.6", "10.128.0.7"}, host=host)
     assert {fault.hop for fault in faults} == {"detour"}
-    faults = await faults_with(monkeypatch, set(), netcheck.SILENT, host)
+    faults = await faults_with(monkeypatch, set(), netprobes.SILENT, host)
     assert [fault.to for fault in faults if "b, which relays" in fault.advice] == ["c"]

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from swarmlet.agent import netcheck
+from swarmlet.agent import netprobes
 from swarmlet.streams import tcpinfo
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import Protocol, Stalled
@@ -64,4 +64,4 @@ async def test_net_check_takes_a_late_answer_of_a_port(
         return memory_stream_pair()[0]
 
     monkeypatch.setattr(trio, "open_tcp_stream", connect_late)
-    assert await netcheck._connect("127.0.0.1", 1) == ""
+    assert await netprobes.connect("127.0.0.1", 1) == ""

@@ -1,0 +1,90 @@
+"""What `net check` sends, and how it names a way that ends too early."""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from collections.abc import Set
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from overlay.dns import Kind as Question
+from overlay.netns import run_in_netns
+from overlay.topology import IPAddress
+from swarmlet.agent.echo import open_echo
+from swarmlet.quickclass import dataclass
+from swarmlet.waiting import leaf_of
+
+#: Seconds for one answer, and how often it is asked for: a busy host may lose one.
+PATIENCE, TRIES = 1.0, 3
+#: Questions that are under way at a time.
+AT_ONCE = 50
+RESOLVER = "127.0.0.11", 53
+HOST = Path("/proc/self/ns/net")
+REFUSED, SILENT = "refuses", "does not answer"
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """*hop*: the first thing on the way that does not work; *advice*: the likely cause, and what to
+    do."""
+
+    network: str
+    to: str
+    hop: str
+    advice: str
+
+
+def in_short(names: Set[str]) -> str:
+    return min(names) + (f" and {len(names) - 1} more" if len(names) > 1 else "")
+
+
+async def connect(address: str, port: int, *, lines: int = 1) -> str:
+    """Return how a connection over so many *lines* fails, "" if it does not."""
+    failure = SILENT
+    # The kernel asks again by itself, and takes a late answer: on a long line each is.
+    with trio.move_on_after(lines * TRIES * PATIENCE):
+        for _ in range(TRIES):
+            try:
+                stream = await trio.open_tcp_stream(address, port)
+            except OSError as exc:
+                refused = isinstance(leaf_of(exc.__cause__ or exc), ConnectionRefusedError)
+                failure = REFUSED if refused else SILENT
+                continue
+            await trio.aclose_forcefully(stream)
+            return ""
+    return failure
+
+
+async def ping(source: Path, address: IPAddress, *, size_bytes: int = 0) -> bool:
+    """Whether *address* answers an echo request from *source*; of *size_bytes*, in one piece."""
+    with suppress(OSError):
+        async with open_echo(address, source) as echo:
+            for _ in range(TRIES):
+                with trio.move_on_after(PATIENCE):
+                    await echo.send(size_bytes)
+                    await echo.receive()
+                    return True
+    return False
+
+
+async def resolves(source: Path, name: str, kind: Question) -> bool:
+    """Whether the resolver that containers have answers with an address."""
+    identity = os.urandom(2)
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    question = identity + struct.pack("!5H", 0x100, 1, 0, 0, 0) + labels
+    question += struct.pack("!xHH", kind, 1)
+    open_socket = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
+    with suppress(OSError):
+        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
+        with trio.socket.from_stdlib_socket(opened) as sock:
+            for _ in range(TRIES):
+                with trio.move_on_after(PATIENCE):
+                    await sock.sendto(question, RESOLVER)
+                    answer = await sock.recv(1 << 12)
+                    return answer[:2] == identity and struct.unpack_from("!H", answer, 6)[0] > 0
+    return False
