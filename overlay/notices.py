@@ -10,12 +10,14 @@ Sync, but for waiting. The sockets stay in the namespace that their thread was i
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import socket
 import struct
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import NamedTuple
 
 import trio
@@ -28,14 +30,19 @@ from overlay.netlink import (
     IFINFO,
     IFLA_ADDRESS,
     IFLA_MTU,
+    NDA_DST,
+    NDMSG,
+    NUD_PERMANENT,
     PROTOCOL,
     RTA_OIF,
+    RTM_DELNEIGH,
+    RTM_NEWNEIGH,
     RTMSG,
     RTPROT_KERNEL,
     read_links,
 )
 from overlay.passage import BRIDGE_CHAINS, CHAIN, TABLES
-from overlay.resources import HOST
+from overlay.resources import HOST, Neighbour, Resource
 from overlay.rtnetlink import (
     NETFILTER,
     RECEIVE_BYTES,
@@ -45,9 +52,10 @@ from overlay.rtnetlink import (
     number,
     string,
 )
+from overlay.topology import IPAddress
 
 # linux/rtnetlink.h: groups as a mask (RTMGRP_*, and RTNLGRP_IPV4_RULE), and kinds of messages
-LINKS, ADDRESSES, ROUTES, RULES = 0x1, 0x10, 0x40, 0x80
+LINKS, NEIGHBOURS, ADDRESSES, ROUTES, RULES = 0x1, 0x4, 0x10, 0x40, 0x80
 ADDRESSES_6, ROUTES_6 = 0x100, 0x400
 SETTINGS, SETTINGS_6 = 1 << 23, 1 << 24  # RTNLGRP_IPV4_NETCONF and IPV6
 RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_DELROUTE, RTM_DELRULE = 16, 17, 21, 25, 33
@@ -64,6 +72,9 @@ NFT_MSG_NEWTABLE, NFT_MSG_DELTABLE, NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE = 0, 2, 3,
 #: NFT_MSG_DELTABLE, DELCHAIN, DELRULE, DELSET, DELSETELEM
 DELETIONS = (2, 5, 8, 11, 14)
 TABLE, RULE_CHAIN, CHAIN_NAME = 1, 2, 3
+# asm/socket.h, linux/filter.h: instructions of classic BPF
+SO_ATTACH_FILTER = 26
+LOAD_32, LOAD_16, IF_EQUAL, IF_ANY_BIT, KEEP_BYTES = 0x20, 0x28, 0x15, 0x45, 0x06
 
 #: Read from a socket at a time, so that a flood of changes does not hold the event loop.
 #: More than its buffer holds by default.
@@ -76,12 +87,21 @@ _HEADER = struct.Struct("=IHHII")
 class Told:
     """Whether rules of ours were changed, and whether links, addresses or routes.
 
-    *deleted*: a link of ours is gone.
+    *deleted*: a link of ours is gone. *neighbours* were removed, each a link and an address.
     """
 
     rules: bool
     others: bool
     deleted: bool = False
+    neighbours: frozenset[tuple[str, IPAddress]] = frozenset()
+
+    def lost_neighbour(self, wanted: Iterable[Iterable[Resource]]) -> bool:
+        """Whether one of them is still *wanted*: the others we have removed ourselves."""
+        return bool(self.neighbours) and any(
+            type(one) is Neighbour and (one.link, one.address) in self.neighbours
+            for part in wanted
+            for one in part
+        )
 
 
 class _Link(NamedTuple):
@@ -100,10 +120,12 @@ class Notices:
             self._sockets = tuple(
                 stack.enter_context(subscribed(protocol, groups))
                 for protocol, groups in (
-                    (ROUTE, ROUTE_GROUPS),
+                    (ROUTE, ROUTE_GROUPS | NEIGHBOURS),
                     (NETFILTER, 1 << (NFNLGRP_NFTABLES - 1)),
                 )
             )
+            with suppress(OSError):  # without the filter it costs more, and works the same
+                _ignore_arp(self._sockets[0])
             with NetlinkSocket() as sock:
                 links = read_links(sock, HOST)
             self._links = {
@@ -132,13 +154,23 @@ class Notices:
     def read(self) -> Told:
         """Return what of ours was changed. Of a flood, the rest is left for the next call."""
         rules = others = deleted = False
+        neighbours: set[tuple[str, IPAddress]] = set()
         for sock in self._sockets:
             for kind, body in messages(sock):
                 if sock.proto == NETFILTER:  # also what was lost there
                     rules = rules or self._counts(kind, body)  # a map's elements come one by one
+                elif kind == RTM_NEWNEIGH:
+                    neighbours.update(self._removed_neighbour(body))
                 elif self._counts(kind, body):
                     others, deleted = True, deleted or kind == RTM_DELLINK
-        return Told(rules=rules, others=others, deleted=deleted)
+        return Told(rules=rules, others=others, deleted=deleted, neighbours=frozenset(neighbours))
+
+    def _removed_neighbour(self, body: bytes) -> Iterator[tuple[str, IPAddress]]:
+        family, index, state, _, _ = NDMSG.unpack_from(body)
+        if family not in (socket.AF_INET, socket.AF_INET6) or state & NUD_PERMANENT:
+            return
+        if index in self._links and self._may_be_ours(index):
+            yield self._links[index].name, ip_address(attributes(body[NDMSG.size :])[NDA_DST])
 
     def _counts(self, kind: int, body: bytes) -> bool:
         try:
@@ -201,6 +233,45 @@ class Notices:
         if named.intersection(BRIDGE_CHAINS):  # a network of Docker's comes or goes
             return kind in (NFT_MSG_NEWRULE, *DELETIONS)
         return CHAIN in named and kind in (NFT_MSG_NEWCHAIN, *DELETIONS)
+
+
+def _ignore_arp(sock: socket.socket) -> None:
+    """Have the kernel tell only of neighbours that a program removes: ARP never rests on a LAN.
+
+    Such a one is first marked as failed, in that program's name. The notice of its deletion says
+    neither who did that nor that it was permanent.
+    """
+    steps = (  # what, how many steps to skip if so and if not, and a value
+        (LOAD_16, 0, 0, 4),  # the kind
+        (IF_EQUAL, 6, 0, socket.htons(RTM_DELNEIGH)),
+        (IF_EQUAL, 0, 4, socket.htons(RTM_NEWNEIGH)),
+        (LOAD_32, 0, 0, 12),  # the program that asked; 0: the kernel
+        (IF_EQUAL, 3, 0, 0),
+        (LOAD_16, 0, 0, _HEADER.size + 8),  # the state
+        (IF_ANY_BIT, 1, 0, socket.htons(NUD_PERMANENT)),
+        (KEEP_BYTES, 0, 0, 0xFFFFFFFF),
+        (KEEP_BYTES, 0, 0, 0),
+    )
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    program = struct.pack("HP", len(steps), ctypes.addressof(code))
+    sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+
+
+def tells_of_loss(sock: socket.socket, link: str) -> bool:
+    """Read *sock*; return whether *link* is gone or down, or has lost an address or a route."""
+    harmed, is_unsure = set(), False
+    for kind, body in messages(sock):
+        if kind == RTM_NEWLINK and not IFINFO.unpack_from(body)[3] & IFF_UP:
+            harmed.add(IFINFO.unpack_from(body)[2])
+        elif kind == RTM_DELADDR:
+            harmed.add(IFADDR.unpack_from(body)[4])
+        elif kind == RTM_DELROUTE:
+            harmed.add(number(attributes(body[RTMSG.size :]).get(RTA_OIF)))
+        is_unsure |= kind < 0
+    try:
+        return is_unsure or socket.if_nametoindex(link) in harmed
+    except OSError:
+        return True
 
 
 def subscribed(protocol: int, groups: int) -> socket.socket:

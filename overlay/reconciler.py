@@ -202,9 +202,10 @@ class Reconciler:
             await notices.wait()
             async with self._changing:
                 told = notices.read()
-                if told.rules:  # ports are dead meanwhile, and a thousand sandboxes take a second
+                of_host = told.rules or told.lost_neighbour((self._desired or {}).values())
+                if of_host:  # ports are dead meanwhile, and a thousand sandboxes take a second
                     self._doubt(HOST)
-            if told.rules or told.others:
+            if of_host or told.others:
                 self._next_wish().everything |= told.others
                 await trio.sleep(NOTICE_SECONDS)
 
@@ -263,7 +264,8 @@ class Reconciler:
                 self._doubt(*bridges_of_host(self._desired or {}))
             if wish.error:
                 return  # it is tried again in any case
-            if not (told.others or (told.rules and not await self._in_kernel(Pass.has_own_rules))):
+            others = told.others or told.lost_neighbour((self._desired or {}).values())
+            if not (others or (told.rules and not await self._in_kernel(Pass.has_own_rules))):
                 return
         except Exception as exc:
             self._memory.faults.reason_of(exc, "notices")  # anything may have been told

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
@@ -15,6 +16,9 @@ from pathlib import Path
 import trio
 
 from overlay.naming import DETOURS, Naming
+from overlay.notices import ADDRESSES, LINKS, ROUTES, subscribed, tells_of_loss
+from overlay.reconciler import NOTICE_SECONDS
+from overlay.rtnetlink import ROUTE
 from overlay.topology import DETOUR_MTU_BYTES
 from overlay.tunnel import HOST, MISSING, Device, Tunnel, greet, is_there
 from swarmlet.agent.cards import is_own
@@ -36,6 +40,8 @@ from swarmlet.waiting import Bell
 logger = logging.getLogger(__name__)
 
 FILE = "detour"
+#: Seconds from a notice to the look: the kernel tells of a link before it removes its routes.
+SETTLE = 0.05
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,6 +172,26 @@ class Detour:
         await self._see_to_device()
 
     async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_notices)
+            await self._keep()
+
+    async def _follow_notices(self) -> None:
+        """Look at once when another program harms the device. Free for hosts that have none."""
+        while True:
+            while self._tunnel is None:
+                await self._bell.wait()
+            with suppress(OSError), subscribed(ROUTE, LINKS | ADDRESSES | ROUTES) as sock:
+                while self._tunnel is not None:
+                    await trio.lowlevel.wait_readable(sock)
+                    # A try that fails causes notices itself: the next one waits for its time.
+                    if tells_of_loss(sock, Naming().detour_link) and not self.fault:
+                        await trio.sleep(SETTLE)
+                        self._bell.ring()
+                        await trio.sleep(NOTICE_SECONDS)
+            await trio.sleep(LOOK)
+
+    async def _keep(self) -> None:
         while True:
             rung = self._bell.rung
             await self._store()

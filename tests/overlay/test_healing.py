@@ -13,7 +13,9 @@ import pytest
 import trio
 
 from overlay import NotConverged, netlink, netns, nftables, resources
-from overlay.notices import Notices, Told
+from overlay.naming import Naming
+from overlay.netlink import RTM_NEWNEIGH
+from overlay.notices import Notices, Told, messages
 from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS
 from overlay.topology import Topology, VirtualIp
 from tests.lab import eventually
@@ -349,3 +351,27 @@ async def test_the_end_of_the_last_firewall_is_noticed(cluster: Lab) -> None:
 
 def tracks(expected: bool, rules: str) -> bool:
     return ("notrack" not in rules) == expected
+
+
+async def test_neighbours_that_are_flushed_come_back(lab: Lab, host: Host) -> None:
+    async with reconciling(host):
+        await host.reconciler.converge(wanted(lab, host))
+        await rest_until_told(host)
+        await trio.sleep(NOTICE_SECONDS)  # a look for the sake of our own changes would mend them
+        await rest(host)
+
+        def neighbours() -> set[str]:
+            return set(run_in(host.namespace, "ip", "neigh", "show", "nud", "perm").splitlines())
+
+        before = neighbours()
+        assert before
+        run_in(host.namespace, "ip", "neigh", "flush", "nud", "permanent")
+        await eventually(neighbours, until=lambda now: now == before)
+
+
+async def test_arp_wakes_nobody(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=2) as lab:
+        host, other = lab.hosts
+        with netns.run_in_netns(host.namespace, partial(Notices, Naming())) as notices:
+            run_in(host.namespace, "busybox", "ping", "-c1", str(other.address))
+            assert RTM_NEWNEIGH not in dict(messages(notices._sockets[0]))
