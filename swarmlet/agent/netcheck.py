@@ -1,15 +1,17 @@
-"""Whether this host reaches all that it should on the swarm's networks, and if not, where it ends.
+"""Whether this host reaches all that it should on its networks, and if not, where it ends.
 
 The daemon sends what a container would send, from a namespace that is on the network: echo
 requests to every endpoint and virtual IP, a question for every name, a connection to every
 published port of every node. What has no answer is looked at hop by hop: the other host itself,
 the port that carries the networks, the size of packets, the key, the container. Before that, this
 host's forwarding entries and neighbours are read by pyroute2 (overlay/witness.py).
+
+Bridges, LANs and the ports of this host alone are tried by localcheck.py.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Set
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
@@ -26,6 +28,8 @@ from overlay.topology import IPAddress, Network, Protocol, Topology
 from swarmlet.agent.cards import source_toward
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.errands import ErrandFailed, run_errand
+from swarmlet.agent.localcheck import LocalCheck
+from swarmlet.agent.localways import default_bridge, segments
 from swarmlet.agent.netprobes import (
     AT_ONCE,
     HOST,
@@ -37,9 +41,10 @@ from swarmlet.agent.netprobes import (
     resolves,
 )
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.model import detour_port, tunnel_port
 from swarmlet.quickclass import dataclass
-from swarmlet.session import Kind, NodeView
+from swarmlet.session import Kind, NetworkView, NodeView
 
 #: What a frame meets at its network's bridge, and what that hop is called.
 HOPS: Mapping[type[Resource], str] = {
@@ -54,16 +59,23 @@ MEDDLING = "another program changes the host's network"
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """What one node has found: how many ways it tried, and which of them end too early."""
+    """What one node has found: how many ways it tried, and which of them end too early.
+
+    *notes* say what it has not tried, or cannot judge.
+    """
 
     ways: int
     faults: tuple[Fault, ...]
+    notes: tuple[str, ...] = ()
 
 
 class NetCheck:
     """One look from this host; *only* is the name or id of one network, or ""."""
 
-    def __init__(self, host: HostNetwork, topology: Topology, only: str = "") -> None:
+    def __init__(
+        self, host: HostNetwork, topology: Topology, only: str, records: Collection[ContainerRecord]
+    ) -> None:
+        self._records = records
         self._host = host
         self._topology = topology
         nodes = host.assignment.all(Kind.NODE, NodeView)
@@ -71,9 +83,10 @@ class NetCheck:
             place_of(node, topology.underlay.address): node for node in nodes if node.address
         }
         self._own = str(topology.underlay.address)
-        self._networks = [
-            n for n in topology.networks if n.vni and (not only or only in (n.name, n.id))
-        ]
+        self._networks = [n for n in topology.networks if not only or only in (n.name, n.id)]
+        of_swarm = {str(view.id) for view in host.assignment.all(Kind.NETWORK, NetworkView)}
+        if only and of_swarm.isdisjoint(network.id for network in self._networks):
+            self._nodes = {}  # no other host has a part in it
         self._only = only
         self._turns = trio.CapacityLimiter(AT_ONCE)
         self._ways = 0
@@ -90,7 +103,9 @@ class NetCheck:
         ways, of_hosts = self._ways, self._faults
         for _ in range(2):
             self._ways, self._faults = ways, []
-            await self._check_networks()
+            local = LocalCheck(self._host, self._topology, self._records, self._at_once)
+            await self._check_networks(local)
+            self._faults += local.faults
             now = self._host.topology
             if not self._faults or now is None or now is self._topology:
                 break
@@ -98,15 +113,35 @@ class NetCheck:
             self._topology = now
         once = dict.fromkeys(self._faults)  # a container may have an address of each version
         in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
-        return Checked(self._ways, (*of_hosts, *in_order))
+        return Checked(self._ways, (*of_hosts, *in_order), tuple(sorted(local.notes)))
 
-    async def _check_networks(self) -> None:
+    async def _check_networks(self, local: LocalCheck) -> None:
         """Side by side: a broken hop that they share costs its seconds once."""
         async with trio.open_nursery() as nursery:
             for network in self._networks:
-                nursery.start_soon(self._check_network, network)
+                if network.vni:
+                    nursery.start_soon(self._check_network, network, local.on_their_own)
+                    continue
+                for segment in segments(self._topology, network, self._silent):
+                    nursery.start_soon(local.check_segment, segment)
+                if source := self._source_on(network, local.on_their_own):
+                    nursery.start_soon(self._at_once, self._name_checks(network, source, set()))
+            if self._only in ("", DEFAULT_NETWORK):
+                nursery.start_soon(local.check_segment, default_bridge(self._topology))
+            nursery.start_soon(local.check_ports, self._sandboxes())
             if not self._only:
                 await self._at_once(self._port_checks())
+
+    def _sandboxes(self) -> set[str]:
+        """Those on the networks that are asked for."""
+        if self._only == DEFAULT_NETWORK:
+            return {member.sandbox for member in default_bridge(self._topology).members}
+        asked = {network.id for network in self._networks}
+        return {
+            sandbox.id
+            for sandbox in self._topology.sandboxes
+            if not self._only or any(a.network in asked for a in sandbox.attachments)
+        }
 
     async def _at_once(self, works: Iterable[Callable[[], Awaitable[object]]]) -> None:
         async def do(work: Callable[[], Awaitable[object]]) -> None:
@@ -179,9 +214,9 @@ class NetCheck:
         """One fault for each hop of a network, however many entries it lacks."""
         for network in self._networks if missing else ():
             names = {
-                endpoint.mac: self._name_of(network, endpoint.address)
-                for endpoint in self._topology.endpoints
-                if endpoint.network == network.id
+                mac: self._name_of(network, address)
+                for (id_, address), mac in self._topology.mac_of.items()
+                if id_ == network.id
             }
             by_hop: dict[str, set[str]] = {}
             for resource in missing:
@@ -222,19 +257,21 @@ class NetCheck:
     def _relay_to(self, vtep: str) -> NodeView | None:
         return self._nodes.get(self._host.detour.relay_to(vtep))
 
-    def _source_on(self, network: Network) -> Path | None:
+    def _source_on(self, network: Network, besides: Collection[str] = ()) -> Path | None:
         """A namespace of this host that is on the network; None if none is."""
         ingress = self._topology.ingress
         if ingress is not None and ingress.network == network.id:
             own = self._topology.own_ingress
             return HOST if own is not None and own.address not in self._misrouted else None
         for sandbox in self._topology.sandboxes:
-            if any(attachment.network == network.id for attachment in sandbox.attachments):
+            if sandbox.id not in besides and any(
+                a.network == network.id for a in sandbox.attachments
+            ):
                 return Path(self._host.path_of(sandbox.id))
         return None
 
-    async def _check_network(self, network: Network) -> None:
-        source = self._source_on(network)
+    async def _check_network(self, network: Network, on_their_own: Collection[str]) -> None:
+        source = self._source_on(network, on_their_own) or self._source_on(network)
         if source is None:
             return
         answered: dict[str, list[bool]] = {}
@@ -321,8 +358,8 @@ class NetCheck:
         view = next(v for id_, v in known.items() if self._host.path_of(id_) == str(source))
         for names in view.networks:
             if names.network == network.name:
-                for name, addresses in names.addresses.items():
-                    if addresses:
+                for name in names.addresses:
+                    if addresses := view.addresses(name):  # another network may answer for it
                         of_ipv6 = all(address.version == 6 for address in addresses)
                         yield partial(self._check_name, network, source, name, of_ipv6)
         for vip in self._topology.virtual_ips:
@@ -361,14 +398,25 @@ class NetCheck:
             self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")
 
 
-async def check(host: HostNetwork, only: str = "") -> Checked:
-    """Look from this host; *only* at the network of that name or id."""
+async def check(
+    host: HostNetwork, only: str = "", records: Collection[ContainerRecord] = ()
+) -> Checked:
+    """Look from this host; *only* at the network of that name or id.
+
+    *records* are of the containers that were made by hand.
+    """
     topology = host.topology
-    if topology is None:
-        return Checked(0, ())
-    if only and not any(only in (n.name, n.id) for n in topology.networks):
+    if topology is None or not (topology.sandboxes or host.node):
+        return Checked(0, ())  # the reconciler may have ended, and would never answer
+    # The topology has no name that DNS cannot hold.
+    known = {network.id for network in topology.networks}
+    used = (a for record in records for a in record.config.attachments if a.network in known)
+    only = only and next((a.network for a in used if a.name == only), only)
+    if only not in ("", DEFAULT_NETWORK) and not any(
+        only in (n.name, n.id) for n in topology.networks
+    ):
         return Checked(0, ())  # nothing of this host is on it
-    return await NetCheck(host, topology, only).run()
+    return await NetCheck(host, topology, only, records).run()
 
 
 def write_checked(checked: Checked) -> Mapping[str, object]:
@@ -379,4 +427,5 @@ def write_checked(checked: Checked) -> Mapping[str, object]:
             {"Network": f.network, "To": f.to, "Hop": f.hop, "Advice": f.advice}
             for f in checked.faults
         ],
+        "Notes": list(checked.notes),
     }

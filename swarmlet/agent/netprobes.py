@@ -14,7 +14,7 @@ import trio
 
 from overlay.dns import Kind as Question
 from overlay.netns import run_in_netns
-from overlay.topology import IPAddress
+from overlay.topology import Attachment, IPAddress
 from swarmlet.agent.echo import open_echo
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import leaf_of
@@ -25,6 +25,9 @@ PATIENCE, TRIES = 1.0, 3
 AT_ONCE = 50
 RESOLVER = "127.0.0.11", 53
 HOST = Path("/proc/self/ns/net")
+ETH_P_ARP = 0x0806
+#: How a request and a reply begin, for IPv4 on Ethernet (RFC 826).
+ARP_REQUEST, ARP_REPLY = (struct.pack("!HHBBH", 1, 0x0800, 6, 4, kind) for kind in (1, 2))
 REFUSED, SILENT = "refuses", "does not answer"
 
 
@@ -69,6 +72,27 @@ async def ping(source: Path, address: IPAddress, *, size_bytes: int = 0) -> bool
                     await echo.send(size_bytes)
                     await echo.receive()
                     return True
+    return False
+
+
+async def answers_arp(source: Path, own: Attachment, address: IPAddress, mac: str) -> bool:
+    """Whether *address* answers a request to *mac* now: the kernel's table says what once did."""
+    if address.version != 4:
+        return False
+    open_socket = partial(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM)
+    with suppress(OSError):
+        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
+        with trio.socket.from_stdlib_socket(opened) as sock:
+            await sock.bind((own.interface, ETH_P_ARP))
+            sender = sock.getsockname()[4] + own.address.packed
+            to = own.interface, ETH_P_ARP, 0, 0, bytes.fromhex(mac.replace(":", ""))
+            for _ in range(TRIES):
+                with trio.move_on_after(PATIENCE):
+                    await sock.sendto(ARP_REQUEST + sender + bytes(6) + address.packed, to)
+                    while True:
+                        reply = await sock.recv(64)
+                        if reply.startswith(ARP_REPLY) and reply[14:18] == address.packed:
+                            return True
     return False
 
 

@@ -38,19 +38,20 @@ def check(app: App, network: str | None, format_: str) -> None:
 
     swarmlet net check shop
 
-    It tests the other hosts, each container by address and name, virtual IPs, large packets and
-    published ports: from every node if this one is a manager, else from this node. The exit code is
-    1 if something does not work.
+    It tests the other hosts, each container by address and name, gateways, virtual IPs, large
+    packets and published ports: from every node if this one is a manager, else from this host. The
+    exit code is 1 if something does not work.
     """
     if network:
         network = app.client.get(f"/networks/{network}")["Name"]  # or refuse it
     faults = []
     for name, found in _ask_nodes(app, "check", network=network or None):
+        for note in found.get("Notes", ()):
+            progress(f"{name}: {note}")
+        count = len(found["Faults"])
         if not found["Ways"]:
             progress(f"{name}: nothing to try{f' on network {network}' if network else ''}")
-            continue
-        count = len(found["Faults"])
-        if found["Ways"] == 1:
+        elif found["Ways"] == 1:
             progress(f"{name}: one way tried, it {'does not work' if count else 'works'}")
         else:
             verdict = f"{count} do not work" if count > 1 else "one does not work"

@@ -111,6 +111,12 @@ async def test_a_virtual_ip_is_named_only_if_the_tasks_behind_it_answer(monkeypa
     assert fault.hop == "container"
 
 
+async def test_a_host_alone_without_containers_is_not_asked_to_heal():
+    host = Host()
+    host.node, host.heal, host.topology = "", None, replace(host.topology, sandboxes=())
+    assert await netcheck.check(host) == netcheck.Checked(0, ())
+
+
 async def test_a_port_that_refuses_is_told_from_one_that_is_silent():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

@@ -38,7 +38,8 @@ def _of_node(look: Callable[[LocalNode, str], Awaitable[object]]) -> Handler:
 async def _check(node: LocalNode, network: str) -> object:
     from swarmlet.agent.netcheck import check, write_checked  # rarely asked for
 
-    return write_checked(await check(node.standalone.network, network))
+    records = list(node.standalone.table.records())
+    return write_checked(await check(node.standalone.network, network, records))
 
 
 async def _expose(node: LocalNode, _: str) -> object:

@@ -1,0 +1,67 @@
+"""`net check` on bridges and LANs, on a host that is in no swarm."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.lab import eventually
+from tests.standalone.box import box
+from tests.standalone.test_networks import SERVE
+
+pytestmark = pytest.mark.level5
+
+CHECK = "net", "check", "--format", "{{.Network}} {{.To}}: {{.Hop}}"
+
+
+def firewall(*rules: str, hook: str = "input") -> tuple[str, str]:
+    chain = f"chain {hook} {{ type filter hook {hook} priority 0; {'; '.join(rules)}; }}"
+    return "nft", f"table inet own {{ {chain}; }}"
+
+
+async def test_only_what_ought_to_work_is_a_fault() -> None:
+    async with box() as b:
+        lan, router = b.host.address.rpartition(".")[0], b.lab.client_address
+        for network in (
+            "--ipv6 --subnet fd00:20::/64 shop",
+            "--internal inner",
+            "-o com.docker.network.bridge.enable_icc=false apart",
+            f"-d macvlan -o parent=eth0 --subnet {lan}.0/24 --gateway {router} "
+            f"--ip-range {lan}.64/28 lan",
+        ):
+            await b.docker("network", "create", *network.split())
+        for name, options in {
+            "web": "-p 8080:80 -p 8081-8082:81-82 -p 53:53/udp",
+            "db": "",
+            "vpn": "--cap-add NET_ADMIN -p 8090:80",
+        }.items():
+            await b.docker("create", "--name", name, *options.split(), "busybox", *SERVE)
+            for network in "shop", "inner", "apart", "lan":
+                await b.docker("network", "connect", network, name)
+        await b.docker("start", "web", "db", "vpn")
+
+        async def inside(name: str, *words: str) -> None:
+            pid = (await b.inspect(name))["State"]["Pid"]
+            await b.host.run("nsenter", "-n", "-t", str(pid), *words)
+
+        await eventually(lambda: b.host.run("curl", "-sSm2", "http://127.0.0.1:8080/"))
+        said = (await b.swarmlet(*CHECK)).stderr
+        assert "all work" in said
+        assert "web: port 8081-8082/tcp is not tried: nothing listens behind it yet" in said
+        assert "lan: its router is not tried" in said
+
+        await inside("vpn", *firewall("drop"))
+        await inside("db", *firewall('iifname "eth4" drop', "ip6 daddr fd00:20::/64 drop"))
+        await b.host.run(*firewall("icmp type echo-request drop", hook="forward"))
+        await b.host.run(*firewall("tcp dport 80 drop", hook="output"))
+        (inner,) = (await b.inspect("inner"))["IPAM"]["Config"]
+        await b.host.run(*firewall(f"ip daddr {inner['Gateway']} drop"))
+        done = await b.swarmlet(*CHECK, check=False)
+        assert done.code == 1
+        assert done.stdout.splitlines() == [
+            "bridge db and 1 more: forwarding",
+            f"inner {inner['Gateway']}: gateway",
+            "lan db and 1 more: LAN",
+            "shop db and 1 more: bridge",
+            " web:8080: published port",
+        ]
+        assert "vpn does not answer on shop" in done.stderr
