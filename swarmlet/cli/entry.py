@@ -81,6 +81,8 @@ def _read_help(words: list[str]) -> str | None:
 def _read_host(words: list[str]) -> tuple[str, list[str]]:
     if len(words) > 2 and words[0] in ("-H", "--host"):
         return words[1], words[2:]
+    if len(words) > 1 and words[0].startswith("--host="):  # as Docker 28.5 calls us by ssh
+        return words[0].removeprefix("--host="), words[1:]
     return "", words
 
 
