@@ -132,7 +132,7 @@ ssh_programs() {
   local scratch file libraries; scratch=$(mktemp -d)
   say "unpacking OpenSSH"
   libraries=$(apt-cache depends openssh-server libwrap0 |
-    sed -nE 's/^ *Depends: (lib(wrap|nsl|wtmpdb)[0-9]+)$/\1/p' | sort -u)
+    sed -nE 's/^ *Depends: (lib(wrap|nsl|wtmpdb)[0-9]+|openssh-common)$/\1/p' | sort -u)
   (cd "$scratch" && quietly apt-get -q download openssh-server openssh-client $libraries &&
     for file in *.deb; do dpkg -x "$file" tree || exit; done &&
     { [ ! -d tree/lib ] || cp -a tree/lib tree/usr/; }) &&

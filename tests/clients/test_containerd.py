@@ -44,6 +44,7 @@ async def test_a_pod_with_terminals() -> None:
         settings.write_text(SETTINGS.format(folder=folder, image=IMAGE, runtime=runtime))
         with b.host.log.open("ab") as log:
             await b.host.popen("containerd", "-l", "warn", "-c", str(settings), stderr=log)
+        await eventually(b.host.outside("/run/containerd/containerd.sock").exists)
         ctr = ("ctr", "--connect-timeout", "60s", "-n", "k8s.io")
         await b.host.run(*ctr, "image", "import", f"{folder}/pause.tar")
         program = (sys.executable, "-m", "tests.cri.crictl", str(folder))

@@ -104,6 +104,8 @@ async def run_engine(b: Box, script: str, *programs: Path) -> None:
     binds += [f"{folder}:{folder}" for folder in LIBRARIES]
     binds.append(f"{b.lab.folder}/given:/given")
     words = [word for bind in binds for word in ("-v", f"{bind}:ro")]
+    # runc 1.2 runs itself through an overlay of its folder, which does not show a mounted file.
+    script = f"cp -p /usr/local/bin/runc /bin; PATH=/bin:$PATH\n{script}"
     await b.docker(
         *("run", "-d", "--name", "engine", "--privileged", "-v", "/var/lib", *words),
         *("busybox", "sh", "-ec", f"{SHIELD}{MAKE_ROOM}{script}"),
@@ -175,7 +177,7 @@ def add_buildkit(rootfs: Path) -> None:
             programs.append(str(rootfs.with_name(name)))
         for program in programs:
             tar.add(program, f"usr/local/bin/{Path(program).name}")
-        for library in set(re.findall(r"\s(/lib\S+)", needed)):
+        for library in set(re.findall(r"\s((?:/usr)?/lib\S+)", needed)):
             tar.add(library)
 
 

@@ -196,6 +196,7 @@ def ctr(base: Path, podman: Podman) -> Iterator[list[str]]:
         )
     client = ["ctr", "--address", str(base / "s"), "--connect-timeout", "30s"]
     try:
+        trio.run(eventually, (base / "s").exists)  # ctr 2 does not wait for a missing socket
         subprocess.run(
             [*client, "image", "import", str(archive)],
             check=True,
