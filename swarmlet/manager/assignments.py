@@ -13,13 +13,15 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
+from itertools import chain, compress, repeat
+from operator import ne
 from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.codec import pack
 from swarmlet.manager.copies import cluster_items, find_keepers, images_of
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
-from swarmlet.manager.editions import TABLES, Editions
+from swarmlet.manager.editions import Editions
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.fitting import version_id
 from swarmlet.manager.gossippreset import preset_of
@@ -151,17 +153,14 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
-        self._editions: Editions = Editions(view.state, before._editions if before else None)
         self.roster: Roster = roster or at_once(roster_of(view, before.roster if before else None))
+        self._editions: Editions = Editions(
+            view.state, self.roster.versions, before._editions if before else None
+        )
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
-        self._sources = (
-            holders,
-            self._readers.answers,
-            self._log_driver,
-            *map(view.state.tables.get, TABLES),
-        )
+        self._sources = holders, self._readers.answers, self._log_driver, self._editions.stamp
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
         self._on_network: dict[NetworkId, dict[str, Tasks]] = defaultdict(dict)
@@ -316,13 +315,12 @@ class Assignments:
             some, gone = self._news_of_part(old, new)
             puts.update(some)
             removes += gone
-        stays = plan.shared.values()
-        return puts, [
-            key
-            for key in dict.fromkeys(removes)
-            # A service is in all parts of its networks, all else in one part alone.
-            if key.kind is not Kind.SERVICE or not any(key in part for part in stays)
-        ]
+        if not removes:
+            return puts, removes
+        # A service is in all parts of its networks, all else in one part alone.
+        services = dict.fromkeys(key for key in removes if key.kind is Kind.SERVICE)
+        removes = [key for key in removes if key.kind is not Kind.SERVICE]
+        return puts, removes + [key for key in services if all(key not in p for p in now.values())]
 
     def _news_of_part(self, old: Items, new: Items) -> News:
         key = id(old), id(new)
@@ -365,7 +363,7 @@ class Assignments:
         nowhere = displaced(self._state.nodes.values())
         for node in self._state.nodes.values():
             view = displaced_view if node.id in nowhere else node_view
-            self._add(made, items, node, ItemKey(Kind.NODE, node.id), partial(view, node), view)
+            self._add(made, items, node, Kind.NODE, partial(view, node), view)
         return items, len(items) == len(self._state.nodes)
 
     def _of_network(self, id_: NetworkId) -> Items:
@@ -375,12 +373,14 @@ class Assignments:
             return _EMPTY
         groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
         containers = self._containers.get(id_, ())
-        services = self._services_on.get(id_, ())
-        source = network, self.roster.listens, *services, *groups, *containers
-        return self._made.find_whole(id_, source, partial(self._network_items, network, groups))
+        ids = sorted({*self._services_on.get(id_, ())}.union(*(theirs for _, theirs in groups)))
+        services = list(filter(None, map(self._state.services.get, ids)))
+        source = network, *services, *map(self.roster.listens.get, ids), *groups, *containers
+        make = partial(self._network_items, network, groups, services)
+        return self._made.find_whole(id_, source, make)
 
     @cached_property
-    def _services_on(self) -> Mapping[str, list[Service]]:
+    def _services_on(self) -> Mapping[str, list[ServiceId]]:
         source = tuple(map(self._state.tables.get, (Table.SERVICE, Table.NETWORK)))
         return self._made.find(("services",), source, lambda: (_by_network(self._state), True))
 
@@ -396,10 +396,8 @@ class Assignments:
 
     def _endpoints(self, network: NetworkId, tasks: Tasks, made: Memo) -> tuple[_Group, bool]:
         def make(task: Task) -> tuple[Items, bool]:
-            """With its key: to make, hash and compare a new one takes longer than all else."""
-            key = ItemKey(Kind.ENDPOINT, endpoint_id(task.id, network))
-            body = self._attempt(task, lambda: pack(self._endpoint(task, network)))
-            return (_EMPTY, False) if body is None else ({key: body}, True)
+            id_ = endpoint_id(task.id, network)
+            return self._item(task, Kind.ENDPOINT, id_, partial(self._endpoint, task, network))
 
         items: dict[ItemKey, bytes] = {}
         for task in tasks.values():
@@ -408,24 +406,20 @@ class Assignments:
         return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
 
     def _network_items(
-        self, network: Network, groups: list[_Group], made: Memo
+        self, network: Network, groups: list[_Group], services: list[Service], made: Memo
     ) -> tuple[Items, bool]:
         items: dict[ItemKey, bytes] = {}
         view = partial(network_view, network)
-        is_whole = self._add(made, items, network, ItemKey(Kind.NETWORK, network.id), view)
-        services = {service.id for service in self._services_on.get(network.id, ())}
-        for endpoints, their_services in groups:
+        is_whole = self._add(made, items, network, Kind.NETWORK, view)
+        for endpoints, _ in groups:
             items.update(endpoints)
-            services |= their_services
         for row in self._containers.get(network.id, ()):
-            key = ItemKey(Kind.ENDPOINT, row.id)
-            is_whole &= self._add(made, items, row, key, partial(container_endpoint_view, row))
-        for service in map(self._state.services.get, sorted(services)):
-            if service is not None:
-                key = ItemKey(Kind.SERVICE, service.id)
-                listens = self.roster.listens.get(service.id, 0)
-                found = partial(service_view, service, listens)
-                is_whole &= self._add(made, items, service, key, found, listens)
+            endpoint = partial(container_endpoint_view, row)
+            is_whole &= self._add(made, items, row, Kind.ENDPOINT, endpoint)
+        for service in services:
+            listens = self.roster.listens.get(service.id, 0)
+            found = partial(service_view, service, listens)
+            is_whole &= self._add(made, items, service, Kind.SERVICE, found, listens)
         return items, is_whole
 
     def _add(
@@ -433,20 +427,21 @@ class Assignments:
         made: Memo,
         items: dict[ItemKey, bytes],
         row: Object,
-        key: ItemKey,
+        kind: Kind,
         view: Callable[[], object],
         *also: object,
     ) -> bool:
         """Put the *view* of *row*, and of what it shows *also*, into *items*; False if it fails."""
+        item = made.find((kind, row.id), (row, *also), lambda: self._item(row, kind, row.id, view))
+        items.update(item)
+        return bool(item)
 
-        def make() -> tuple[bytes | None, bool]:
-            body = self._attempt(row, lambda: pack(view()))
-            return body, body is not None
-
-        body = made.find(key, (row, *also), make)
-        if body is not None:
-            items[key] = body
-        return body is not None
+    def _item(
+        self, row: Object, kind: Kind, id_: str, view: Callable[[], object]
+    ) -> tuple[Items, bool]:
+        """For a memo to keep with its key: a new one takes long to make, hash and compare."""
+        body = self._attempt(row, lambda: pack(view()))
+        return (_EMPTY, False) if body is None else ({ItemKey(kind, id_): body}, True)
 
     def _endpoint(self, task: Task, network: NetworkId) -> EndpointView:
         (endpoint,) = (e for e in task.endpoints if e.network == network)
@@ -546,13 +541,13 @@ class Assignments:
                     yield ItemKey(kind, reference.id), pack(view)
 
 
-def _by_network(state: ClusterState) -> dict[str, list[Service]]:
-    found: dict[str, list[Service]] = {}
+def _by_network(state: ClusterState) -> dict[str, list[ServiceId]]:
+    found: dict[str, list[ServiceId]] = {}
     for service in state.services.values():
         for attachment in service.spec.task.networks:
-            found.setdefault(attachment.target, []).append(service)
+            found.setdefault(attachment.target, []).append(service.id)
     if (ingress := state.ingress) is not None:
-        found[ingress.id] = [one for one in state.services.values() if one.is_on(ingress)]
+        found[ingress.id] = [one.id for one in state.services.values() if one.is_on(ingress)]
     return found
 
 
@@ -565,7 +560,9 @@ def difference(old: Items, new: Items) -> News:
     """What to put and what to remove to come from *old* to *new*."""
     if old is new:
         return {}, []
-    puts = {key: body for key, body in new.items() if old.get(key) != body}
-    if len(old) + sum(key not in old for key in puts) == len(new):
-        return puts, []  # without hashing each key once more
-    return puts, [key for key in old if key not in new]
+    # A look-up runs Python code to hash its key. A merge uses the hashes that are stored, and has
+    # the keys of the first in their order, then those that only the second has.
+    both = {**old, **new}
+    differs = chain(map(ne, old.values(), both.values()), repeat(True))
+    puts = dict(compress(both.items(), differs))
+    return puts, list({**new, **old})[len(new) :] if len(both) > len(new) else []

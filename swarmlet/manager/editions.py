@@ -7,6 +7,7 @@ is then the very object of before, by which a memo knows that thousands need not
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from operator import is_
 
 from swarmlet.manager.fitting import VersionId
@@ -17,19 +18,23 @@ TABLES = Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG
 
 
 class Editions(dict[VersionId, object]):
-    """Each is worked out when it is first asked for."""
+    """Those of some *versions*."""
 
-    def __init__(self, state: ClusterState, before: Editions | None) -> None:
-        self._state = state
+    def __init__(
+        self, state: ClusterState, versions: Iterable[VersionId], before: Editions | None
+    ) -> None:
         self._tables: tuple[object, ...] = tuple(map(state.tables.get, TABLES))
-        self._before: dict[VersionId, object] = before.copy() if before else {}
-        if before is not None and all(map(is_, self._tables, before._tables)):
-            self.update(before)
-            self._before = before._before
-
-    def __missing__(self, id_: VersionId) -> object:
-        now, before = _edition(self._state, id_), self._before.get(id_)
-        return self.setdefault(id_, before if before == now else now)
+        #: The very object of before, unless a version that both have is in another edition.
+        self.stamp: object = before.stamp if before else object()
+        known: dict[VersionId, object] = before or {}
+        is_same = before is not None and all(map(is_, self._tables, before._tables))
+        for id_ in versions:
+            if (old := known.get(id_)) is None:
+                self[id_] = _edition(state, id_)
+            elif is_same or (new := _edition(state, id_)) == old:
+                self[id_] = old
+            else:
+                self[id_], self.stamp = new, object()
 
 
 def _edition(state: ClusterState, id_: VersionId) -> object:

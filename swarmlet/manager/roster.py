@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import Generic, TypeAlias, TypeVar
 
 from swarmlet.manager.decisions import Steps, paced
+from swarmlet.manager.fitting import VersionId, version_id
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NetworkId, NodeId, ServiceId, Task, TaskId
 from swarmlet.state import ClusterState
@@ -62,6 +63,8 @@ class Roster:
             before._on_network if before else None
         )
         self._told: Counter[_Told] = before._told.copy() if before else Counter()
+        #: How many of each version are on nodes.
+        self.versions: Counter[VersionId] = before.versions.copy() if before else Counter()
         #: Those that are to stop and have not ended.
         self.stopping: dict[TaskId, Task] = dict(before.stopping) if before else {}
         #: On how many ports a new task of each service can be expected to listen, if on any.
@@ -95,7 +98,7 @@ class Roster:
             elif task is not None and old.is_ready(task) != view.is_ready(task):
                 for key in _groups_of(task):
                     self._on_network.put(key, task)
-        self._told = +self._told
+        self._told, self.versions = +self._told, +self.versions
         if (listens := self._listens()) != self.listens:
             self.listens = listens
 
@@ -112,11 +115,13 @@ class Roster:
     def _replace(self, was: Task | None, task: Task | None) -> None:
         if was is not None and was.node:
             self._on_node.drop(was.node, was)
+            self.versions[version_id(was)] -= 1
             self.stopping.pop(was.id, None)
             for key in _groups_of(was):
                 self._on_network.drop(key, was)
         if task is not None and task.node:
             self._on_node.put(task.node, task)
+            self.versions[version_id(task)] += 1
             if task.desired > Desired.RUNNING and task.outcome is None:
                 self.stopping[task.id] = task
             for key in _groups_of(task):

@@ -40,7 +40,7 @@ def calls_in(steps) -> list[int]:
     counts = [0]
 
     def count(frame, event, _argument):
-        # That one is no more than a look at a field.
+        # That one only reads a field.
         counts[-1] += event == "call" and frame.f_code is not place_key.__code__
 
     sys.setprofile(count)
@@ -233,6 +233,25 @@ def test_one_change_is_told_with_fewer_calls_than_there_are_tasks() -> None:
     list(tell(None))
     world.observe(task, TaskState.RUNNING, ready=False)
     assert sum(calls_in(tell(made[0]))) < MANY
+
+
+def test_a_new_service_is_worked_out_for_its_node_and_for_no_other_network(monkeypatch) -> None:
+    world = running(MANY // 10)
+    holders: dict[str, frozenset[NodeId]] = {}
+    before = Assignments(world.view, holders)
+    assert all(len(before.of(node).shared) > 1 for node in world.state.nodes)
+    small = world.add_service(service_spec(name="small", replicas=1))
+    world.tick()
+    (task,) = (task for task in world.state.tasks.values() if task.service == small)
+    world.observe(task.id, TaskState.RUNNING, ready=True, listens=1)
+    after = Assignments(world.view, holders, before=before)
+    own, network = Mock(wraps=after._own), Mock(wraps=after._network_items)
+    monkeypatch.setattr(after, "_own", own)
+    monkeypatch.setattr(after, "_network_items", network)
+    for node in world.state.nodes:
+        after.of(node)
+    assert [call.args[1] for call in own.call_args_list] == [task.node]
+    assert not network.called
 
 
 def test_a_change_of_one_service_packs_no_task_of_another(monkeypatch) -> None:
