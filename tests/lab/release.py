@@ -11,6 +11,8 @@ from tests.lab.host import Host
 from tests.lab.network import LabError
 
 ROOT = Path(__file__).parents[2]
+#: The last commit of the first release.
+RELEASED = "5115e5fb1e86"
 PACKAGES = ("swarmlet", "raft", "overlay")
 
 

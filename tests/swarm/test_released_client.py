@@ -6,10 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab import LabError, eventually
-from tests.lab.release import export
+from tests.lab import eventually
 from tests.standalone.box import box
-from tests.swarm.test_upgrade import RELEASED
 
 pytestmark = pytest.mark.level5
 
@@ -23,11 +21,7 @@ ASKED = (
 )
 
 
-async def test_its_templates_work_where_docker_has_null_or_nothing(tmp_path: Path) -> None:
-    try:
-        export(RELEASED, tmp_path)
-    except LabError as error:
-        pytest.skip(f"without the history there is no release: {error}")
+async def test_its_templates_work_where_docker_has_null_or_nothing(first_release: Path) -> None:
     async with box() as b:
         await b.swarmlet("init", "--advertise-addr", b.host.address)
         web = "--no-resolve-image", "--name", "web", "busybox", "sleep", "1000"
@@ -37,5 +31,5 @@ async def test_its_templates_work_where_docker_has_null_or_nothing(tmp_path: Pat
         await eventually(b.names, until=bool)
         for kind, name, template, wanted in ASKED:
             words = kind, "inspect", "--format", template, name
-            done = await b.swarmlet(*words, env={"PYTHONPATH": str(tmp_path)})
+            done = await b.swarmlet(*words, env={"PYTHONPATH": str(first_release)})
             assert done.stdout.strip() == wanted

@@ -9,15 +9,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from tests.lab import Host, LabError, eventually
-from tests.lab.release import export, install
+from tests.lab import Host, eventually
+from tests.lab.release import install
 from tests.swarm.cluster import swarm
 from tests.swarm.traffic import WATCHED_SECONDS, Excuses, traffic
 
 pytestmark = pytest.mark.level5
 
-#: The last commit of the first release.
-RELEASED = "5115e5fb1e86"
 #: Added to its files, so that its first leader stays: on a busy machine a daemon or a disk stands
 #: still for the second or two after which it would elect another one.
 PATIENT = {
@@ -29,21 +27,17 @@ PATIENT = {
 @pytest.mark.skipif(
     not hasattr(os, "memfd_create"), reason="the first release does not run with conda's Python"
 )
-async def test_an_upgrade_moves_no_task_and_loses_no_request(tmp_path: Path) -> None:
+async def test_an_upgrade_moves_no_task_and_loses_no_request(first_release: Path) -> None:
     """The release's own faults are excused, on each host until it is upgraded.
 
     It refuses, for a moment, what runs on a host whose daemon is away, and closes its resolver's
     sockets when it stops. As a leader that begins while another one restarts it would replace
     that one's tasks, so the leader is upgraded last.
     """
-    try:
-        export(RELEASED, tmp_path)
-    except LabError as error:
-        pytest.skip(f"without the history there is no release to begin with: {error}")
     for name, line in PATIENT.items():
-        (tmp_path / name).write_text(f"{(tmp_path / name).read_text()}{line}\n")
+        (first_release / name).write_text(f"{(first_release / name).read_text()}{line}\n")
     async with (
-        swarm(3, 0, prepare=lambda host: install(host, tmp_path)) as s,
+        swarm(3, 0, prepare=lambda host: install(host, first_release)) as s,
         traffic(s) as excuses,
     ):
         await s.first.run("swarmlet", "run", "-di", "--name", "shell", "busybox", "sh")
