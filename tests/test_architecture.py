@@ -244,6 +244,8 @@ PURE = {
     "swarmlet/manager/candidates.py",
     "swarmlet/manager/addresses.py",
     "swarmlet/manager/allocator.py",
+    "swarmlet/manager/ports.py",
+    "swarmlet/manager/subnets.py",
     "swarmlet/manager/assignments.py",
     "swarmlet/manager/readers.py",
     "swarmlet/manager/editions.py",

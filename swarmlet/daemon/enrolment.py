@@ -32,12 +32,12 @@ from swarmlet.identity import (
 )
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.identity.certificates import digest_of
-from swarmlet.manager.allocator import refuse_on_ingress, refuse_other_family
 from swarmlet.manager.assignments import managers_of
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.levels import refuse_as_manager
 from swarmlet.manager.rootrotation import authority_of, trust_of
+from swarmlet.manager.subnets import refuse_on_ingress, refuse_other_family
 from swarmlet.model import Availability, Cluster, Node, NodeFacts, NodeId, NodeSpec, NodeState, Role
 from swarmlet.model.facts import usable_facts
 from swarmlet.numerals import is_number

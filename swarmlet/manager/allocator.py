@@ -1,4 +1,4 @@
-"""Allocator: subnets, VNIs, addresses and published ports that are not taken yet.
+"""Allocator: addresses that are not taken yet; ports by ports.py, and subnets by subnets.py.
 
 Pure but for the chance that it is given (MAC addresses). What is taken is read from the state;
 an address goes to the task in the change that creates the task. All of it runs on the leader,
@@ -14,22 +14,20 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import random
-import zlib
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeAlias
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import levels
 from swarmlet.manager.addresses import packed, parse_subnet
-from swarmlet.manager.hosts import Used, swarm_ports, used_addresses
-from swarmlet.manager.lans import may_share
+from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.ports import Ports
 from swarmlet.manager.rows import is_away
+from swarmlet.manager.subnets import choose_subnet
 from swarmlet.model import (
     Cluster,
-    ClusterSpec,
     Endpoint,
     EndpointMode,
     Network,
@@ -37,7 +35,6 @@ from swarmlet.model import (
     NetworkSpec,
     NodeId,
     PortConfig,
-    Protocol,
     PublishMode,
     Service,
     ServiceSpec,
@@ -45,56 +42,13 @@ from swarmlet.model import (
     Task,
     VirtualAddress,
 )
-from swarmlet.model.specs import Subnet
-from swarmlet.model.subnets import IPNetwork, hides, ipv6_beside, roomy_subnet, usual_gateway
-from swarmlet.numerals import is_number
+from swarmlet.model.subnets import IPNetwork, ipv6_beside
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 
-VNI_MIN, VNI_MAX = 4097, (1 << 24) - 1
-PORT_CHOICE = range(30_000, 32_768)
 INGRESS_NAME = "ingress"
-#: The ingress network is larger than others by so many bits, where the pool allows it: each node
-#: has an address there, and each task that publishes a port.
-INGRESS_BITS = 4
-#: Where subnets come from when the hosts use all of the default pool themselves.
-SPARE_POOLS = ("100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16")
-
-
-class Exhausted(Exception):
-    """No address, subnet, VNI or port is left; the text says of what."""
-
-
-def refuse_on_ingress(state: ClusterState, address: str) -> None:
-    """Raises SpecError: a host with *address* would lose its own network to the ingress network.
-
-    Every host has an interface there.
-    """
-    ingress = state.ingress
-    if (
-        ingress
-        and address
-        and ipaddress.ip_address(address) in ipaddress.ip_network(ingress.subnet)
-    ):
-        raise SpecError(
-            "address",
-            f"{address} is in {ingress.subnet}, which this swarm uses for published ports: move "
-            "that network (`swarmlet network rm`, then `create --ingress --subnet`), or this host",
-        )
-
-
-def refuse_other_family(state: ClusterState, address: str) -> None:
-    """Raises SpecError: the others reach each other by IPv4 and not by IPv6, or the reverse."""
-    others = {node.facts.address for node in state.nodes.values() if node.facts.address}
-    versions = {ipaddress.ip_address(other).version for other in others}
-    if address and versions and ipaddress.ip_address(address).version not in versions:
-        raise SpecError(
-            "address",
-            f"{address}: the nodes of this swarm reach each other by IPv{min(versions)}. Give an "
-            "address of that with --advertise-addr",
-        )
 
 
 class Allocator:
@@ -116,13 +70,7 @@ class Allocator:
         self._cursor: dict[NetworkId, IPAddress] = {}  # given last
         self._taken_over: set[tuple[NetworkId, str]] = set()
         self._macs: set[str] | None = None
-        self._ports = {
-            (port.published, port.protocol): service.spec.name
-            for service in state.services.values()
-            for port in service.ports
-            if port.mode is PublishMode.INGRESS
-        }
-        self._networks = list(state.networks.values())
+        self._ports = Ports(state)
 
     def endpoints_of_task(self, task: Task) -> tuple[Endpoint, ...]:
         """An endpoint on each network of *task*, and on ingress if it publishes there.
@@ -262,151 +210,15 @@ class Allocator:
         )
 
     def ports(self, spec: ServiceSpec, old: Service | None) -> tuple[PortConfig, ...]:
-        """*spec*'s ports with every published one chosen; a chosen one stays what it was.
-
-        In host mode 0 stays: the scheduler chooses a free port of the node for each task.
-
-        Raises:
-            SpecError: another service publishes the same port, or the swarm needs it itself.
-                Several may have it in host mode: the scheduler keeps their tasks apart.
-        """
-        # A service of an earlier release may have one: it can be updated, and nodes keep the port.
-        known = {(port.published, port.protocol) for port in (old.ports if old else ())}
-        reserved = {k: what for k, what in swarm_ports(self._state).items() if k not in known}
-        on_hosts = {
-            (port.published, port.protocol): service.spec.name
-            for service in self._state.services.values()
-            for port in service.ports
-            if port.mode is PublishMode.HOST and service.spec.name != spec.name
-        }
-        for task in self._state.tasks.values():
-            owner_of = self._state.services.get(task.service) if task.host_ports else None
-            if owner_of is not None and task.outcome is None:
-                is_own = owner_of.spec.name == spec.name
-                own = set(self._state.asked_ports_of(task) if is_own else ())
-                for port in self._state.ports_of(task):
-                    if port.mode is PublishMode.HOST and port not in own:
-                        on_hosts.setdefault((port.published, port.protocol), owner_of.spec.name)
-        taken = dict(self._ports)
-        for port in old.ports if old else ():
-            taken.pop((port.published, port.protocol), None)
-        asked = spec.endpoint.ports
-        numbers = _numbers(asked, _chosen_before(self._state, spec, old) if old else ())
-        spoken_for = {(number, port.protocol) for number, port in zip(numbers, asked, strict=True)}
-        left = {protocol: iter(PORT_CHOICE) for protocol in Protocol}
-        chosen: list[PortConfig] = []
-        for position, (published, port) in enumerate(zip(numbers, asked, strict=True)):
-            if port.mode is PublishMode.INGRESS:
-                key = (published, port.protocol)
-                owner = taken.get(key) or on_hosts.get(key)
-                if owner is not None and port.published:
-                    raise _taken(position, published, port, owner)
-                if not published or owner is not None:
-                    published = _free_port(
-                        port, left[port.protocol], (taken, on_hosts, reserved, spoken_for)
-                    )
-                taken[(published, port.protocol)] = spec.name
-            else:
-                # On the host's own network a program is where it listens.
-                if spec.task.network_mode or not levels.has(self._state, levels.HOST_PORTS):
-                    published = published or port.target
-                owner = taken.get((published, port.protocol))
-                if owner not in (None, spec.name):
-                    raise _taken(position, published, port, owner)
-            if published:
-                _refuse_reserved(position, published, port, reserved)
-            chosen.append(_published(port, published))
-        self._ports = taken
-        return tuple(chosen)
+        """Raises SpecError, Exhausted."""
+        return self._ports.choose(spec, old)
 
     def subnet(self, spec: NetworkSpec, cluster: Cluster) -> tuple[str, str]:
-        """The subnet and the gateway of a new network: none that a host uses itself.
-
-        Raises:
-            SpecError: the subnet that was asked for overlaps another network's, or a host's own.
-            Exhausted: the pools are used up.
-        """
-        if not spec.has_ipv4:
-            chosen = ipaddress.ip_network(self.subnet_ipv6(spec.subnet, spec))
-            return str(chosen), gateway_of(spec.subnets[0], spec) if spec.subnet else str(chosen[1])
-        taken = [
-            (parse_subnet(one.subnet), network.spec.name)
-            for network in self._networks
-            if not may_share(spec, network.spec)
-            for one in network.subnets
-        ]
-        used = list(used_addresses(self._state, self._hosts))
-        used += [
-            Used(parse_subnet(node.facts.address), node, "its own address", is_link=True)
-            for node in self._state.nodes.values()
-            if node.facts.address
-        ]
-        for position, asked in enumerate(spec.subnets):
-            wanted, path = ipaddress.ip_network(asked.subnet), f"ipam.config[{position}].subnet"
-            for one in () if spec.is_lan else used:
-                if hides(wanted, one.subnet, is_link=one.is_link):
-                    raise SpecError(
-                        path,
-                        f"{wanted} is in use outside of the swarm: {one}. Tasks would not reach "
-                        "the hosts there; choose another",
-                    )
-            for other, name in taken:
-                if wanted.version == other.version and wanted.overlaps(other):
-                    advice = "; networks on one LAN need an --ip-range each" if spec.is_lan else ""
-                    raise SpecError(path, f"{wanted} overlaps {other} of network {name}{advice}")
-        if spec.subnet:
-            return spec.subnet, gateway_of(spec.subnets[0], spec)
-        pools = cluster.spec.pools
-        if pools == ClusterSpec().pools:
-            pools += SPARE_POOLS  # a VPN may lead to all of the usual one
-        bits, more = cluster.spec.subnet_bits, INGRESS_BITS if spec.ingress else 0
-        everything = [*(subnet for subnet, _ in taken), *(one.subnet for one in used)]
-        for pool in map(ipaddress.ip_network, pools):
-            subnet = roomy_subnet(pool, bits, more, everything)
-            if subnet is not None:
-                return str(subnet), str(subnet[1])
-        raise Exhausted(
-            f"the address pools ({', '.join(pools)}) have no free subnet; give the network one "
-            "with --subnet that no node's host uses itself"
-        )
-
-    def subnet_ipv6(self, asked: str, spec: NetworkSpec) -> str:
-        """The subnet of IPv6 that was asked for, or one that nobody else has (RFC 4193).
-
-        Raises SpecError: it overlaps another network's.
-        """
-        if not asked:
-            chosen = 0xFD << 120 | self._rng.randrange(1 << 40) << 80
-            return str(ipaddress.IPv6Network((chosen, 64)))
-        wanted = ipaddress.IPv6Network(asked)
-        for other in self._networks:
-            theirs = "" if may_share(spec, other.spec) else other.subnet_ipv6 or other.subnet
-            if ":" in theirs and wanted.overlaps(ipaddress.IPv6Network(theirs)):
-                raise SpecError(
-                    "ipam.config[1].subnet",
-                    f"{wanted} overlaps {theirs} of network {other.spec.name}",
-                )
-        return str(wanted)
-
-    def vni(self, network: NetworkId, asked: str = "") -> int:
-        """The first of the list *asked* for that can be had, else one as random as *network*'s id.
-
-        Not the next free one, which may be of a network that was just removed: a node that no
-        manager reaches still has that, and its frames would arrive in the new one.
-        """
-        taken = {network.vni for network in self._networks}
-        for number in (int(text) for text in asked.split(",") if is_number(text)):
-            if 0 < number <= VNI_MAX and number not in taken:
-                return number
-        first = VNI_MIN + zlib.crc32(network.encode()) % (VNI_MAX + 1 - VNI_MIN)
-        for vni in itertools.chain(range(first, VNI_MAX + 1), range(VNI_MIN, first)):
-            if vni not in taken:
-                return vni
-        raise Exhausted("all VNIs are in use")
+        """The subnet and the gateway of a new network. Raises SpecError, Exhausted."""
+        return choose_subnet(self._state, spec, cluster, self._hosts)
 
     def network(self, network: Network) -> None:
         """Count *network*, made in the same change, as taken."""
-        self._networks.append(network)
         self._state = ClusterState(
             self._state.index,
             {
@@ -505,12 +317,6 @@ def _beside(network: Network, reserved: str) -> str:
     return reserved
 
 
-def gateway_of(one: Subnet, spec: NetworkSpec) -> str:
-    """Return the gateway of a subnet of *spec*. That of a LAN is its router, whatever the range."""
-    ip_range = "" if spec.is_lan else one.ip_range
-    return one.gateway or usual_gateway(parse_subnet(one.subnet), ip_range, spec.reserved.values())
-
-
 def _ends(subnet: IPNetwork) -> tuple[IPAddress, IPAddress]:
     """The subnet's own address, and broadcast: nobody has them."""
     return subnet.network_address, subnet.broadcast_address
@@ -527,74 +333,4 @@ def _next_fit(pools: Sequence[IPNetwork], last: IPAddress) -> Iterator[IPAddress
         *pools[at + 1 :],
         *pools[:at],
         (pools[at][n] for n in range(place)),
-    )
-
-
-def _chosen_before(state: ClusterState, spec: ServiceSpec, old: Service) -> list[PortConfig]:
-    """Return the ports that were chosen for *old*; if *spec* goes back, first those of then.
-
-    After them those of all nodes that it named: as with Docker, they stay where none is named now.
-    """
-    pairs = list(zip(old.spec.endpoint.ports, old.ports, strict=False))
-    if old.previous_spec and old.previous_spec.endpoint == spec.endpoint != old.spec.endpoint:
-        rows = [row for row in state.revisions.values() if row.service == old.id]
-        if last := max(rows, key=lambda row: (row.created_at, row.spec_version), default=None):
-            pairs[:0] = zip(spec.endpoint.ports, last.ports, strict=False)
-    chosen = [given for asked, given in pairs if asked == _published(given, 0)]
-    return chosen + [port for port in old.ports if port.mode is PublishMode.INGRESS]
-
-
-def _numbers(asked: Sequence[PortConfig], chosen: Sequence[PortConfig]) -> list[int]:
-    """Return for each port the number that it names, or one that was *chosen* for it, or 0."""
-    seen = {(port.published, port.protocol) for port in asked}
-    kept: dict[tuple[int, Protocol, PublishMode], list[int]] = {}
-    for port in chosen:
-        if (port.published, port.protocol) not in seen:
-            seen.add((port.published, port.protocol))
-            kept.setdefault((port.target, port.protocol, port.mode), []).append(port.published)
-    return [p.published or (kept.get((p.target, p.protocol, p.mode)) or [0]).pop(0) for p in asked]
-
-
-def _taken(position: int, published: int, port: PortConfig, owner: str | None) -> SpecError:
-    return SpecError(
-        f"endpoint_spec.ports[{position}].published_port",
-        f"{published}/{port.protocol} is already published by service {owner}; "
-        "choose another port or remove that one "
-        f"(in Docker's words: port '{published}' is already in use by service '{owner}')",
-    )
-
-
-def _refuse_reserved(
-    position: int,
-    published: int,
-    port: PortConfig,
-    reserved: Mapping[tuple[int, Protocol], str],
-) -> None:
-    if purpose := reserved.get((published, port.protocol)):
-        raise SpecError(
-            f"endpoint_spec.ports[{position}].published_port",
-            f"{published}/{port.protocol} is the swarm's own port, {purpose}; choose another port",
-        )
-
-
-def _free_port(
-    port: PortConfig, left: Iterator[int], taken: Iterable[Container[tuple[int, Protocol]]]
-) -> int:
-    for candidate in left:
-        if not any((candidate, port.protocol) in some for some in taken):
-            return candidate
-    raise Exhausted(
-        f"ports {PORT_CHOICE.start} to {PORT_CHOICE.stop - 1} are all published; name one"
-    )
-
-
-def _published(port: PortConfig, published: int) -> PortConfig:
-    return PortConfig(
-        target=port.target,
-        published=published,
-        protocol=port.protocol,
-        mode=port.mode,
-        name=port.name,
-        ip=port.ip,
-        iface=port.iface,
     )

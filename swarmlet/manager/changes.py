@@ -14,7 +14,7 @@ from typing import TypeAlias
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
-from swarmlet.manager.allocator import Allocator, Exhausted
+from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.decisions import (
     Adopt,
     Attempt,
@@ -31,6 +31,7 @@ from swarmlet.manager.decisions import (
     SetUpdate,
     straight,
 )
+from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.updater import UNDER_WAY
 from swarmlet.model import (
     Object,

@@ -10,6 +10,7 @@ __all__ = [
     "Conflicting",
     "ControlError",
     "Denied",
+    "Exhausted",
     "NoPreviousSpec",
     "NotFound",
     "OutOfSequence",
@@ -92,3 +93,7 @@ class Unclear(Unavailable):
     """The leader was lost on the way: the change may have been made, or not."""
 
     status = 504
+
+
+class Exhausted(Exception):
+    """No address, subnet, VNI or port is left; the text says of what."""

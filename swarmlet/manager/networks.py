@@ -11,13 +11,14 @@ from itertools import chain, count
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import containerendpoints, levels
-from swarmlet.manager.allocator import INGRESS_NAME, Allocator, gateway_of
+from swarmlet.manager.allocator import INGRESS_NAME, Allocator
 from swarmlet.manager.changes import new_id
 from swarmlet.manager.encrypting import refuse_plain_nodes
 from swarmlet.manager.errors import Ambiguous, Conflicting
 from swarmlet.manager.lans import check_lan, check_wire
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rows import cluster_of, find_row, is_away, refuse_taken_name
+from swarmlet.manager.subnets import check_ipv6, choose_vni, gateway_of, unique_ipv6
 from swarmlet.model import (
     Network,
     NetworkAttachment,
@@ -80,8 +81,9 @@ def _new(
 ) -> Network:
     subnet, gateway = allocator.subnet(spec, cluster_of(state))
     more = [dataclasses.replace(one, gateway=gateway_of(one, spec)) for one in spec.more]
-    beside = allocator.subnet_ipv6(spec.subnet_ipv6, spec) if spec.has_ipv4 and spec.ipv6 else ""
-    if beside:
+    beside = ""
+    if spec.has_ipv4 and spec.ipv6:
+        beside = check_ipv6(state, spec.subnet_ipv6 or unique_ipv6(leadership.rng), spec)
         _check_room(beside, subnet, *(one.subnet for one in more))
     if beside and spec.is_lan and not spec.gateway_ipv6:
         spec = dataclasses.replace(spec, gateway_ipv6=gateway_of(Subnet(subnet=beside), spec))
@@ -91,7 +93,7 @@ def _new(
         spec=dataclasses.replace(spec, more=tuple(more)),
         subnet=subnet,
         gateway=gateway,
-        vni=allocator.vni(id_, spec.options.get(VXLAN_OPTION, "")),
+        vni=choose_vni(state, id_, spec.options.get(VXLAN_OPTION, "")),
         subnet_ipv6=beside,
         ipvlan_flag=flag_of(spec.driver, spec.options),
         created_at=now,

@@ -55,7 +55,7 @@ from swarmlet.model import (
     TaskState,
 )
 
-#: Where a task finds ports that its service does not name; published ones are below (allocator.py).
+#: Where a task finds ports that its service does not name; published ones are below (ports.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)
 #: Tasks that are placed in one step. The first with some needs may cost a look at every node.
 PLACED_A_STEP = 10

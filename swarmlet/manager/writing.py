@@ -12,8 +12,14 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from swarmlet.manager import levels
-from swarmlet.manager.allocator import Exhausted
-from swarmlet.manager.errors import Conflicting, ControlError, TooLarge, Unavailable, Unclear
+from swarmlet.manager.errors import (
+    Conflicting,
+    ControlError,
+    Exhausted,
+    TooLarge,
+    Unavailable,
+    Unclear,
+)
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import Request, Table
 from swarmlet.state import CHANGE_BYTES_MAX, ClusterState, Draft

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
+from functools import partial
 
 import pytest
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.allocator import PORT_CHOICE, Allocator, Exhausted, refuse_on_ingress
+from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.ports import PORT_CHOICE
+from swarmlet.manager.subnets import choose_vni, refuse_on_ingress
 from swarmlet.model import (
     EndpointMode,
     EndpointSpec,
@@ -106,9 +110,9 @@ def test_networks_do_not_overlap_and_have_a_vni_each() -> None:
 def test_a_network_gets_the_first_free_vni_of_those_that_it_asks_for() -> None:
     world = World(1)
     first = world.add_network("first")
-    allocator, taken = Allocator(world.state, world.rng), first.vni
-    assert allocator.vni(first.id, f"x,0,{1 << 24},{taken},42,43") == 42
-    assert allocator.vni(first.id, str(taken)) == allocator.vni(first.id) == taken + 1
+    vni, taken = partial(choose_vni, world.state), first.vni
+    assert vni(first.id, f"x,0,{1 << 24},{taken},42,43") == 42
+    assert vni(first.id, str(taken)) == vni(first.id) == taken + 1
 
 
 def test_a_network_does_not_get_the_vni_of_one_that_was_removed() -> None:

@@ -7,8 +7,10 @@ import dataclasses
 import pytest
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.allocator import PORT_CHOICE, SPARE_POOLS, Allocator
+from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.hosts import address_faults, faults_by_task, port_faults, usable_host
+from swarmlet.manager.ports import PORT_CHOICE
+from swarmlet.manager.subnets import SPARE_POOLS
 from swarmlet.model import (
     EndpointSpec,
     NodeId,

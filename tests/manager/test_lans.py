@@ -11,7 +11,8 @@ import pytest
 
 from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.allocator import Allocator, Exhausted
+from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.rowviews import network_view
 from swarmlet.model import Network, NetworkId, NetworkSpec
 from swarmlet.model.specs import Subnet

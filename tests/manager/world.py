@@ -14,6 +14,7 @@ from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import changes_of, delete_service, new_id, put_spec
 from swarmlet.manager.decisions import Decision
 from swarmlet.manager.observations import Observations
+from swarmlet.manager.subnets import choose_vni
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
@@ -121,7 +122,8 @@ class World:
         assert self.state.cluster
         subnet, gateway = allocator.subnet(spec, self.state.cluster)
         id_ = NetworkId(new_id(self.rng))
-        row = Network(id=id_, spec=spec, subnet=subnet, gateway=gateway, vni=allocator.vni(id_))
+        vni = choose_vni(self.state, id_)
+        row = Network(id=id_, spec=spec, subnet=subnet, gateway=gateway, vni=vni)
         self.write(row)
         return row
 

@@ -1,0 +1,159 @@
+"""Subnets and VNIs for new networks, clear of other networks and of the nodes' hosts. Pure."""
+
+from __future__ import annotations
+
+import ipaddress
+import itertools
+import random
+import zlib
+from collections.abc import Mapping
+
+from swarmlet.fields.errors import SpecError
+from swarmlet.manager.addresses import parse_subnet
+from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.hosts import Used, used_addresses
+from swarmlet.manager.lans import may_share
+from swarmlet.model import (
+    Cluster,
+    ClusterSpec,
+    NetworkId,
+    NetworkSpec,
+    NodeId,
+)
+from swarmlet.model.specs import Subnet
+from swarmlet.model.subnets import hides, roomy_subnet, usual_gateway
+from swarmlet.numerals import is_number
+from swarmlet.session import HostView
+from swarmlet.state import ClusterState
+
+VNI_MIN, VNI_MAX = 4097, (1 << 24) - 1
+#: The ingress network is larger than others by so many bits, where the pool allows it: each node
+#: has an address there, and each task that publishes a port.
+INGRESS_BITS = 4
+#: Where subnets come from when the hosts use all of the default pool themselves.
+SPARE_POOLS = ("100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16")
+
+
+def refuse_on_ingress(state: ClusterState, address: str) -> None:
+    """Raises SpecError: a host with *address* would lose its own network to the ingress network.
+
+    Every host has an interface there.
+    """
+    ingress = state.ingress
+    if (
+        ingress
+        and address
+        and ipaddress.ip_address(address) in ipaddress.ip_network(ingress.subnet)
+    ):
+        raise SpecError(
+            "address",
+            f"{address} is in {ingress.subnet}, which this swarm uses for published ports: move "
+            "that network (`swarmlet network rm`, then `create --ingress --subnet`), or this host",
+        )
+
+
+def refuse_other_family(state: ClusterState, address: str) -> None:
+    """Raises SpecError: the others reach each other by IPv4 and not by IPv6, or the reverse."""
+    others = {node.facts.address for node in state.nodes.values() if node.facts.address}
+    versions = {ipaddress.ip_address(other).version for other in others}
+    if address and versions and ipaddress.ip_address(address).version not in versions:
+        raise SpecError(
+            "address",
+            f"{address}: the nodes of this swarm reach each other by IPv{min(versions)}. Give an "
+            "address of that with --advertise-addr",
+        )
+
+
+def choose_subnet(
+    state: ClusterState, spec: NetworkSpec, cluster: Cluster, hosts: Mapping[NodeId, HostView]
+) -> tuple[str, str]:
+    """The subnet and the gateway of a new network: none that a host uses itself.
+
+    Raises:
+        SpecError: the subnet that was asked for overlaps another network's, or a host's own.
+        Exhausted: the pools are used up.
+    """
+    if not spec.has_ipv4:
+        chosen = ipaddress.ip_network(check_ipv6(state, spec.subnet, spec))
+        return str(chosen), gateway_of(spec.subnets[0], spec) if spec.subnet else str(chosen[1])
+    taken = [
+        (parse_subnet(one.subnet), network.spec.name)
+        for network in state.networks.values()
+        if not may_share(spec, network.spec)
+        for one in network.subnets
+    ]
+    used = list(used_addresses(state, hosts))
+    used += [
+        Used(parse_subnet(node.facts.address), node, "its own address", is_link=True)
+        for node in state.nodes.values()
+        if node.facts.address
+    ]
+    for position, asked in enumerate(spec.subnets):
+        wanted, path = ipaddress.ip_network(asked.subnet), f"ipam.config[{position}].subnet"
+        for one in () if spec.is_lan else used:
+            if hides(wanted, one.subnet, is_link=one.is_link):
+                raise SpecError(
+                    path,
+                    f"{wanted} is in use outside of the swarm: {one}. Tasks would not reach "
+                    "the hosts there; choose another",
+                )
+        for other, name in taken:
+            if wanted.version == other.version and wanted.overlaps(other):
+                advice = "; networks on one LAN need an --ip-range each" if spec.is_lan else ""
+                raise SpecError(path, f"{wanted} overlaps {other} of network {name}{advice}")
+    if spec.subnet:
+        return spec.subnet, gateway_of(spec.subnets[0], spec)
+    pools = cluster.spec.pools
+    if pools == ClusterSpec().pools:
+        pools += SPARE_POOLS  # a VPN may lead to all of the usual one
+    bits, more = cluster.spec.subnet_bits, INGRESS_BITS if spec.ingress else 0
+    everything = [*(subnet for subnet, _ in taken), *(one.subnet for one in used)]
+    for pool in map(ipaddress.ip_network, pools):
+        subnet = roomy_subnet(pool, bits, more, everything)
+        if subnet is not None:
+            return str(subnet), str(subnet[1])
+    raise Exhausted(
+        f"the address pools ({', '.join(pools)}) have no free subnet; give the network one "
+        "with --subnet that no node's host uses itself"
+    )
+
+
+def unique_ipv6(rng: random.Random) -> str:
+    """Return a subnet that nobody else has (RFC 4193)."""
+    return str(ipaddress.IPv6Network((0xFD << 120 | rng.randrange(1 << 40) << 80, 64)))
+
+
+def check_ipv6(state: ClusterState, asked: str, spec: NetworkSpec) -> str:
+    """Return the subnet that was *asked* for. Raises SpecError: it overlaps another network's."""
+    wanted = ipaddress.IPv6Network(asked)
+    for other in state.networks.values():
+        theirs = "" if may_share(spec, other.spec) else other.subnet_ipv6 or other.subnet
+        if ":" in theirs and wanted.overlaps(ipaddress.IPv6Network(theirs)):
+            raise SpecError(
+                "ipam.config[1].subnet",
+                f"{wanted} overlaps {theirs} of network {other.spec.name}",
+            )
+    return str(wanted)
+
+
+def choose_vni(state: ClusterState, network: NetworkId, asked: str = "") -> int:
+    """The first of the list *asked* for that can be had, else one as random as *network*'s id.
+
+    Not the next free one, which may be of a network that was just removed: a node that no
+    manager reaches still has that, and its frames would arrive in the new one.
+    """
+    taken = {network.vni for network in state.networks.values()}
+    for number in (int(text) for text in asked.split(",") if is_number(text)):
+        if 0 < number <= VNI_MAX and number not in taken:
+            return number
+    first = VNI_MIN + zlib.crc32(network.encode()) % (VNI_MAX + 1 - VNI_MIN)
+    for vni in itertools.chain(range(first, VNI_MAX + 1), range(VNI_MIN, first)):
+        if vni not in taken:
+            return vni
+    raise Exhausted("all VNIs are in use")
+
+
+def gateway_of(one: Subnet, spec: NetworkSpec) -> str:
+    """Return the gateway of a subnet of *spec*. That of a LAN is its router, whatever the range."""
+    ip_range = "" if spec.is_lan else one.ip_range
+    return one.gateway or usual_gateway(parse_subnet(one.subnet), ip_range, spec.reserved.values())
