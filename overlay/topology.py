@@ -7,30 +7,32 @@ nft rules. A topology comes from the cluster's store; this is the door it comes 
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from ipaddress import IPv6Address, IPv6Network
 from itertools import groupby
 from operator import attrgetter
-from typing import NewType, TypeAlias
 
+from overlay.ports import HostPort as HostPort
+from overlay.ports import Listener as Listener
+from overlay.ports import Opening as Opening
+from overlay.ports import Protocol as Protocol
+from overlay.ports import PublishedPort as PublishedPort
+from overlay.ports import Redirect as Redirect
 from overlay.values import ALIAS_LENGTH_MAX as ALIAS_LENGTH_MAX
 from overlay.values import NAME_LENGTH_MAX as NAME_LENGTH_MAX
 from overlay.values import PORT_MAX as PORT_MAX
+from overlay.values import IPAddress as IPAddress
+from overlay.values import IPNetwork as IPNetwork
+from overlay.values import NetworkId as NetworkId
+from overlay.values import SandboxId as SandboxId
 from overlay.values import Settings as Settings
 from overlay.values import check_id, check_interface, check_name, check_port, check_settings
 from overlay.values import check_mac as check_mac
 from overlay.values import disables_ipv6 as disables_ipv6
 from overlay.values import is_interface as is_interface
 from overlay.values import is_name as is_name
-
-IPAddress: TypeAlias = IPv4Address | IPv6Address
-IPNetwork: TypeAlias = IPv4Network | IPv6Network
-
-NetworkId = NewType("NetworkId", str)
-SandboxId = NewType("SandboxId", str)
 
 #: The IANA port of VXLAN. Docker and flannel may use it too: VNIs keep them apart.
 VXLAN_PORT = 4789
@@ -49,14 +51,6 @@ MTU_BYTES_MIN = 576
 #: Linux takes IPv6 off an interface with less (RFC 8200).
 IPV6_MTU_BYTES_MIN = 1280
 VNI_MAX = (1 << 24) - 1
-
-
-class Protocol(enum.Enum):
-    """Transport of a published port, in nft's words."""
-
-    TCP = "tcp"
-    UDP = "udp"
-    SCTP = "sctp"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -279,91 +273,6 @@ class VirtualIp:
     translated: tuple[tuple[Protocol, int, int], ...] = ()
     #: Whose it is, as in Sandbox.
     service: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PublishedPort:
-    """A port that every host answers: the routing mesh.
-
-    *backends* are addresses on the ingress network. *within* restricts the port to host
-    addresses in that range, *interface* to what arrives on that interface.
-    """
-
-    protocol: Protocol
-    port: int
-    target_port: int
-    backends: tuple[IPAddress, ...]
-    within: IPNetwork | None = None
-    interface: str | None = None
-
-    def __post_init__(self) -> None:
-        check_port(self.port)
-        check_port(self.target_port)
-        if self.interface is not None:
-            check_interface(self.interface)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HostPort:
-    """A port of this host alone, for one local sandbox (mode=host)."""
-
-    protocol: Protocol
-    port: int
-    sandbox: SandboxId
-    target_port: int
-    within: IPNetwork | None = None
-    interface: str | None = None
-
-    def __post_init__(self) -> None:
-        check_port(self.port)
-        check_port(self.target_port)
-        if self.interface is not None:
-            check_interface(self.interface)
-
-
-@dataclass(frozen=True, slots=True)
-class Opening:
-    """A client that routes to a sandbox's *address* by this host reaches *ports* there; None: all.
-
-    With *interfaces* of the host, only one that comes in by those. Pings are answered, too.
-    """
-
-    address: IPAddress
-    ports: frozenset[tuple[Protocol, int]] | None
-    interfaces: tuple[str, ...] = ()
-
-    def __post_init__(self) -> None:
-        for interface in self.interfaces:
-            check_interface(interface)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Redirect:
-    """A published port for clients of IPv6: what listens at *to* on this host answers them.
-
-    The port itself is not listened on: a program of the host may come and want it. While it
-    *is_closed* new clients are refused, and those that have a connection keep it. With *onward*,
-    a sandbox's address and port, the kernel takes the clients of other machines there itself.
-    """
-
-    protocol: Protocol
-    port: int
-    to: int
-    within: IPNetwork | None = None
-    is_closed: bool = False
-    onward: tuple[IPv6Address, int] | None = None
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Listener:
-    """A port that a program of the host itself has, at *address* or (None) at all of its addresses.
-
-    Whatever is published there does not take it away. `::` is all addresses of IPv6 alone.
-    """
-
-    protocol: Protocol
-    port: int
-    address: IPAddress | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

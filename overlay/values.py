@@ -6,7 +6,14 @@ Ids become file names and texts become nft rules, so topology.py checks each val
 from __future__ import annotations
 
 import re
-from typing import TypeAlias
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from typing import NewType, TypeAlias
+
+IPAddress: TypeAlias = IPv4Address | IPv6Address
+IPNetwork: TypeAlias = IPv4Network | IPv6Network
+
+NetworkId = NewType("NetworkId", str)
+SandboxId = NewType("SandboxId", str)
 
 #: An interface's own under /proc/sys/net: ("ipv4/conf", "log_martians", "1").
 Settings: TypeAlias = tuple[tuple[str, str, str], ...]

@@ -162,6 +162,7 @@ PURE = {
     "raft/heartbeats.py",
     "raft/replication.py",
     "overlay/topology.py",
+    "overlay/ports.py",
     "overlay/values.py",
     "overlay/naming.py",
     "overlay/tables.py",
