@@ -200,6 +200,7 @@ PURE = {
     "swarmlet/model/status.py",
     "swarmlet/model/subnets.py",
     "swarmlet/model/validation.py",
+    "swarmlet/model/networkchecks.py",
     "swarmlet/state.py",
     "swarmlet/wire.py",
     "swarmlet/agent/assignment.py",

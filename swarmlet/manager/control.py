@@ -70,7 +70,8 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.model.validation import check_cluster, check_network_spec, check_node, check_service
+from swarmlet.model.networkchecks import check_network_spec
+from swarmlet.model.validation import check_cluster, check_node, check_service
 from swarmlet.session import HostView
 from swarmlet.state import CHANGE_BYTES_MAX, SPEC_BYTES_MAX, STEP_BYTES_MAX, ClusterState, Draft
 

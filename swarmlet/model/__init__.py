@@ -7,7 +7,7 @@ Pure, and nothing of ours below it: every other package may speak these words.
     status.py      what is seen of a thing; in memory only
     lans.py        what is said of networks that are a part of a LAN
     schedules.py   when jobs are due
-    validation.py  what a spec must be before it enters the store
+    validation.py  what a spec must be before it enters the store (networks: networkchecks.py)
 
 The records are stored and sent as they are (swarmlet.codec), so they live by two rules: a field is
 added at the end, with a default that means "as before", and is never removed, moved or given

@@ -53,7 +53,8 @@ from swarmlet.model import (
     VirtualAddress,
     revision_id,
 )
-from swarmlet.model.validation import check_network_spec, check_node, check_service
+from swarmlet.model.networkchecks import check_network_spec
+from swarmlet.model.validation import check_node, check_service
 from swarmlet.session import HostView
 from swarmlet.state import Applied, ClusterState, Draft, apply
 from swarmlet.swim.knobs import read_settings
