@@ -396,21 +396,18 @@ class _Builder:
             if network.more_subnets:
                 yield wiring.answers_all(namespace, interface)
             yield from wiring.own_settings(namespace, attachment, mtu_bytes)
-            for part in (*network.more_subnets, network.subnet):
-                if part == network.subnet_of(attachment.address):
-                    length = part.prefixlen
-                    yield InterfaceAddress(namespace, interface, attachment.address, length)
-                else:
-                    yield Route(namespace, MAIN_TABLE, part, IPv4Address(0), interface)
+            for own_address in attachment.addresses.values():
+                home, on_link = network.subnet_of(own_address), type(own_address)(0)
+                yield InterfaceAddress(namespace, interface, own_address, home.prefixlen)
+                for part in network.subnets:
+                    if part.version == home.version and part != home:
+                        yield Route(namespace, MAIN_TABLE, part, on_link, interface)
             if network.multicast and network == self._first_for_multicast(sandbox):
                 # By the way out, which programs would take else, nobody hears them.
                 for group in MULTICAST, BROADCAST:
                     yield Route(namespace, LOCAL_TABLE, group, IPv4Address(0), interface)
                 for group in MULTICAST_6 if attachment.has_ipv6 else ():
                     yield Route(namespace, LOCAL_TABLE, group, IPv6Address(0), interface)
-            if attachment.address_ipv6 and network.subnet_ipv6:
-                length = network.subnet_ipv6.prefixlen
-                yield InterfaceAddress(namespace, interface, attachment.address_ipv6, length)
             if is_ingress:
                 yield from self._return_paths(namespace, interface, network)
                 if self._care and not self._undoes_early_demux:
@@ -482,17 +479,15 @@ class _Builder:
         yield from wiring.own_settings(namespace, attachment, mtu_bytes)
         if sandbox.bytes_out:
             yield Shaper(namespace, interface, sandbox.bytes_out)
-        own = network.subnet_of(attachment.address)
-        pairs = (attachment.address, own), (attachment.address_ipv6, network.subnet_ipv6)
-        for address, subnet in pairs:
-            if address and subnet:
-                yield InterfaceAddress(namespace, interface, address, subnet.prefixlen)
+        for address in attachment.addresses.values():
+            length = network.subnet_of(address).prefixlen
+            yield InterfaceAddress(namespace, interface, address, length)
         for version in (4, 6):
             if attachment == self._way_by_lan(sandbox, version):
                 router = _router(network, version)
                 assert router is not None
-                if version == 4 and not router.is_unspecified:
-                    router = next((other for other in network.more_routers if other in own), router)
+                if not router.is_unspecified:
+                    router = network.other_router(attachment.addresses[version]) or router
                 everything = ip_network((bytes(len(router.packed)), 0))
                 yield Route(namespace, MAIN_TABLE, everything, router, interface)
 

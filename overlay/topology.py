@@ -90,7 +90,7 @@ class Network:
 
     With a *parent* it is what the host's interface of that name is on: its members are there beside
     the host, and go out by its *router* and *router_ipv6*; those in *more_subnets* have only their
-    own on the link, and go out by the one of *more_routers* in it. They have a MAC each with *wire*
+    own on the link, and go out by their one of *more_routers*. They have a MAC each with *wire*
     macvlan, and the host's with ipvlan; *mode* is one of sublinks.MODES, and *flag* one of
     sublinks.FLAGS. Where the parent routes for them (l3 and l3s) everything is on the link. With a
     *vlan* the parent is made for it, on the interface that its name begins with.
@@ -139,8 +139,14 @@ class Network:
         return self.subnet, *self.more_subnets, *ipv6
 
     def subnet_of(self, address: IPAddress) -> IPNetwork:
-        """The one that a member with that first *address* is in."""
-        return next((other for other in self.more_subnets if address in other), self.subnet)
+        """The one that a member with that *address* is in."""
+        first = self.subnet_ipv6 if self.subnet_ipv6 and address.version == 6 else self.subnet
+        return next((other for other in self.more_subnets if address in other), first)
+
+    def other_router(self, address: IPAddress) -> IPAddress | None:
+        """The one of *more_routers* that a member with that *address* goes out by, if any."""
+        pairs = zip(self.more_subnets, self.more_routers, strict=False)
+        return next((router for subnet, router in pairs if address in subnet), None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -179,6 +185,11 @@ class Attachment:
         check_settings(self.settings)
         if self.has_ipv6 and disables_ipv6(self.settings):
             raise ValueError("disable_ipv6 is set for an interface that has an address of IPv6")
+
+    @property
+    def addresses(self) -> Mapping[int, IPAddress]:
+        """Its own on the network, by the version of IP."""
+        return {one.version: one for one in (self.address, self.address_ipv6) if one}
 
     @property
     def has_ipv6(self) -> bool:

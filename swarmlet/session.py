@@ -411,6 +411,7 @@ class LanView:
     config: str = ""
     gateway_ipv6: str = ""
     flag: str = ""  # of an ipvlan
+    more_gateways: tuple[str, ...] = ()  # one for each of the network's *more_subnets*
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -426,7 +427,7 @@ class NetworkView:
     encrypted: bool = False
     subnet_ipv6: str = ""  # "": it has none
     multicast: bool = False
-    more_subnets: tuple[str, ...] = ()  # of IPv4
+    more_subnets: tuple[str, ...] = ()  # of both families
     lan: LanView | None = None  # None: it is an overlay
 
 
@@ -435,6 +436,7 @@ class ServiceNetwork:
     network: NetworkId
     address: str = ""  # the virtual one; "" with dnsrr
     aliases: tuple[str, ...] = ()
+    address_ipv6: str = ""  # "": the one that is paired with *address*, if any
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -468,7 +470,7 @@ class EndpointView:
     ports: tuple[PortConfig, ...] = ()
     names: tuple[str, ...] = ()
     hostname: str = ""  # as the task's spec has it, which may be a template
-    address_ipv6: str = ""  # of a container that has asked for one
+    address_ipv6: str = ""  # "": the one that is paired with *address*, if any
     takes_ipv6: bool = True  # not a task that has turned it off
 
 

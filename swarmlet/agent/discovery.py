@@ -9,7 +9,7 @@ import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import IPv6Address
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 from overlay.drafts import Drafts
 from overlay.topology import (
@@ -39,26 +39,24 @@ def ip(text: str) -> IPAddress:
     return ipaddress.ip_address(text)
 
 
-def ipv6_of(network: NetworkView | None, address: IPAddress) -> IPv6Address | None:
-    """The address of IPv6 beside *address*, if the *network* has any."""
+def ipv6_of(network: NetworkView | None, address: IPAddress, given: str = "") -> IPv6Address | None:
+    """The address of IPv6 beside *address*, if the *network* has any: as *given*, or paired."""
     if network is None or not network.subnet_ipv6:
         return None
+    if given:
+        return cast(IPv6Address, ip(given))
     return ipv6_beside(str(address), network.subnet, network.subnet_ipv6)
 
 
-def _both(network: NetworkView, address: str) -> tuple[IPAddress, ...]:
-    """An endpoint's *address*, and that of IPv6."""
-    own = ip(address)
-    other = ipv6_of(network, own)
+def _both(network: NetworkView, holder: EndpointView | ServiceNetwork) -> tuple[IPAddress, ...]:
+    """The address of *holder*, and that of IPv6."""
+    own = ip(holder.address)
+    other = ipv6_of(network, own, holder.address_ipv6)
     return (own,) if other is None else (own, other)
 
 
 def _addresses_of(endpoint: EndpointView, network: NetworkView) -> tuple[IPAddress, ...]:
-    if not endpoint.takes_ipv6:
-        return (ip(endpoint.address),)
-    if endpoint.address_ipv6:
-        return ip(endpoint.address), ip(endpoint.address_ipv6)
-    return _both(network, endpoint.address)
+    return _both(network, endpoint) if endpoint.takes_ipv6 else (ip(endpoint.address),)
 
 
 def ready_addresses(endpoints: Iterable[EndpointView], networks: Networks) -> _Ready:
@@ -71,10 +69,10 @@ def ready_addresses(endpoints: Iterable[EndpointView], networks: Networks) -> _R
 
 
 def _served(
-    network: NetworkView, address: str, tasks: Collection[IPAddress]
+    network: NetworkView, entry: ServiceNetwork, tasks: Collection[IPAddress]
 ) -> Iterator[IPAddress]:
-    """A service's virtual *address*, and that of IPv6 unless its ready *tasks* have none."""
-    for one in _both(network, address):
+    """A service's virtual address, and that of IPv6 unless its ready *tasks* have none."""
+    for one in _both(network, entry):
         if not tasks or any(task.version == one.version for task in tasks):
             yield one
 
@@ -100,7 +98,7 @@ def virtual_ips(
 def _virtual_ips(
     service: ServiceView, entry: ServiceNetwork, network: NetworkView, tasks: Sequence[IPAddress]
 ) -> Iterator[VirtualIp]:
-    for address in _both(network, entry.address) if entry.address else ():
+    for address in _both(network, entry) if entry.address else ():
         yield VirtualIp(
             network=NetworkId(network.id),
             address=address,
@@ -160,7 +158,7 @@ def _names_of_service(
     network = NetworkId(view.id)
     meaning = tasks = tuple(ready)
     if entry.address:
-        meaning = tuple(_served(view, entry.address, tasks))
+        meaning = tuple(_served(view, entry, tasks))
     for name in (service, *entry.aliases):
         if ORDINAL in name:
             continue  # one for each task

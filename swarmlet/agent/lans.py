@@ -152,6 +152,7 @@ def _wired(
         vlan=vlan if is_made and not fault else 0,
         router=ip_address(view.gateway) if goes_out else None,
         router_ipv6=IPv6Address(lan.gateway_ipv6) if goes_out and lan.gateway_ipv6 else None,
+        more_routers=tuple(map(ip_address, lan.more_gateways)),
     )
     return wired, fault
 

@@ -233,13 +233,17 @@ def _without_taken(
         return local
     owners: dict[tuple[str, IPAddress], set[str]] = {}
     for endpoint in endpoints:
-        owners.setdefault((endpoint.network, ip(endpoint.address)), set()).add(endpoint.task)
+        for address in filter(None, (endpoint.address, endpoint.address_ipv6)):
+            owners.setdefault((endpoint.network, ip(address)), set()).add(endpoint.task)
 
     def without(sandbox: LocalSandbox) -> LocalSandbox:
         kept = tuple(
             a
             for a in sandbox.attachments
-            if sandbox.id in owners.get((a.network, a.address), (sandbox.id,))
+            if all(
+                sandbox.id in owners.get((a.network, own), (sandbox.id,))
+                for own in filter(None, (a.address, a.address_ipv6))
+            )
         )
         return sandbox if kept == sandbox.attachments else replace(sandbox, attachments=kept)
 
@@ -301,7 +305,9 @@ def _sandbox(
             address=ip(endpoint.address),
             mac=endpoint.mac,
             interface=f"eth{position}",
-            address_ipv6=ipv6_of(networks[endpoint.network], ip(endpoint.address))
+            address_ipv6=ipv6_of(
+                networks[endpoint.network], ip(endpoint.address), endpoint.address_ipv6
+            )
             if task.template.takes_ipv6(endpoint.network)
             else None,
             settings=endpoint_settings(options.get(endpoint.network, {})),

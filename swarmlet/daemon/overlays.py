@@ -38,14 +38,15 @@ class SwarmNetworks:
                 403,
             )
         subnet, *others = (c["Subnet"] for c in found["IPAM"]["Config"])
+        beside = next((other for other in others if ":" in other and ":" not in subnet), "")
         return Attachment(
             network=found["Id"],
             name=found["Name"],
             swarm=SwarmNetwork(
                 subnet=subnet,
                 internal=found["Internal"],
-                subnet_ipv6=next((other for other in others if ":" in other), ""),
-                more_subnets=tuple(other for other in others if ":" not in other),
+                subnet_ipv6=beside,
+                more_subnets=tuple(other for other in others if other != beside),
             ),
         )
 
@@ -66,6 +67,8 @@ class SwarmNetworks:
         }
         if asked.asked_ipv6 not in ("", asked.asked_address):
             body["AddressIPv6"] = asked.asked_ipv6
+        elif asked.address_ipv6 and asked.asked_address == asked.address:
+            body["HeldIPv6"] = asked.address_ipv6  # it runs, and the managers have lost its record
         path = f"/swarmlet/endpoints/{container}"
         given = await self._ask(asked.name, "PUT", path, body=body)
         return given["Address"], given["Mac"]

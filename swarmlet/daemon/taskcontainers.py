@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from swarmlet.agent.container import TASK_NAME, limits_of, part_of
+from swarmlet.agent.discovery import ip, ipv6_of
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.standalone.records import (
     DEFAULT_NETWORK,
@@ -15,9 +16,9 @@ from swarmlet.agent.standalone.records import (
     PublishedPort,
 )
 from swarmlet.api.backend import TaskContainer
-from swarmlet.model import HOST_NETWORK, TaskId
+from swarmlet.model import HOST_NETWORK, Endpoint, TaskId
 from swarmlet.model.identifiers import row_id
-from swarmlet.model.subnets import ipv6_beside, length_of
+from swarmlet.model.subnets import length_of
 from swarmlet.session import NetworkView, TaskAssignment
 
 
@@ -98,12 +99,12 @@ def _companions_of(
         )
 
 
-def _ipv6_of(network: NetworkView | None, address: str) -> str:
+def _ipv6_of(network: NetworkView | None, endpoint: Endpoint) -> str:
     """With the length of the prefix, as the address itself."""
     if network is None or not network.subnet_ipv6:
         return ""
-    own = ipv6_beside(address, network.subnet, network.subnet_ipv6)
-    return f"{own}/{network.subnet_ipv6.partition('/')[2]}"
+    own = str(ipv6_of(network, ip(endpoint.address), endpoint.address_ipv6))
+    return f"{own}/{length_of(own, network.subnet_ipv6, *network.more_subnets)}"
 
 
 def _as_it_is_now(
@@ -128,7 +129,7 @@ def _as_it_is_now(
             asked_address=endpoint.address,
             address=f"{endpoint.address}/{length}",
             mac=endpoint.mac,
-            address_ipv6=_ipv6_of(network, endpoint.address),
+            address_ipv6=_ipv6_of(network, endpoint),
         )
         attachments.append(attachment)
     if not attachments:  # the host's bridge is its way out, and all that it has

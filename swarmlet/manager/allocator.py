@@ -7,6 +7,8 @@ one change after the other (leadership.py), so two changes cannot take the same 
 Addresses are given next-fit, so that one which a task left is the last to be used again: other
 hosts may still hold it in their neighbour tables. A MAC is random, not derived from the
 address, so that the same address again is not the same neighbour again (moby#52661).
+
+An address of IPv6 is paired with that of IPv4 and not stored, unless the network has pools for it.
 """
 
 from __future__ import annotations
@@ -15,13 +17,13 @@ import ipaddress
 import itertools
 import random
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeAlias
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.addresses import packed, parse_subnet
+from swarmlet.manager.addresses import packed, parse_address, parse_subnet
 from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.rows import is_away
@@ -42,11 +44,13 @@ from swarmlet.model import (
     Task,
     VirtualAddress,
 )
-from swarmlet.model.subnets import IPNetwork, ipv6_beside
+from swarmlet.model.specs import Subnet
+from swarmlet.model.subnets import IPNetwork, ends_of, ipv6_beside
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
+Holder: TypeAlias = Endpoint | VirtualAddress
 
 INGRESS_NAME = "ingress"
 
@@ -67,7 +71,7 @@ class Allocator:
         self._rng = rng
         self._hosts = hosts or {}
         self._addresses: dict[NetworkId, set[str]] = {}
-        self._cursor: dict[NetworkId, IPAddress] = {}  # given last
+        self._cursor: dict[tuple[NetworkId, int], IPAddress] = {}  # given last, by version of IP
         self._taken_over: set[tuple[NetworkId, str]] = set()
         self._macs: set[str] | None = None
         self._ports = Ports(state)
@@ -87,40 +91,49 @@ class Allocator:
         return tuple(self.endpoint(target) for target in targets)
 
     def endpoint(self, network: NetworkId) -> Endpoint:
-        return Endpoint(network=network, address=self.address(network), mac=self._mac())
+        address, ipv6 = self._addresses_on(network)
+        return Endpoint(network=network, address=address, mac=self._mac(), address_ipv6=ipv6)
 
     def endpoint_as_asked(self, network: Network, asked: Endpoint, ipv6: str = "") -> Endpoint:
         """An endpoint with the address and the MAC of *asked*, or with free ones where it has none.
 
-        *ipv6* is what it is to have in place of the address of IPv6 beside its own.
+        *ipv6* is the address of IPv6 that its user has chosen.
 
         Raises:
             SpecError: an address is taken, or is none of *network*.
         """
-        if ipv6:
-            self._check_ipv6(network, ipv6)
-        address, subnets = asked.address, [parse_subnet(one.subnet) for one in network.subnets]
-        if address:
-            parsed = ipaddress.ip_address(address)
-            if not any(parsed in subnet for subnet in subnets):
-                known = " or ".join(map(str, subnets))
-                raise SpecError("IPv4Address", f"{address} is not in {known}: give one that is")
-            name = network.spec.name
-            if address in self._taken(network):
-                raise SpecError(
-                    "IPv4Address", f"{address} is taken on network {name}: ask for another"
-                )
+        if ipv6 and not network.pools_ipv6:
+            self._check_paired(network, ipv6)
+        if address := asked.address:
+            self._claim(network, network.subnets, address)
             if not ipv6 and address in self._chosen_ipv6.get(network.id, {}):
+                name = network.spec.name
                 reason = f"the address of IPv6 that goes with {address} is taken on network {name}"
                 raise SpecError("IPv4Address", f"{reason}: choose one with --ip6")
-            self._taken(network).add(address)
+        stored = ""
+        if pools := network.pools_ipv6:
+            wish = ipv6 or asked.address_ipv6
+            stored = self._claim(network, pools, wish) if wish else self._next(network, pools)
         return Endpoint(
             network=network.id,
             address=address or self.address(network.id),
             mac=asked.mac or self._mac(),
+            address_ipv6=stored,
         )
 
-    def _check_ipv6(self, network: Network, asked: str) -> None:
+    def _claim(self, network: Network, subnets: Sequence[Subnet], address: str) -> str:
+        path = "IPv6Address" if ":" in address else "IPv4Address"
+        if not any(parse_address(address) in parse_subnet(one.subnet) for one in subnets):
+            known = " or ".join(one.subnet for one in subnets)
+            raise SpecError(path, f"{address} is not in {known}: give one that is")
+        if address in self._taken(network):
+            raise SpecError(
+                path, f"{address} is taken on network {network.spec.name}: ask for another"
+            )
+        self._taken(network).add(address)
+        return address
+
+    def _check_paired(self, network: Network, asked: str) -> None:
         name, subnet = network.spec.name, network.subnet_ipv6
         if not subnet:
             raise SpecError("IPv6Address", f"network {name} has no IPv6: create it with --ipv6")
@@ -149,40 +162,60 @@ class Allocator:
         row = self._state.networks.get(network)
         if row is None:
             raise Exhausted(f"network {network} was removed")
-        taken, shunned = self._taken(row), self._chosen_ipv6.get(network, {})
-        pools = [parse_subnet(one.ip_range or one.subnet) for one in row.subnets]
-        for parsed in _next_fit(pools, self._cursor[network]):
+        return self._next(row, row.subnets)
+
+    def _addresses_on(self, network: NetworkId) -> tuple[str, str]:
+        """An address, and one of IPv6 if the network has pools for that. Raises Exhausted."""
+        address, row = self.address(network), self._state.networks[network]
+        try:
+            return address, self._next(row, row.pools_ipv6) if row.pools_ipv6 else ""
+        except Exhausted:
+            if (network, address) not in self._taken_over:
+                self._taken(row).remove(address)  # else further tasks would blame IPv4
+            raise
+
+    def _next(self, network: Network, subnets: Sequence[Subnet]) -> str:
+        taken, shunned = self._taken(network), self._chosen_ipv6.get(network.id, {})
+        pools = [parse_subnet(one.ip_range or one.subnet) for one in subnets]
+        version = pools[0].version
+        for parsed in _next_fit(pools, self._cursor[network.id, version]):
             address = str(parsed)
             if address not in taken and address not in shunned:
                 taken.add(address)
-                self._cursor[network] = parsed
+                self._cursor[network.id, version] = parsed
                 return address
-        if row.spec.is_lan and (address := self._take_over(network)):
+        if network.spec.is_lan and (address := self._take_over(network.id, version)):
             return address
-        name, flag = row.spec.name, "--ip-range" if row.spec.ip_range else "--subnet"
+        name, flag = network.spec.name, "--ip-range" if subnets[0].ip_range else "--subnet"
         raise Exhausted(
             f"network {name} ({', '.join(map(str, pools))}) has no free address; "
             f"remove tasks from it or make a network with a larger {flag}"
         )
 
-    def _take_over(self, network: NetworkId) -> str:
+    def _take_over(self, network: NetworkId, version: int) -> str:
         """Return an address that only tasks of nodes that are down have; "" if there is none.
 
         A LAN's other machines know a service by its address, so that has to move with it.
         """
-        holders = Counter(e.address for _, e, is_live in self._given.get(network, ()) if is_live)
-        holders -= Counter(
-            endpoint.address
+        live = (endpoint for _, endpoint, is_live in self._given.get(network, ()) if is_live)
+        away = (
+            endpoint
             for task in self._state.tasks.values()
             if task.outcome is None and is_away(self._state, task.node)
             for endpoint in task.endpoints
             if endpoint.network == network
         )
-        for _, endpoint, is_live in self._given.get(network, ()):
-            key = network, endpoint.address
-            if is_live and not holders[endpoint.address] and key not in self._taken_over:
+        holders = Counter(_stored(live))
+        holders.subtract(_stored(away))
+        for address, count in holders.items():
+            key = network, address
+            if (
+                not count
+                and parse_address(address).version == version
+                and key not in self._taken_over
+            ):
                 self._taken_over.add(key)
-                return endpoint.address
+                return address
         return ""
 
     def virtual_addresses(
@@ -204,10 +237,14 @@ class Allocator:
         kept = {v.network: v for v in old.virtual_addresses} if old else {}
         targets = [NetworkId(attachment.target) for attachment in spec.task.overlays]
         return tuple(
-            kept.get(t) or VirtualAddress(network=t, address=self.address(t))
+            kept.get(t) or self._virtual_address(t)
             for t in targets
             if not self._state.networks[t].spec.is_lan  # its other machines would not reach it
         )
+
+    def _virtual_address(self, network: NetworkId) -> VirtualAddress:
+        address, ipv6 = self._addresses_on(network)
+        return VirtualAddress(network=network, address=address, address_ipv6=ipv6)
 
     def ports(self, spec: ServiceSpec, old: Service | None) -> tuple[PortConfig, ...]:
         """Raises SpecError, Exhausted."""
@@ -247,7 +284,7 @@ class Allocator:
     def in_use(self, network: Network) -> set[str]:
         """The addresses that nobody else can have, of IPv4 and of IPv6."""
         taken = self._taken(network)
-        if not network.subnet_ipv6:
+        if not network.is_paired:
             return taken
         rows = self._state.rows(Table.CONTAINER_ENDPOINT).values()
         own = (row for row in rows if row.endpoint.network == network.id)
@@ -264,30 +301,22 @@ class Allocator:
         if taken is not None:
             return taken
         given = self._given.get(network.id, [])
-        taken = {endpoint.address for _, endpoint, live in given if live}
-        for one in network.subnets:
-            taken |= {one.gateway, *map(str, _ends(parse_subnet(one.subnet)))}
-        taken.update(_beside(network, address) for address in network.spec.reserved.values())
+        virtual = [
+            (service.created_at, one, True)
+            for service in self._state.services.values()
+            for one in service.virtual_addresses
+            if one.network == network.id
+        ]
+        holders: list[tuple[float, Holder, bool]] = [*given, *virtual]
+        taken = _set_aside(network).union(_stored([one for _, one, is_live in holders if is_live]))
         if network.spec.is_lan:
             taken.update(node.facts.address for node in self._state.nodes.values())
-        if network.spec.gateway_ipv6:
-            taken.add(_beside(network, network.spec.gateway_ipv6))
-        ages = {
-            virtual.address: service.created_at
-            for service in self._state.services.values()
-            for virtual in service.virtual_addresses
-            if virtual.network == network.id
-        }
-        taken.update(ages)
-        newest_at = max([*ages.values(), *[at for at, _, _ in given]], default=0.0)
-        newest = [packed(endpoint.address) for at, endpoint, _ in given if at == newest_at]
-        newest += [packed(address) for address, at in ages.items() if at == newest_at]
+        newest_at = max([at for at, _, _ in holders], default=0.0)
+        newest = list(map(packed, _stored([one for at, one, _ in holders if at == newest_at])))
+        for subnets in filter(None, (network.subnets, network.pools_ipv6)):
+            last = _last_of(newest, subnets)
+            self._cursor[network.id, last.version] = last
         self._addresses[network.id] = taken
-        self._cursor[network.id] = parse_subnet(network.subnet).network_address
-        for one in network.subnets:
-            first, last = (end.packed for end in _ends(parse_subnet(one.subnet)))
-            if inside := [address for address in newest if first <= address <= last]:
-                self._cursor[network.id] = ipaddress.ip_address(max(inside))
         return taken
 
     def _mac(self) -> str:
@@ -301,10 +330,34 @@ class Allocator:
                 return mac
 
 
+def _stored(holders: Iterable[Holder]) -> list[str]:
+    """Their addresses, without the paired ones."""
+    return [address for one in holders for address in (one.address, one.address_ipv6) if address]
+
+
+def _set_aside(network: Network) -> set[str]:
+    """The addresses that are never given out."""
+    named = *(one.gateway for one in network.all_subnets), *network.spec.reserved.values()
+    found = {_beside(network, address) for address in named if address}
+    for one in (*network.subnets, *network.pools_ipv6):
+        found.update(map(str, ends_of(parse_subnet(one.subnet))))
+    return found
+
+
+def _last_of(addresses: Sequence[bytes], subnets: Sequence[Subnet]) -> IPAddress:
+    """The one of *addresses* that comes last in *subnets*; without any, where those begin."""
+    for one in reversed(subnets):
+        first, last = (end.packed for end in _ends(parse_subnet(one.subnet)))
+        if inside := [at for at in addresses if len(at) == len(first) and first <= at <= last]:
+            return ipaddress.ip_address(max(inside))
+    return parse_subnet(subnets[0].subnet).network_address
+
+
 def _beside(network: Network, reserved: str) -> str:
     """Return what has the place of *reserved* among the addresses that are given out: for one of
-    IPv6 that of IPv4, if there is any."""
-    if ":" not in reserved or not network.subnet_ipv6:
+    IPv6 that of IPv4, if they are paired."""
+    reserved = str(parse_address(reserved))  # addresses are compared as text
+    if ":" not in reserved or not network.is_paired:
         return reserved
     ipv6, first = parse_subnet(network.subnet_ipv6), parse_subnet(network.subnet).network_address
     place = int(ipaddress.ip_address(reserved)) - int(ipv6.network_address)
@@ -318,7 +371,7 @@ def _beside(network: Network, reserved: str) -> str:
 
 
 def _ends(subnet: IPNetwork) -> tuple[IPAddress, IPAddress]:
-    """The subnet's own address, and broadcast: nobody has them."""
+    """Its first and its last address."""
     return subnet.network_address, subnet.broadcast_address
 
 

@@ -458,6 +458,7 @@ class Assignments:
             ports=self._older_ports(task, network),
             hostname=self._hostname(template, network),
             takes_ipv6=template is None or template.takes_ipv6(network),
+            address_ipv6=endpoint.address_ipv6,
         )
 
     def _hostname(self, template: TaskTemplate | None, network: NetworkId) -> str:

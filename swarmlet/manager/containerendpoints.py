@@ -48,7 +48,7 @@ def put(
             known, node=asked.node, names=asked.names, updated_at=asked.updated_at
         )
     else:
-        if asked.address_ipv6:
+        if asked.address_ipv6 and not network.pools_ipv6:  # else no older node is on it
             require_of_nodes(state, CHOSEN_IPV6, "addresses of --ip6")
         if asked.endpoint.mac and asked.endpoint.mac in _macs_beside(state, asked):
             reason = f"{asked.endpoint.mac} is taken on network {network.spec.name}"

@@ -70,7 +70,6 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.model.networkchecks import check_network_spec
 from swarmlet.model.validation import check_cluster, check_node, check_service
 from swarmlet.session import HostView
 from swarmlet.state import CHANGE_BYTES_MAX, SPEC_BYTES_MAX, STEP_BYTES_MAX, ClusterState, Draft
@@ -247,8 +246,6 @@ class Control:
     # Networks.
 
     async def create_network(self, spec: NetworkSpec) -> Network:
-        check_network_spec(spec)
-
         def write(state: ClusterState, draft: Draft) -> Network:
             return networks.create(state, draft, spec, self._allocator(state), self._leadership)
 

@@ -17,6 +17,7 @@ from swarmlet.model.lans import (
     wire_of,
     wire_with,
 )
+from swarmlet.model.specs import Subnet
 from swarmlet.model.validation import INTERFACE
 
 
@@ -25,8 +26,6 @@ def check_lan(spec: NetworkSpec) -> None:
     if not spec.subnet:
         reason = "is missing: give the LAN's, as in --subnet 192.168.1.0/24"
         raise SpecError("ipam.config[0].subnet", reason)
-    if spec.more:
-        raise SpecError("ipam.config[1].subnet", "a network on a LAN has one subnet of IPv4")
     if not INTERFACE.match(parent := spec.options.get(PARENT_OPTION, "")):
         wrong = f"{parent[:40]!r} is not the name of an interface" if parent else "is missing"
         reason = f"{wrong}: name that of the nodes on the LAN, as in -o parent=eth0"
@@ -57,7 +56,8 @@ def check_wire(spec: NetworkSpec, others: Iterable[Network]) -> None:
             raise SpecError(f"options.{PARENT_OPTION}", reason)
 
 
-def may_share(one: NetworkSpec, other: NetworkSpec) -> bool:
-    """Whether two networks are parts of one LAN that have no address in common."""
-    ranges = [ipaddress.ip_network(s.ip_range) for s in (one, other) if s.is_lan and s.ip_range]
-    return len(ranges) == 2 and one.subnet == other.subnet and not ranges[0].overlaps(ranges[1])
+def are_apart(one: Subnet, other: Subnet) -> bool:
+    """Whether they are parts of one subnet that have no address in common."""
+    ranges = [ipaddress.ip_network(s.ip_range) for s in (one, other) if s.ip_range]
+    is_same = ipaddress.ip_network(one.subnet) == ipaddress.ip_network(other.subnet)
+    return len(ranges) == 2 and is_same and not ranges[0].overlaps(ranges[1])

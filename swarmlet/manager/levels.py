@@ -69,6 +69,9 @@ IPVLAN_FLAGS = 23
 CLIMBING_TARGETS = 23
 #: Since when a constraint may have brackets and the like: an older leader could not read it.
 CONSTRAINT_SIGNS = 23
+#: Since when addresses of IPv6 need not be paired with those of IPv4, and any network may have more
+#: subnets: an older leader would give out other addresses, and an older node would use others.
+FREE_POOLS = 24
 
 
 def next_step(view: View) -> Step:
@@ -149,6 +152,12 @@ def has_climbing_targets(template: TaskTemplate) -> bool:
     return any(file.climbs for one in template.containers for file in (*one.secrets, *one.configs))
 
 
+def has_free_pools(network: Network) -> bool:
+    """Whether its subnets have a shape that came with FREE_POOLS."""
+    spec = network.spec
+    return bool(network.pools_ipv6 or (spec.more and (spec.is_lan or not spec.has_ipv4)))
+
+
 def asked_by_template(template: TaskTemplate) -> Asked:
     """Return what a node's release has to know to run a task of *template*."""
     asked = []
@@ -170,6 +179,8 @@ def asked_by_network(network: Network) -> Asked:
         asked.append((LANS, "older release, which has no networks of the swarm on a LAN"))
     if network.ipvlan_flag:
         asked.append((IPVLAN_FLAGS, "older release, which ignores ipvlan_flag"))
+    if has_free_pools(network):
+        asked.append((FREE_POOLS, "older release, which does not know such subnets and IP ranges"))
     return tuple(asked)
 
 

@@ -18,7 +18,12 @@ from swarmlet.manager.errors import Ambiguous, Conflicting
 from swarmlet.manager.lans import check_lan, check_wire
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rows import cluster_of, find_row, is_away, refuse_taken_name
-from swarmlet.manager.subnets import check_ipv6, choose_vni, gateway_of, unique_ipv6
+from swarmlet.manager.subnets import (
+    choose_vni,
+    gateway_of,
+    refuse_shared_ipv6,
+    unique_ipv6,
+)
 from swarmlet.model import (
     Network,
     NetworkAttachment,
@@ -30,9 +35,10 @@ from swarmlet.model import (
     Table,
 )
 from swarmlet.model.lans import flag_of
+from swarmlet.model.networkchecks import check_network_spec
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import longest_beside
-from swarmlet.model.validation import VXLAN_OPTION, check_address
+from swarmlet.model.validation import VXLAN_OPTION
 from swarmlet.state import ClusterState, Draft
 
 
@@ -44,6 +50,7 @@ def create(
     leadership: Leadership,
 ) -> Network:
     """Raises Conflicting, SpecError."""
+    check_network_spec(spec)
     refuse_taken_name(state, Table.NETWORK, spec.name)
     if spec.ingress and state.ingress is not None:
         # One that is only listed gives way: scripts for our first release remove none before.
@@ -57,7 +64,6 @@ def create(
     if spec.more:
         levels.require(state, levels.SUBNETS, "several subnets of one network")
     if spec.gateway_ipv6:
-        _check_gateway_ipv6(spec)
         levels.require(state, levels.LANS, "gateways of IPv6")
     if spec.is_lan:
         check_lan(spec)
@@ -80,28 +86,46 @@ def _new(
     leadership: Leadership,
 ) -> Network:
     subnet, gateway = allocator.subnet(spec, cluster_of(state))
-    more = [dataclasses.replace(one, gateway=gateway_of(one, spec)) for one in spec.more]
-    beside = ""
-    if spec.has_ipv4 and spec.ipv6:
-        beside = check_ipv6(state, spec.subnet_ipv6 or unique_ipv6(leadership.rng), spec)
-        _check_room(beside, subnet, *(one.subnet for one in more))
-    if beside and spec.is_lan and not spec.gateway_ipv6:
-        spec = dataclasses.replace(spec, gateway_ipv6=gateway_of(Subnet(subnet=beside), spec))
     now, id_ = leadership.now(), NetworkId(new_id(leadership.rng))
     network = Network(
         id=id_,
-        spec=dataclasses.replace(spec, more=tuple(more)),
+        spec=dataclasses.replace(spec, more=_with_gateways(spec.more, spec)),
         subnet=subnet,
         gateway=gateway,
         vni=choose_vni(state, id_, spec.options.get(VXLAN_OPTION, "")),
-        subnet_ipv6=beside,
         ipvlan_flag=flag_of(spec.driver, spec.options),
         created_at=now,
         updated_at=now,
     )
+    if spec.has_ipv4 and spec.ipv6:
+        network = _with_ipv6(network, spec.subnet_ipv6 or unique_ipv6(leadership.rng))
+    refuse_shared_ipv6(state, network)
+    if levels.has_free_pools(network):
+        levels.require(state, levels.FREE_POOLS, "such subnets and IP ranges")
     draft.put(network)
     allocator.network(network)
     return network
+
+
+def _with_gateways(subnets: tuple[Subnet, ...], spec: NetworkSpec) -> tuple[Subnet, ...]:
+    return tuple(dataclasses.replace(one, gateway=gateway_of(one, spec)) for one in subnets)
+
+
+def _with_ipv6(network: Network, first: str) -> Network:
+    """Give it IPv6 beside IPv4, paired where that will do: older nodes can be on it then."""
+    spec, subnet = network.spec, ipaddress.ip_network(first)
+    pools = _with_gateways(dataclasses.replace(spec, subnet_ipv6=str(subnet)).subnets_ipv6, spec)
+    if spec.is_lan:
+        spec = dataclasses.replace(spec, gateway_ipv6=pools[0].gateway)
+    longest = longest_beside(*(one.subnet for one in network.subnets))
+    if subnet.prefixlen <= longest and not (spec.ip_range_ipv6 or spec.more_ipv6):
+        pools = ()
+    elif spec.ingress:  # every node is on it, whatever its release
+        reason = (
+            f"the ingress network has one subnet of IPv6, /{longest} or larger, without a range"
+        )
+        raise SpecError("ipam.config[1].subnet", reason)
+    return dataclasses.replace(network, spec=spec, subnet_ipv6=str(subnet), pools_ipv6=pools)
 
 
 def see_to_ingress(
@@ -222,20 +246,3 @@ def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
         attachments.append(dataclasses.replace(attachment, target=id_))
     task = dataclasses.replace(spec.task, networks=tuple(attachments))
     return dataclasses.replace(spec, task=task)
-
-
-def _check_room(subnet_ipv6: str, *subnets: str) -> None:
-    if ipaddress.ip_network(subnet_ipv6).prefixlen > (longest := longest_beside(*subnets)):
-        raise SpecError(
-            "ipam.config[1].subnet",
-            f"{subnet_ipv6} is too small to pair with {' and '.join(subnets)}: "
-            f"use /{longest} or a shorter prefix",
-        )
-
-
-def _check_gateway_ipv6(spec: NetworkSpec) -> None:
-    path, subnet = "ipam.config[1].gateway", spec.subnet_ipv6
-    gateway = check_address(spec.gateway_ipv6, path)
-    is_in = bool(subnet) and gateway in ipaddress.ip_network(subnet)
-    if "%" in spec.gateway_ipv6 or not (is_in or gateway.is_link_local):
-        raise SpecError(path, f"{gateway} is not in the subnet of IPv6, nor link-local")

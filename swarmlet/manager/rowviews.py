@@ -79,7 +79,7 @@ def network_view(network: Network) -> NetworkView:
         encrypted=network.spec.encrypted,
         subnet_ipv6=network.subnet_ipv6,
         multicast=network.spec.multicast,
-        more_subnets=tuple(one.subnet for one in network.spec.more),
+        more_subnets=tuple(one.subnet for one in network.more),
         lan=_lan_view(network) if network.spec.is_lan else None,
     )
 
@@ -93,6 +93,7 @@ def _lan_view(network: Network) -> LanView:
         config=spec.config_from,
         gateway_ipv6=spec.gateway_ipv6,
         flag=network.ipvlan_flag,
+        more_gateways=tuple(one.gateway for one in network.more),
     )
 
 
@@ -107,17 +108,19 @@ def container_endpoint_view(row: ContainerEndpoint) -> EndpointView:
         mac=row.endpoint.mac,
         ready=True,
         names=row.names,
-        address_ipv6=row.address_ipv6,
+        address_ipv6=row.endpoint.address_ipv6 or row.address_ipv6,
     )
 
 
 def service_view(service: Service, listens: int = 0) -> ServiceView:
     virtual = {v.network: v.address for v in service.virtual_addresses}
+    virtual_ipv6 = {v.network: v.address_ipv6 for v in service.virtual_addresses}
     networks = tuple(
         ServiceNetwork(
             network=NetworkId(attachment.target),
             address=virtual.get(NetworkId(attachment.target), ""),
             aliases=attachment.aliases,
+            address_ipv6=virtual_ipv6.get(NetworkId(attachment.target), ""),
         )
         for attachment in service.spec.task.overlays
     )

@@ -6,16 +6,17 @@ import ipaddress
 import itertools
 import random
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import parse_subnet
 from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.hosts import Used, used_addresses
-from swarmlet.manager.lans import may_share
+from swarmlet.manager.lans import are_apart
 from swarmlet.model import (
     Cluster,
     ClusterSpec,
+    Network,
     NetworkId,
     NetworkSpec,
     NodeId,
@@ -74,14 +75,7 @@ def choose_subnet(
         Exhausted: the pools are used up.
     """
     if not spec.has_ipv4:
-        chosen = ipaddress.ip_network(check_ipv6(state, spec.subnet, spec))
-        return str(chosen), gateway_of(spec.subnets[0], spec) if spec.subnet else str(chosen[1])
-    taken = [
-        (parse_subnet(one.subnet), network.spec.name)
-        for network in state.networks.values()
-        if not may_share(spec, network.spec)
-        for one in network.subnets
-    ]
+        return str(ipaddress.ip_network(spec.subnet)), gateway_of(spec.subnets[0], spec)
     used = list(used_addresses(state, hosts))
     used += [
         Used(parse_subnet(node.facts.address), node, "its own address", is_link=True)
@@ -97,17 +91,15 @@ def choose_subnet(
                     f"{wanted} is in use outside of the swarm: {one}. Tasks would not reach "
                     "the hosts there; choose another",
                 )
-        for other, name in taken:
-            if wanted.version == other.version and wanted.overlaps(other):
-                advice = "; networks on one LAN need an --ip-range each" if spec.is_lan else ""
-                raise SpecError(path, f"{wanted} overlaps {other} of network {name}{advice}")
+        _refuse_shared(spec, asked, state.networks.values(), path)
     if spec.subnet:
         return spec.subnet, gateway_of(spec.subnets[0], spec)
     pools = cluster.spec.pools
     if pools == ClusterSpec().pools:
         pools += SPARE_POOLS  # a VPN may lead to all of the usual one
     bits, more = cluster.spec.subnet_bits, INGRESS_BITS if spec.ingress else 0
-    everything = [*(subnet for subnet, _ in taken), *(one.subnet for one in used)]
+    taken = (one.subnet for network in state.networks.values() for one in network.subnets)
+    everything = [*map(parse_subnet, taken), *(one.subnet for one in used)]
     for pool in map(ipaddress.ip_network, pools):
         subnet = roomy_subnet(pool, bits, more, everything)
         if subnet is not None:
@@ -123,17 +115,31 @@ def unique_ipv6(rng: random.Random) -> str:
     return str(ipaddress.IPv6Network((0xFD << 120 | rng.randrange(1 << 40) << 80, 64)))
 
 
-def check_ipv6(state: ClusterState, asked: str, spec: NetworkSpec) -> str:
-    """Return the subnet that was *asked* for. Raises SpecError: it overlaps another network's."""
-    wanted = ipaddress.IPv6Network(asked)
-    for other in state.networks.values():
-        theirs = "" if may_share(spec, other.spec) else other.subnet_ipv6 or other.subnet
-        if ":" in theirs and wanted.overlaps(ipaddress.IPv6Network(theirs)):
-            raise SpecError(
-                "ipam.config[1].subnet",
-                f"{wanted} overlaps {theirs} of network {other.spec.name}",
-            )
-    return str(wanted)
+def refuse_shared_ipv6(state: ClusterState, network: Network) -> None:
+    """Raises SpecError: the new *network* could give out an address of IPv6 of another one."""
+    others = [other for other in state.networks.values() if not _pair_alike(network, other)]
+    for position, one in enumerate(network.all_subnets):
+        if ":" in one.subnet:
+            _refuse_shared(network.spec, one, others, f"ipam.config[{position}].subnet")
+
+
+def _pair_alike(one: Network, other: Network) -> bool:
+    """Whether two networks on one LAN are apart in IPv6 because they are in IPv4."""
+    subnets = [[subnet.subnet for subnet in network.subnets] for network in (one, other)]
+    return one.is_paired and other.is_paired and subnets[0] == subnets[1]
+
+
+def _refuse_shared(spec: NetworkSpec, asked: Subnet, others: Iterable[Network], path: str) -> None:
+    wanted = parse_subnet(asked.subnet)
+    advice = "; networks on one LAN need an --ip-range each" if spec.is_lan else ""
+    for other in others:
+        may_share = spec.is_lan and other.spec.is_lan
+        for theirs in other.all_subnets:
+            is_alike = (":" in theirs.subnet) == (wanted.version == 6)
+            overlaps = is_alike and wanted.overlaps(parse_subnet(theirs.subnet))
+            if overlaps and not (may_share and are_apart(asked, theirs)):
+                reason = f"{wanted} overlaps {theirs.subnet} of network {other.spec.name}"
+                raise SpecError(path, reason + advice)
 
 
 def choose_vni(state: ClusterState, network: NetworkId, asked: str = "") -> int:

@@ -6,6 +6,7 @@ import ipaddress
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.specs import NetworkSpec, Subnet
+from swarmlet.model.subnets import IPNetwork
 from swarmlet.model.validation import (
     MTU_OPTION,
     SWARM_DRIVERS,
@@ -16,7 +17,7 @@ from swarmlet.model.validation import (
     read_mtu,
 )
 
-#: Of one network. Each is compared with every other one.
+#: Of one family in one network. Each is compared with every other one.
 SUBNETS_MAX = 64
 #: The smallest subnet has eight addresses.
 HOST_BITS_MIN = 3
@@ -29,50 +30,71 @@ def check_network_spec(spec: NetworkSpec) -> None:
         raise SpecError("driver", f"{spec.driver!r} is not supported; use overlay")
     if MTU_OPTION in spec.options:
         read_mtu(spec.options[MTU_OPTION], f"options.{MTU_OPTION}")
-    if len(spec.subnets) > SUBNETS_MAX:
+    if max(len(spec.subnets), len(spec.subnets_ipv6)) > SUBNETS_MAX:
         raise SpecError("ipam.config", f"more than {SUBNETS_MAX} subnets; give larger ones")
-    for position, one in enumerate(spec.subnets):
-        _check_subnet(spec, position, one)
-    for name, address in spec.reserved.items() if spec.subnet else ():
+    _check_subnets_are_named(spec)
+    subnets: list[IPNetwork] = []
+    for position, one in enumerate((*spec.subnets, *spec.subnets_ipv6)):
+        path, is_beside = f"ipam.config[{position}]", position >= len(spec.subnets)
+        subnet = _check_subnet(spec, one.subnet, f"{path}.subnet", is_beside=is_beside)
+        for other in filter(subnet.overlaps, subnets):
+            raise SpecError(f"{path}.subnet", f"{subnet} overlaps {other}")
+        _check_parts(one, subnet, path)
+        subnets.append(subnet)
+    for name, address in spec.reserved.items():
         path = f"ipam.config[0].auxiliary_addresses.{name}"
         parsed = _check_plain(address, path)
-        own = [one.subnet for one in spec.subnets]
-        if ":" in address and spec.subnet_ipv6:
-            own = [spec.subnet_ipv6]
-        if not any(parsed in check_network(subnet, path) for subnet in own):
-            raise SpecError(path, f"{address} is not in {' or '.join(own)}")
-    if not spec.subnet and (spec.gateway or spec.ip_range or spec.reserved or spec.more):
-        what = "a gateway" if spec.gateway else "an IP range" if spec.ip_range else "an address"
-        raise SpecError("ipam.config[0].subnet", f"{what} needs a subnet: give it with --subnet")
+        alike = [subnet for subnet in subnets if subnet.version == parsed.version]
+        if not alike:
+            raise _needs_subnet("an address")
+        if not any(parsed in subnet for subnet in alike):
+            raise SpecError(path, f"{address} is not in {' or '.join(map(str, alike))}")
     if spec.ingress and spec.more:
         raise SpecError(
             "ipam.config[1].subnet", "the ingress network has one subnet: give a larger"
         )
     if spec.ingress and not spec.has_ipv4:
         raise SpecError("ingress", "the ingress network has IPv4: leave out --ipv4=false")
+
+
+def _check_subnets_are_named(spec: NetworkSpec) -> None:
+    if not spec.subnet and (spec.gateway or spec.ip_range or spec.more):
+        raise _needs_subnet(
+            "a gateway" if spec.gateway else "an IP range" if spec.ip_range else "each entry"
+        )
     if spec.subnet_ipv6:
-        path = "ipam.config[1].subnet"
-        if not spec.ipv6:
-            raise SpecError(path, f"{spec.subnet_ipv6} is of IPv6, which needs --ipv6")
-        if check_network(spec.subnet_ipv6, path).version != 6:
-            raise SpecError(path, f"{spec.subnet_ipv6} is not an IPv6 subnet such as fd00:20::/64")
+        return
+    if spec.ip_range_ipv6 or spec.more_ipv6:
+        raise _needs_subnet("an IP range" if spec.ip_range_ipv6 else "each entry")
+    if (
+        spec.gateway_ipv6
+        and not _check_plain(spec.gateway_ipv6, "ipam.config[1].gateway").is_link_local
+    ):
+        raise _needs_subnet("a gateway")
 
 
-def _check_subnet(spec: NetworkSpec, position: int, one: Subnet) -> None:
-    path = f"ipam.config[{position}]"
-    subnet = check_network(one.subnet, f"{path}.subnet")
+def _needs_subnet(what: str) -> SpecError:
+    return SpecError("ipam.config[0].subnet", f"{what} needs a subnet: give it with --subnet")
+
+
+def _check_subnet(spec: NetworkSpec, text: str, path: str, *, is_beside: bool) -> IPNetwork:
+    subnet = check_network(text, path)
     if subnet.version == 6 and not spec.ipv6:
-        raise SpecError(f"{path}.subnet", f"{subnet} is of IPv6, which needs --ipv6")
-    longest = subnet.max_prefixlen - HOST_BITS_MIN
-    if not 8 <= subnet.prefixlen <= longest:
-        raise SpecError(f"{path}.subnet", f"/{subnet.prefixlen} is not /8 to /{longest}")
-    for other in spec.subnets[:position]:
-        if subnet.version == 6 or not spec.has_ipv4:
-            raise SpecError(f"{path}.subnet", "a network has one subnet of IPv6; give one")
-        if subnet.overlaps(ipaddress.IPv4Network(other.subnet)):
-            raise SpecError(f"{path}.subnet", f"{subnet} overlaps {other.subnet}")
-    if one.gateway and _check_plain(one.gateway, f"{path}.gateway") not in subnet:
-        raise SpecError(f"{path}.gateway", f"{one.gateway} is not in {subnet}")
+        raise SpecError(path, f"{subnet} is of IPv6, which needs --ipv6")
+    if subnet.version != (version := 4 if spec.has_ipv4 and not is_beside else 6):
+        raise SpecError(path, f"{subnet} is not a subnet of IPv{version}")
+    shortest, longest = 1 if is_beside else 8, subnet.max_prefixlen - HOST_BITS_MIN
+    if not shortest <= subnet.prefixlen <= longest:
+        raise SpecError(path, f"/{subnet.prefixlen} is not /{shortest} to /{longest}")
+    return subnet
+
+
+def _check_parts(one: Subnet, subnet: IPNetwork, path: str) -> None:
+    if one.gateway:
+        gateway = _check_plain(one.gateway, f"{path}.gateway")
+        is_on_link = gateway.version == subnet.version == 6 and gateway.is_link_local
+        if gateway not in subnet and not is_on_link:
+            raise SpecError(f"{path}.gateway", f"{one.gateway} is not in {subnet}")
     if one.ip_range:
         part = check_network(one.ip_range, f"{path}.ip_range")
         if part.version != subnet.version or not part.subnet_of(subnet):  # type: ignore[arg-type]

@@ -180,6 +180,7 @@ class Endpoint:
     network: NetworkId
     address: str = ""
     mac: str = ""
+    address_ipv6: str = ""  # where the network has *pools_ipv6*
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -210,6 +211,7 @@ class Node:
 class VirtualAddress:
     network: NetworkId
     address: str
+    address_ipv6: str = ""  # where the network has *pools_ipv6*
 
 
 class UpdatePhase(enum.StrEnum):
@@ -229,6 +231,8 @@ class UpdateStatus:
     started_at: float = 0.0
     completed_at: float = 0.0
     message: str = ""
+    #: Whether it has paused because its version takes hosts down. None: an older leader wrote it.
+    halted: bool | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -360,12 +364,31 @@ class Network:
     #: The flag that holds. Older releases stored the option and ignored it: their networks may
     #: share a parent with others that have another flag, so they go on without one.
     ipvlan_flag: str = ""
+    #: What addresses of IPv6 are given of beside IPv4, *subnet_ipv6* first. Without any they are
+    #: paired: each has the place of its address of IPv4, which older releases understand, too.
+    pools_ipv6: tuple[Subnet, ...] = ()
 
     @property
     def subnets(self) -> tuple[Subnet, ...]:
-        """What addresses are given of, in this order: subnets of IPv4, or the one of IPv6 alone."""
+        """What addresses are given of, in this order: subnets of IPv4, or of IPv6 alone."""
         first = Subnet(subnet=self.subnet, gateway=self.gateway, ip_range=self.spec.ip_range)
         return first, *self.spec.more
+
+    @property
+    def is_paired(self) -> bool:
+        return bool(self.subnet_ipv6) and not self.pools_ipv6
+
+    @property
+    def all_subnets(self) -> tuple[Subnet, ...]:
+        """Those of both families."""
+        if self.is_paired:
+            return *self.subnets, Subnet(subnet=self.subnet_ipv6, gateway=self.spec.gateway_ipv6)
+        return *self.subnets, *self.pools_ipv6
+
+    @property
+    def more(self) -> tuple[Subnet, ...]:
+        """All but the first of each family."""
+        return *self.spec.more, *self.pools_ipv6[1:]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -460,7 +483,7 @@ class ContainerEndpoint:
     node: NodeId = NodeId("")
     endpoint: Endpoint = Endpoint(network=NetworkId(""))
     names: tuple[str, ...] = ()  # on that network; the container's own is the first
-    address_ipv6: str = ""  # if it has asked for one; else it has the one beside its address
+    address_ipv6: str = ""  # if it has asked for one
 
 
 def endpoint_id(container: str, network: str) -> str:

@@ -521,10 +521,12 @@ class NetworkSpec:
     subnet_ipv6: str = ""  # beside IPv4; "": some of its own
     ip_range: str = ""  # the part of *subnet* that addresses are given of; "": all of it
     reserved: Mapping[str, str] = field(default_factory=dict)  # other things on it -> address
-    more: tuple[Subnet, ...] = ()  # of IPv4, for when the first one is full
+    more: tuple[Subnet, ...] = ()  # of the same family, for when the first one is full
     gateway_ipv6: str = ""  # "": on a LAN the first address of *subnet_ipv6*
     config_from: str = ""  # of a LAN: the configuration network in which a node names its parent
     ipam_options: Mapping[str, str] = field(default_factory=dict)  # shown, and without effect
+    ip_range_ipv6: str = ""  # of *subnet_ipv6*
+    more_ipv6: tuple[Subnet, ...] = ()  # for when that is full
 
     @property
     def is_lan(self) -> bool:
@@ -538,9 +540,17 @@ class NetworkSpec:
 
     @property
     def subnets(self) -> tuple[Subnet, ...]:
-        """Those that were asked for, but the one of IPv6 beside IPv4."""
+        """Those that were asked for, but those of IPv6 beside IPv4."""
         first = Subnet(subnet=self.subnet, gateway=self.gateway, ip_range=self.ip_range)
         return (*((first,) if self.subnet else ()), *self.more)
+
+    @property
+    def subnets_ipv6(self) -> tuple[Subnet, ...]:
+        """Those that were asked for beside IPv4."""
+        first = Subnet(
+            subnet=self.subnet_ipv6, gateway=self.gateway_ipv6, ip_range=self.ip_range_ipv6
+        )
+        return (*((first,) if self.subnet_ipv6 else ()), *self.more_ipv6)
 
     @property
     def encrypted(self) -> bool:

@@ -30,7 +30,6 @@ IPV6 = {"ipv6": True, "subnet_ipv6": "fd00:1::/64"}
     ("changes", "words"),
     [
         ({"subnet": ""}, "is missing: give the LAN's"),
-        ({"more": (Subnet(subnet="192.168.2.0/24"),)}, "has one subnet of IPv4"),
         ({"options": {}}, "options.parent: is missing"),
         ({"options": {"parent": "a b"}}, "'a b' is not the name of an interface"),
         ({"options": {**PARENT, "macvlan_mode": "l3"}}, "'l3' is not bridge or"),
@@ -40,8 +39,8 @@ IPV6 = {"ipv6": True, "subnet_ipv6": "fd00:1::/64"}
         ),
         ({"options": {**PARENT, "encrypted": ""}}, "only an overlay can be"),
         ({"ingress": True}, "the ingress network is an overlay"),
-        ({**IPV6, "gateway_ipv6": "fd00:2::1"}, "fd00:2::1 is not in the subnet of IPv6"),
-        ({**IPV6, "gateway_ipv6": "fe80::1%eth0"}, "is not in the subnet of IPv6"),
+        ({**IPV6, "gateway_ipv6": "fd00:2::1"}, "fd00:2::1 is not in fd00:1::/64"),
+        ({**IPV6, "gateway_ipv6": "fe80::1%eth0"}, "names an interface"),
     ],
 )
 def test_what_a_lan_cannot_be_is_refused(changes: dict[str, Any], words: str) -> None:
@@ -89,7 +88,7 @@ def test_an_overlay_keeps_its_gateway_of_ipv6_free_as_a_lan_does() -> None:
         return create_network(read_network_spec(asked), world)
 
     world = world_of(SCHEMA, level=SCHEMA)
-    with pytest.raises(SpecError, match="is not in the subnet of IPv6"):
+    with pytest.raises(SpecError, match="is not in fd00:1::/64"):
         overlay("fd00:2::2")
     made = overlay("fd00:1::2")
     assert write_network(made)["IPAM"]["Config"][1]["Gateway"] == "fd00:1::2"
@@ -108,12 +107,13 @@ def test_a_reserved_ipv6_address_stays_free_in_a_subnet_of_any_size(length: int)
     ("subnet", "more", "longest"),
     [("", (), 120), ("10.5.0.0/16", (), 112), ("10.5.3.0/24", ("10.5.0.0/24",), 118)],
 )
-def test_the_ipv6_subnet_must_span_those_of_ipv4(subnet, more, longest) -> None:
+def test_an_ipv6_subnet_is_paired_if_it_spans_those_of_ipv4(subnet, more, longest) -> None:
     world, others = world_of(SCHEMA, level=SCHEMA), tuple(Subnet(subnet=one) for one in more)
     spec = NetworkSpec(name="shop", subnet=subnet, more=others, ipv6=True)
-    with pytest.raises(SpecError, match=f"too small .* use /{longest} "):
-        create_network(replace(spec, subnet_ipv6=f"fd00::/{longest + 1}"), world)
+    small = replace(spec, subnet_ipv6=f"fd00::/{longest + 1}")
+    assert not create_network(small, world_of(SCHEMA, level=SCHEMA)).is_paired
     made = create_network(replace(spec, subnet_ipv6=f"fd00::/{longest}"), world)
+    assert made.is_paired
     ends = [str(ip_network(one.subnet)[at]) for one in made.subnets for at in (0, -1)]
     assert len({ipv6_beside(end, made.subnet, made.subnet_ipv6) for end in ends}) == len(ends)
 

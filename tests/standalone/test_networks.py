@@ -416,7 +416,8 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
     async with box("docker") as b:
         first = ("--subnet", "192.0.2.0/24", "--ip-range", "192.0.2.9/32")
         second = ("--subnet", "198.51.100.0/25", "--gateway", "198.51.100.126")
-        more = ("--aux-address", "printer=198.51.100.1", "-o", "parent=eth0")
+        six = ("--subnet", "fd00:5::/64", "--ip-range", "fd00:5::9/128", "--subnet", "fd00:6::/80")
+        more = (*six, "--aux-address", "printer=198.51.100.1", "-o", "parent=eth0")
         # By our own command: Docker's client sends several subnets in a random order.
         await b.swarmlet("network", "create", "-d", "macvlan", *first, *second, *more, "lan")
         await b.docker("network", "create", "--ipam-opt", "a=b", "with-options")
@@ -427,7 +428,10 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
         shown = "{{with .NetworkSettings.Networks.lan}}{{.IPAddress}}/{{.IPPrefixLen}}{{end}}"
         assert await b.out("inspect", "-f", shown, "two") == "198.51.100.2/25"
         third = ("run", "--rm", "--network", "lan", "--ip", "198.51.100.7", "busybox")
-        await b.docker(*third, "ping", "-c", "1", "two")
+        await b.docker(*third, "sh", "-c", "ping -4 -c 1 two && ping -6 -c 1 two")
+        assert "default via fd00:6::1 " in await b.out("exec", "two", "ip", "-6", "route")
+        two = (await b.inspect("two"))["NetworkSettings"]["Networks"]["lan"]
+        assert (two["GlobalIPv6Address"], two["GlobalIPv6PrefixLen"]) == ("fd00:6::2", 80)
         said = await b.refused("network", "create", "--subnet", "198.51.100.0/24", "other")
         assert "Pool overlaps" in said
         assert "198.51.100.0/25 of network lan" in said

@@ -142,13 +142,21 @@ async def test_a_stack_has_a_network_on_the_lan_and_is_exported_with_it() -> Non
     async with swarm(1, 0) as s:
         fixed = on_lan(s, 53)
         pool = {"subnet": f"{on_lan(s, 0)}/24", "ip_range": f"{fixed}/32"}
-        lan = {"driver": "macvlan", "driver_opts": {"parent": "eth0"}, "ipam": {"config": [pool]}}
+        ipam = {"config": [pool, {"subnet": "198.51.100.0/25", "gateway": "198.51.100.126"}]}
+        lan = {
+            "driver": "macvlan",
+            "driver_opts": {"parent": "eth0"},
+            "ipam": ipam,
+            "attachable": True,
+        }
         web = {"image": "busybox", "command": ["httpd", "-f"], "stop_grace_period": "0s"}
         stack = {"services": {"web": web | {"networks": ["lan"]}}, "networks": {"lan": lan}}
         file = s.first.folder / "plant.yaml"
         file.write_text(json.dumps(stack))
         await s.first.run("swarmlet", "stack", "deploy", "-c", str(file), "plant")
         await eventually(partial(ask, s, fixed), until=lambda said: "404" in said)
+        second = "docker", "run", "--rm", "--network", "plant_lan", "busybox", "ip", "route"
+        assert "default via 198.51.100.126 " in (await s.first.run(*second)).stdout
         exported = (await s.first.run("swarmlet", "export", "--as", "compose", "plant")).stdout
         back = yaml.safe_load(exported)
         assert lan.items() <= back["networks"]["lan"].items()

@@ -34,7 +34,13 @@ from swarmlet.agent.standalone.errors import (
     not_connected,
 )
 from swarmlet.agent.standalone.names import new_id, new_network_id
-from swarmlet.agent.standalone.pools import address_in_one, pool_in, subnet_beside, taken_by
+from swarmlet.agent.standalone.pools import (
+    address_in_one,
+    pool_in,
+    subnet_beside,
+    subnet_of_ipv6,
+    taken_by,
+)
 from swarmlet.agent.standalone.records import (
     BUILT_IN,
     BUILT_IN_IDS,
@@ -214,13 +220,15 @@ class NetworkTable:
             if ipv4:
                 chosen = await self._subnet(subnet, taken, is_lan=is_lan)
             else:
-                chosen = self._subnet_of_ipv6(subnet, id_, taken)
-            beside = self._subnet_of_ipv6(ipv6.subnet, id_, taken) if ipv6 is not None else None
-            subnets = [chosen]
+                chosen = subnet_of_ipv6(subnet, id_, taken)
+            beside = subnet_of_ipv6(ipv6.subnet, id_, taken) if ipv6 is not None else None
+            every = [chosen, *([beside] if beside else ())]
             for one in more:
-                taken[subnets[-1]] = name
-                subnets.append(await self._subnet(one.subnet, taken, is_lan=is_lan))
-            every = [*subnets, *([beside] if beside else ())]
+                taken |= dict.fromkeys(every, name)
+                if ":" in one.subnet:
+                    every.append(subnet_of_ipv6(one.subnet, new_network_id(self._rng), taken))
+                else:
+                    every.append(await self._subnet(one.subnet, taken, is_lan=is_lan))
             kept = {
                 name: address_in_one(every, address, f"auxiliary address {name}")
                 for name, address in (reserved or {}).items()
@@ -245,7 +253,7 @@ class NetworkTable:
                 vlan=vlan or self._vlan_made_for(options.get(PARENT_OPTION, "") if is_lan else ""),
                 attachable=attachable,
                 ipam_options=dict(ipam_options or {}),
-                more=tuple(map(filled, subnets[1:], more)),
+                more=tuple(map(filled, every[2 if beside else 1 :], more)),
             )
             self._check_wire(network)
             await self._keep({**self.table, network.id: network})
@@ -291,28 +299,6 @@ class NetworkTable:
                 raise Forbidden(
                     f"Pool overlaps with other one on this address space: {asked} and {one}, which "
                     "containers would not reach; choose another"
-                )
-        return subnet
-
-    def _subnet_of_ipv6(self, text: str, id_: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
-        """Return addresses of IPv6 for the network *id_*: those in *text*, or some of its own.
-
-        Raises Invalid, Forbidden.
-        """
-        # Unique local addresses with a global id by chance (RFC 4193).
-        if size := size_in(text or "::/64"):
-            text = f"fd{id_[:2]}:{id_[2:6]}:{id_[6:10]}::/{size}"
-        try:
-            if "%" in text:
-                raise ValueError("it names an interface")
-            subnet = ipaddress.IPv6Network(text)
-        except ValueError as exc:
-            raise Invalid(f"subnet {text!r}: {exc}; write for example fd00:20::/64") from exc
-        for theirs, name in taken.items():
-            if theirs.version == 6 and subnet.overlaps(theirs):
-                raise Forbidden(
-                    f"Pool overlaps with other one on this address space: {text} and "
-                    f"{theirs} of network {name}"
                 )
         return subnet
 

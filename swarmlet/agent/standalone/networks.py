@@ -385,10 +385,10 @@ def attach(
         others_asked = promised.get(network.id, set()) - {*_wishes_of(a), ""}
         used = taken.get(network.id, set()) | others_asked
         asked = a.asked_address if network.has_ipv4 else a.asked_ipv6
-        address = a.address or _first_address(network, used, asked)
+        address = a.address or _first_address(network, 4 if network.has_ipv4 else 6, used, asked)
         address_ipv6 = a.address_ipv6
         if network.ipv6 and not address_ipv6 and not is_off:
-            address_ipv6 = free_address(network, network.ipv6, used, a.asked_ipv6)
+            address_ipv6 = _first_address(network, 6, used, a.asked_ipv6)
         has = replace(a, network=network.id, address=address, address_ipv6=address_ipv6)
         mac = a.mac or a.asked_mac or mac_of(ipaddress.ip_address(address))
         if mac in used and not a.mac:  # it would take the frames of the one that has it
@@ -419,9 +419,9 @@ def detach(record: ContainerRecord) -> ContainerRecord:
     return record.changed(config=replace(record.config, attachments=attachments), ports=())
 
 
-def _first_address(network: LocalNetwork, used: Collection[str], asked: str) -> str:
+def _first_address(network: LocalNetwork, version: int, used: Collection[str], asked: str) -> str:
     """Return the address *asked* for, or one of the first subnet that has any. Raises Taken."""
-    *earlier, last = (network.pool_of(asked),) if asked else (network.pool, *network.more)
+    *earlier, last = (network.pool_of(asked),) if asked else network.pools(version)
     for pool in earlier:
         with suppress(Taken):
             return free_address(network, pool, used)
@@ -450,11 +450,10 @@ def free_address(network: LocalNetwork, pool: Pool, used: Collection[str], asked
 def check_address(network: LocalNetwork, address: str) -> None:
     """Raises Taken: *address* is none that a container can have on *network*."""
     is_ipv6 = ":" in address
-    pool = network.pool_of(address) if is_ipv6 != network.has_ipv4 else network.ipv6
-    if pool is None:
+    if not network.pools(6 if is_ipv6 else 4):
         kind = "IPv6: make it with --ipv6" if is_ipv6 else "IPv4"
         raise Taken(f"network {network.name} has no {kind}")
-    subnet = ipaddress.ip_network(pool.subnet)
+    subnet = ipaddress.ip_network(network.pool_of(address).subnet)
     try:
         inside = ipaddress.ip_address(address) in subnet
     except ValueError:

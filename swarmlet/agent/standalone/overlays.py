@@ -249,8 +249,8 @@ def _with_address(asked: Attachment, told: EndpointView) -> Attachment:
         raise Refused("the leader's release gives no addresses of --ip6: upgrade it first", 409)
     if asked.swarm is None or not asked.swarm.subnet_ipv6:
         return has
-    beside = ipv6_beside(told.address, asked.swarm.subnet, asked.swarm.subnet_ipv6)
-    return replace(has, address_ipv6=told.address_ipv6 or str(beside))
+    subnets = asked.swarm.subnet, asked.swarm.subnet_ipv6
+    return replace(has, address_ipv6=told.address_ipv6 or str(ipv6_beside(told.address, *subnets)))
 
 
 def _dns_names(record: ContainerRecord, attachment: Attachment) -> tuple[str, ...]:

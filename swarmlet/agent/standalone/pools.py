@@ -9,7 +9,7 @@ from contextlib import suppress
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
 from swarmlet.agent.standalone.records import LocalNetwork, Pool
 from swarmlet.fields.reader import shown
-from swarmlet.model.subnets import IPNetwork, usual_gateway
+from swarmlet.model.subnets import IPNetwork, size_in, usual_gateway
 
 
 def taken_by(networks: Iterable[LocalNetwork], lan_ranges: Iterable[str]) -> dict[IPNetwork, str]:
@@ -51,6 +51,29 @@ def subnet_beside(asked: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
             raise Forbidden(
                 f"Pool overlaps with other one on this address space: {asked} and {other} "
                 f"of network {name}"
+            )
+    return subnet
+
+
+def subnet_of_ipv6(text: str, id_: str, taken: Mapping[IPNetwork, str]) -> IPNetwork:
+    """Return addresses of IPv6 for the network *id_*: those in *text*, or some of its own.
+
+    Raises Invalid, Forbidden.
+    """
+    # Unique local addresses with a global id by chance (RFC 4193).
+    if size := size_in(text or "::/64"):
+        text = f"fd{id_[:2]}:{id_[2:6]}:{id_[6:10]}::/{size}"
+    try:
+        if "%" in text:
+            raise ValueError("it names an interface")
+        subnet = ipaddress.IPv6Network(text)
+    except ValueError as exc:
+        raise Invalid(f"subnet {text!r}: {exc}; write for example fd00:20::/64") from exc
+    for theirs, name in taken.items():
+        if theirs.version == 6 and subnet.overlaps(theirs):
+            raise Forbidden(
+                f"Pool overlaps with other one on this address space: {text} and "
+                f"{theirs} of network {name}"
             )
     return subnet
 

@@ -134,7 +134,7 @@ class SwarmNetwork:
     subnet: str
     internal: bool = False
     subnet_ipv6: str = ""  # "": it has none
-    more_subnets: tuple[str, ...] = ()  # of IPv4
+    more_subnets: tuple[str, ...] = ()  # of both families
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -392,7 +392,7 @@ class LocalNetwork:
     config_from: str = ""  # the name of the NetworkConfig that it was made with
     vlan: int = 0  # of the LAN, where the parent is made for it; 0: the host has the parent
     attachable: bool = False  # as asked, and shown: every network of a host takes containers
-    more: tuple[Pool, ...] = ()  # of a LAN: further subnets of IPv4
+    more: tuple[Pool, ...] = ()  # of a LAN: further subnets, of both families
     ipam_options: Mapping[str, str] = field(default_factory=dict)  # without effect, and shown
 
     @property
@@ -414,13 +414,18 @@ class LocalNetwork:
     def pool(self) -> Pool:
         return Pool(self.subnet, self.gateway, self.ip_range)
 
+    def pools(self, version: int) -> list[Pool]:
+        """Those of one *version* of IP, in the order in which they are used."""
+        every = filter(None, (self.pool, self.ipv6, *self.more))
+        return [pool for pool in every if (":" in pool.subnet) == (version == 6)]
+
     def pool_of(self, address: str) -> Pool:
-        """The one of *more* that has *address*, else the first."""
+        """The one of *more* that has *address*, else the first of its family."""
         with suppress(ValueError):
             for pool in self.more:
                 if ipaddress.ip_address(address) in ipaddress.ip_network(pool.subnet):
                     return pool
-        return self.pool
+        return self.ipv6 if self.ipv6 and ":" in address else self.pool
 
     @property
     def has_ipv4(self) -> bool:

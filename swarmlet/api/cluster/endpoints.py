@@ -46,7 +46,12 @@ async def put_endpoint(call: Call) -> None:
             id=endpoint_id(container, network),
             container=container,
             node=_node_of(call),
-            endpoint=Endpoint(network=network, address=_address(address), mac=mac),
+            endpoint=Endpoint(
+                network=network,
+                address=_address(address),
+                mac=mac,
+                address_ipv6=_address(fields.text("HeldIPv6")),
+            ),
             names=names,
             address_ipv6=_address(fields.text("AddressIPv6")),
             created_at=now,

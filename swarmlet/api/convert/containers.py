@@ -440,10 +440,12 @@ def _write_endpoint(
         "IPv6Address": attachment.asked_ipv6,
         "LinkLocalIPs": list(attachment.link_local),
     }
-    ipv6 = network.ipv6 if network is not None and attachment.address_ipv6 else None
     own_ipv6, _, length_ipv6 = attachment.address_ipv6.partition("/")
-    if subnet_ipv6 := ipv6.subnet if ipv6 else attachment.swarm and attachment.swarm.subnet_ipv6:
-        length_ipv6 = subnet_ipv6.partition("/")[2]
+    ipv6 = network.pool_of(own_ipv6) if network is not None and own_ipv6 else None
+    if ipv6:
+        length_ipv6 = ipv6.subnet.partition("/")[2]
+    elif own_ipv6 and (swarm := attachment.swarm) and swarm.subnet_ipv6:
+        length_ipv6 = str(length_of(own_ipv6, swarm.subnet_ipv6, *swarm.more_subnets))
     gateway_ipv6 = ipv6.gateway if ipv6 else ""
     if ":" in own:
         own_ipv6, length_ipv6, gateway_ipv6 = own, str(prefix), gateway

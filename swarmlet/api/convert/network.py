@@ -17,7 +17,15 @@ from swarmlet.agent.standalone.records import Pool
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model import Network, NetworkSpec, PublishMode, Service, Task
+from swarmlet.model import (
+    Endpoint,
+    Network,
+    NetworkSpec,
+    PublishMode,
+    Service,
+    Task,
+    VirtualAddress,
+)
 from swarmlet.model.attachments import SYSCTLS_OPTION, endpoint_settings
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
@@ -44,9 +52,8 @@ def read_network_spec(body: Any) -> NetworkSpec:
     fields = Fields(body)
     has_ipv4, has_ipv6 = read_families(fields)
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
-    if ipam.ipv6 and ipam.ipv6.ip_range:
-        raise SpecError("IPAM.Config[1].IPRange", "is for networks of one host; leave it out")
-    subnets = ipam.subnet, (ipam.ipv6 or Pool()).subnet, *(one.subnet for one in ipam.more)
+    beside = ipam.ipv6 or Pool()
+    subnets = ipam.subnet, beside.subnet, *(one.subnet for one in (*ipam.more, *ipam.more_ipv6))
     for subnet in filter(size_in, subnets):
         reason = f"{subnet} is only a size, which a bridge takes: name a subnet, or leave it out"
         raise SpecError("IPAM.Config", reason)
@@ -64,13 +71,15 @@ def read_network_spec(body: Any) -> NetworkSpec:
         gateway=ipam.gateway,
         options=read_network_options(fields, has_ipv6=has_ipv6),
         ipv6=has_ipv6,
-        subnet_ipv6=ipam.ipv6.subnet if ipam.ipv6 else "",
+        subnet_ipv6=beside.subnet,
         ip_range=ipam.ip_range,
         reserved=ipam.reserved,
         more=ipam.more,
-        gateway_ipv6=ipam.ipv6.gateway if ipam.ipv6 else "",
+        gateway_ipv6=beside.gateway,
         config_from=source.text("Network") if source else "",
         ipam_options=ipam.options,
+        ip_range_ipv6=beside.ip_range,
+        more_ipv6=ipam.more_ipv6,
     )
     scope = fields.text("Scope", "swarm")
     if scope not in ("", "swarm"):
@@ -133,8 +142,9 @@ class Ipam:
     ip_range: str = ""  # the part of the subnet that containers get addresses of
     reserved: Mapping[str, str] = field(default_factory=dict)  # what has an address -> it
     ipv6: Pool | None = None
-    more: tuple[Subnet, ...] = ()  # of IPv4, for overlays
+    more: tuple[Subnet, ...] = ()  # after *subnet*, of its family
     options: Mapping[str, str] = field(default_factory=dict)
+    more_ipv6: tuple[Subnet, ...] = ()  # after *ipv6*
 
 
 def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
@@ -150,6 +160,7 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
     pools: dict[bool, Pool] = {}  # by whether it is of IPv6
     reserved: dict[str, str] = {}
     more: list[Subnet] = []
+    more_ipv6: list[Subnet] = []
     for config in fields.children("Config"):
         reserved |= config.text_map("AuxiliaryAddresses") or config.text_map("AuxAddress")
         pool = Pool(config.text("Subnet"), config.text("Gateway"), config.text("IPRange"))
@@ -157,14 +168,24 @@ def read_ipam(fields: Fields | None, *, has_ipv4: bool = True) -> Ipam:
         _refuse_special(pool.subnet, config.at("Subnet"))
         if pools.setdefault(is_ipv6, pool) is pool:
             continue
-        if is_ipv6:
-            raise SpecError(fields.at("Config"), "a network has one subnet of IPv6; give one")
-        more.append(Subnet(subnet=pool.subnet, gateway=pool.gateway, ip_range=pool.ip_range))
-    if not has_ipv4 and False in pools and pools[False] != Pool():
+        alike = more_ipv6 if is_ipv6 and has_ipv4 else more
+        alike.append(Subnet(subnet=pool.subnet, gateway=pool.gateway, ip_range=pool.ip_range))
+    if not has_ipv4 and (
+        pools.get(False, Pool()) != Pool() or any(":" not in one.subnet for one in more)
+    ):
         raise SpecError(fields.at("Config"), "the network has no IPv4: give addresses of IPv6")
     own = pools.get(not has_ipv4, Pool())
     ipv6 = pools.get(True) if has_ipv4 else None
-    return Ipam(own.subnet, own.gateway, own.ip_range, reserved, ipv6, tuple(more), options)
+    return Ipam(
+        own.subnet,
+        own.gateway,
+        own.ip_range,
+        reserved,
+        ipv6,
+        tuple(more),
+        options,
+        tuple(more_ipv6),
+    )
 
 
 def _refuse_special(text: str, path: str) -> None:
@@ -225,19 +246,19 @@ def read_driver_options(endpoint: Fields) -> dict[str, str]:
 
 def write_asked(network: Network) -> dict[str, Any]:
     spec = network.spec
-    configs = _write_subnets((*spec.subnets, *_beside(spec, spec.subnet_ipv6)), spec.reserved)
+    configs = _write_subnets((*spec.subnets, *spec.subnets_ipv6), spec.reserved)
     return {ASKED: {"Config": configs}} if configs else {}
 
 
-def addresses_on(network: Network, address: str) -> list[str]:
-    """*address*, and that of IPv6 beside it, each with the length of its prefix."""
-    if not address:
+def addresses_on(network: Network, holder: Endpoint | VirtualAddress) -> list[str]:
+    """The address of *holder*, and that of IPv6 beside it, each with the length of its prefix."""
+    if not (address := holder.address):
         return []
-    more = [one.subnet for one in network.spec.more]
+    more = [one.subnet for one in network.more]
     found = [f"{address}/{length_of(address, network.subnet, *more)}"]
     if subnet := network.subnet_ipv6:
-        beside = ipv6_beside(address, network.subnet, subnet)
-        found.append(f"{beside}/{subnet.partition('/')[2]}")
+        beside = holder.address_ipv6 or str(ipv6_beside(address, network.subnet, subnet))
+        found.append(f"{beside}/{length_of(beside, subnet, *more)}")
     return found
 
 
@@ -307,13 +328,7 @@ def write_network_brief(network: Network) -> dict[str, Any]:
 
 
 def _write_ipam(network: Network) -> list[dict[str, Any]]:
-    beside = _beside(network.spec, network.subnet_ipv6)
-    subnets = (*network.subnets, *beside) if network.subnet else beside
-    return _write_subnets(subnets, network.spec.reserved)
-
-
-def _beside(spec: NetworkSpec, subnet_ipv6: str) -> tuple[Subnet, ...]:
-    return (Subnet(subnet=subnet_ipv6, gateway=spec.gateway_ipv6),) if subnet_ipv6 else ()
+    return _write_subnets([one for one in network.all_subnets if one.subnet], network.spec.reserved)
 
 
 def _write_subnets(subnets: Sequence[Subnet], taken: Mapping[str, str]) -> list[dict[str, Any]]:

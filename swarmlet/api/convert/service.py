@@ -538,7 +538,7 @@ def _write_endpoint_of(service: Service, networks: Mapping[NetworkId, Network]) 
         {"NetworkID": vip.network, "Addr": address}
         for vip in service.virtual_addresses
         if (network := networks.get(vip.network)) is not None
-        for address in reversed(addresses_on(network, vip.address))
+        for address in reversed(addresses_on(network, vip))
     ]
     endpoint = {
         "Spec": _write_endpoint(service.spec.endpoint),

@@ -75,6 +75,12 @@ class Asked:
     driver: str = BRIDGE
     attachable: bool = False
 
+    @property
+    def more(self) -> list[Pool]:
+        """All subnets but the first of each family."""
+        subnets = *self.ipam.more, *(self.ipam.more_ipv6 if self.ipv6 else ())
+        return [Pool(one.subnet, one.gateway, one.ip_range) for one in subnets]
+
 
 def is_config_only(body: Any) -> bool:
     """Whether settings for networks to come are meant, and no network."""
@@ -147,8 +153,10 @@ def read_local_network(body: Any) -> Asked | None:
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
     has_ipv6 |= bool(ipam.ipv6) and driver in LAN_MODES  # Docker's manual leaves out --ipv6 there
     options = read_network_options(fields, has_ipv6=has_ipv6)
-    if ipam.more and driver not in LAN_MODES and not fields.flag("ConfigOnly"):
-        reason = "a bridge has one subnet of IPv4; give one, or make an overlay"
+    has_more = ipam.more or (has_ipv6 and ipam.more_ipv6)
+    if has_more and driver not in LAN_MODES and not fields.flag("ConfigOnly"):
+        version = 4 if has_ipv4 and ipam.more else 6
+        reason = f"a bridge has one subnet of IPv{version}; give one, or make an overlay"
         raise SpecError("IPAM.Config", reason)
     asked = Asked(
         name=name,
@@ -248,7 +256,7 @@ def _check_binding(text: str) -> None:
 
 def write_local_network(network: LocalNetwork) -> dict[str, Any]:
     configs: list[dict[str, Any]] = []
-    for pool in (network.pool, *network.more, *((network.ipv6,) if network.ipv6 else ())):
+    for pool in (*network.pools(4), *network.pools(6)):
         config: dict[str, Any] = {"Subnet": pool.subnet, "Gateway": pool.gateway}
         config |= {"IPRange": pool.ip_range} if pool.ip_range else {}
         subnet = ip_network(pool.subnet)

@@ -16,6 +16,7 @@ from swarmlet.manager.view import View
 from swarmlet.model import (
     HOST_NETWORK,
     Desired,
+    Endpoint,
     Network,
     Observation,
     PublishMode,
@@ -85,7 +86,7 @@ def write_task(
         status["PortStatus"] = {"Ports": ports} if ports else {}
     document["DesiredState"] = desired_of(task, service)
     attachments = [
-        _write_attachment(endpoint.address, network)
+        _write_attachment(endpoint, network)
         for endpoint in task.endpoints
         if (network := view.state.networks.get(endpoint.network)) is not None
     ]
@@ -170,8 +171,8 @@ def _exit_code(seen: Observation) -> int:
     return FAILED
 
 
-def _write_attachment(address: str, network: Network) -> dict[str, Any]:
+def _write_attachment(endpoint: Endpoint, network: Network) -> dict[str, Any]:
     return {
         "Network": write_network_brief(network),
-        "Addresses": addresses_on(network, address),
+        "Addresses": addresses_on(network, endpoint),
     }

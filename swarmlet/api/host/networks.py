@@ -16,7 +16,7 @@ from typing import Any
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.errors import NoSuch, not_connected
-from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, Pool
+from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -267,7 +267,7 @@ async def create_network(call: Call) -> Answer:
         config_from=source,
         attachable=asked.attachable,
         ipam_options=asked.ipam.options,
-        more=[Pool(one.subnet, one.gateway, one.ip_range) for one in asked.ipam.more],
+        more=asked.more,
     )
     return json_response({"Id": network.id, "Warning": warning_for(asked, is_own)}, 201)
 
