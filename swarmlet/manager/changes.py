@@ -165,8 +165,8 @@ def _enact(
             _edit(draft, task, now, outcome=outcome)
         case SetUpdate(service, status):
             draft.put(dataclasses.replace(service, update=status, updated_at=now))
-        case RollBack(service, reason):
-            _roll_back(draft, service, reason, allocator, now)
+        case RollBack():
+            _roll_back(draft, decision, allocator, now)
         case Run(service, due_at):
             _run_again(draft, service, due_at, now)
         case Connect(node):
@@ -220,12 +220,11 @@ def _run_again(draft: Draft, service: Service, due_at: float, now: float) -> Non
     draft.put(changed)
 
 
-def _roll_back(
-    draft: Draft, service: Service, reason: str, allocator: Allocator, now: float
-) -> None:
+def _roll_back(draft: Draft, decision: RollBack, allocator: Allocator, now: float) -> None:
     """Go back to the spec before this one, or pause where what it needs is not to be had."""
+    service = decision.service
     assert service.previous_spec is not None
-    cause = f"due to failure or early termination of {reason}"
+    cause = f"due to failure or early termination of {decision.reason}"
     status = UpdateStatus(
         phase=UpdatePhase.ROLLBACK_STARTED, started_at=now, message=f"update rolled back {cause}"
     )
@@ -233,7 +232,9 @@ def _roll_back(
         restored = put_spec(draft, service, service.previous_spec, allocator, now, update=status)
     except (SpecError, Exhausted) as exc:
         message = f"update paused {cause}; it cannot be rolled back: {exc}"
-        paused = UpdateStatus(phase=UpdatePhase.PAUSED, started_at=now, message=message)
+        paused = UpdateStatus(
+            phase=UpdatePhase.PAUSED, started_at=now, message=message, halted=decision.blames_hosts
+        )
         draft.put(dataclasses.replace(service, update=paused, updated_at=now))
         return
     # Forget the spec that failed: a user's own rollback would bring it again.

@@ -131,6 +131,7 @@ class RollBack:
 
     service: Service
     reason: str
+    blames_hosts: bool = False  # this version has taken some down
 
 
 @dataclass(frozen=True, slots=True)

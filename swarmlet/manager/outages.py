@@ -32,6 +32,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
+from swarmlet.quickclass import dataclass
 
 #: Seconds until a host that has crashed is DOWN, with the grace for its daemon and the leader's
 #: doubt of itself (liveness.py).
@@ -40,15 +41,23 @@ NOTICED_WITHIN = 120.0
 #: got it: in a large fleet a few go down during any update.
 HOSTS_MIN = 2
 PART_BY_CHANCE = 0.1
-#: An update's message is all that the log keeps of why it paused: these words are never changed.
+#: Leaders before cluster state 24 know a halted update by these words alone: never change them.
 SEVERAL_HOSTS = "hosts went down soon after they got the new version"
 SEVERAL_TIMES = "times just after the new version started there"
 PAUSED = {UpdatePhase.PAUSED, UpdatePhase.ROLLBACK_PAUSED}
 
 
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """Why a place of an update has failed, and whether that is because hosts went down."""
+
+    reason: str
+    blames_hosts: bool = False
+
+
 def taken_down(
     view: View, service: Service, tasks: list[Task], monitor: float, order: UpdateOrder
-) -> Steps[dict[tuple[int, NodeId], str]]:
+) -> Steps[dict[tuple[int, NodeId], Failure]]:
     """The places whose hosts this update has taken down, with the reason.
 
     What went down before a paused update went on is forgotten.
@@ -76,7 +85,7 @@ def taken_down(
         return {}
     named = ", ".join(names[:NAMED_MAX]) + (", …" if len(names) > NAMED_MAX else "")
     why = f"{len(names)} {SEVERAL_HOSTS} ({named})"
-    return {task.place: f"task {task.id}: {why}" for task in lost}
+    return {task.place: Failure(f"task {task.id}: {why}", blames_hosts=True) for task in lost}
 
 
 def _may_be_cause(view: View, task: Task, good_if_before: float, order: UpdateOrder) -> bool:
@@ -92,12 +101,12 @@ def _may_be_cause(view: View, task: Task, good_if_before: float, order: UpdateOr
     return began + NOTICED_WITHIN >= good_if_before
 
 
-def blames_hosts(reason: str) -> bool:
-    return SEVERAL_HOSTS in reason or SEVERAL_TIMES in reason
-
-
 def is_halted(status: UpdateStatus | None) -> bool:
-    return status is not None and status.phase in PAUSED and blames_hosts(status.message)
+    if status is None or status.phase not in PAUSED:
+        return False
+    if status.halted is None:
+        return SEVERAL_HOSTS in status.message or SEVERAL_TIMES in status.message
+    return status.halted
 
 
 def spare_hosts(view: View, service: Service, tasks: list[Task], decisions: Decisions) -> None:
@@ -130,5 +139,5 @@ def spare_hosts(view: View, service: Service, tasks: list[Task], decisions: Deci
 
 def _gives_up(decision: Decision) -> bool:
     if isinstance(decision, RollBack):
-        return blames_hosts(decision.reason)
+        return decision.blames_hosts
     return isinstance(decision, SetUpdate) and is_halted(decision.status)

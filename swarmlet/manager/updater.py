@@ -29,7 +29,7 @@ from swarmlet.manager.outages import (
     NOTICED_WITHIN,
     PAUSED,
     SEVERAL_TIMES,
-    blames_hosts,
+    Failure,
     is_halted,
     taken_down,
 )
@@ -71,7 +71,7 @@ class _PlaceUnderUpdate:
 
     old: list[Task]
     new: list[Task]
-    failed: str = ""  # why a new task in this place failed
+    failed: Failure | None = None  # why a new task in this place failed
 
 
 def advance(
@@ -104,7 +104,7 @@ def advance(
     failures |= {key: place.failed for key, place in by_place.items() if place.failed}
     too_many = len(failures) > config.max_failure_ratio * count
     if too_many and config.failure_action is not FailureAction.CONTINUE:
-        first = min(failures, key=lambda key: (not blames_hosts(failures[key]), key))
+        first = min(failures, key=lambda key: (not failures[key].blames_hosts, key))
         return _on_failure(service, config, failures[first])
     if away and not places:
         return Decisions()  # the new version has not been tried anywhere
@@ -175,8 +175,10 @@ def _watch_paused(
     lost = yield from taken_down(view, service, tasks, config.monitor, order_of(service, config))
     if not lost:
         return Decisions()
-    message = f"{status.message}; then of {lost[min(lost)]}"
-    return Decisions([SetUpdate(service, dataclasses.replace(status, message=message))])
+    message = f"{status.message}; then of {lost[min(lost)].reason}"
+    return Decisions(
+        [SetUpdate(service, dataclasses.replace(status, message=message, halted=True))]
+    )
 
 
 def missed_update(service: Service, task: Task, node: Node) -> bool:
@@ -438,14 +440,14 @@ def _is_good(view: View, place: _PlaceUnderUpdate, config: UpdateConfig) -> bool
 
 def _failures(
     view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> Steps[dict[tuple[int, NodeId], str]]:
+) -> Steps[dict[tuple[int, NodeId], Failure]]:
     """The places where a task of this update failed, with the last reason.
 
     What failed before a paused update went on is forgotten. So is, as in Docker, what fails after
     it was watched for *monitor* seconds, and what a rollback found here and kept.
     """
     assert service.update
-    failed: dict[tuple[int, NodeId], str] = {}
+    failed: dict[tuple[int, NodeId], Failure] = {}
     mine = [t for t in tasks if is_current(service, t) and t.created_at >= service.spec_version_at]
     losses: dict[tuple[int, NodeId], int] = {}
     newest: dict[tuple[int, NodeId], float] = {}
@@ -464,12 +466,12 @@ def _failures(
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:
             seen = view.status_of(task)
-            failed[task.place] = f"task {task.id}: {seen.error or seen.message}"
+            failed[task.place] = Failure(f"task {task.id}: {seen.error or seen.message}")
         elif lost := _losses(view, task, service.update.started_at, config.monitor):
             count = losses[task.place] = losses.get(task.place, 0) + lost
             if count >= LOSSES_THAT_FAIL:
                 why = f"a host went down {count} {SEVERAL_TIMES}"
-                failed[task.place] = f"task {task.id}: {why}"
+                failed[task.place] = Failure(f"task {task.id}: {why}", blames_hosts=True)
     return failed
 
 
@@ -503,17 +505,19 @@ def _failed_at(view: View, task: Task) -> float | None:
 _FAILED = {TaskState.FAILED, TaskState.REJECTED, TaskState.COMPLETE}
 
 
-def _on_failure(service: Service, config: UpdateConfig, reason: str) -> Decisions:
+def _on_failure(service: Service, config: UpdateConfig, failure: Failure) -> Decisions:
     status = service.update
     assert status
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
     action = config.failure_action
     if action is FailureAction.ROLLBACK and service.previous_spec and not rolling_back:
-        return Decisions([RollBack(service, reason)])
+        return Decisions([RollBack(service, failure.reason, failure.blames_hosts)])
     phase = UpdatePhase.ROLLBACK_PAUSED if rolling_back else UpdatePhase.PAUSED
     what = "rollback" if rolling_back else "update"
-    message = f"{what} paused due to failure or early termination of {reason}"
-    paused = UpdateStatus(phase=phase, started_at=status.started_at, message=message)
+    message = f"{what} paused due to failure or early termination of {failure.reason}"
+    paused = UpdateStatus(
+        phase=phase, started_at=status.started_at, message=message, halted=failure.blames_hosts
+    )
     return Decisions([SetUpdate(service, paused)])
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Container
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
+from swarmlet.manager.outages import SEVERAL_HOSTS, is_halted
 from swarmlet.model import (
     Desired,
     FailureAction,
@@ -15,6 +17,7 @@ from swarmlet.model import (
     OfflinePolicy,
     Replicated,
     ServiceId,
+    TaskState,
     UpdateOrder,
     UpdatePhase,
 )
@@ -169,3 +172,26 @@ def test_hosts_are_watched_in_an_update_that_has_paused_for_another_reason() -> 
     crash(world, after=8)
     assert len(world.silent) <= 3
     assert serving(world) == [1] * 4
+
+
+def test_the_words_of_a_failed_task_halt_nothing() -> None:
+    world = World(3)
+    web = started(world, update=rolling())
+    update(world, web)
+    world.tick(2)
+    new = next(task for task in world.tasks(web) if task.spec_version == 2)
+    world.observe(new.id, TaskState.FAILED, error=f"2 {SEVERAL_HOSTS}")
+    world.tick(3)
+    status = world.state.services[web].update
+    assert status is not None
+    assert SEVERAL_HOSTS in status.message
+    assert not is_halted(status)
+
+
+def test_what_an_older_leader_has_halted_or_written_again_stays_halted() -> None:
+    world, web = halted(Global())
+    status = world.state.services[web].update
+    assert status is not None
+    assert is_halted(replace(status, message=""))
+    assert is_halted(replace(status, halted=None))
+    assert not is_halted(replace(status, halted=None, message="update paused"))
