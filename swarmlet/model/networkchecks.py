@@ -6,7 +6,7 @@ import ipaddress
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.specs import NetworkSpec, Subnet
-from swarmlet.model.subnets import IPNetwork
+from swarmlet.model.subnets import IPNetwork, gateway_fault
 from swarmlet.model.validation import (
     MTU_OPTION,
     SWARM_DRIVERS,
@@ -95,6 +95,8 @@ def _check_parts(one: Subnet, subnet: IPNetwork, path: str) -> None:
         is_on_link = gateway.version == subnet.version == 6 and gateway.is_link_local
         if gateway not in subnet and not is_on_link:
             raise SpecError(f"{path}.gateway", f"{one.gateway} is not in {subnet}")
+        if fault := gateway_fault(subnet, one.gateway):
+            raise SpecError(f"{path}.gateway", fault)
     if one.ip_range:
         part = check_network(one.ip_range, f"{path}.ip_range")
         if part.version != subnet.version or not part.subnet_of(subnet):  # type: ignore[arg-type]

@@ -60,6 +60,14 @@ def ends_of(subnet: IPNetwork) -> set[IPv4Address | IPv6Address]:
     return {subnet.network_address, subnet.broadcast_address} if subnet.prefixlen < 31 else set()
 
 
+def gateway_fault(subnet: IPNetwork, gateway: str) -> str:
+    """Return why *gateway*, an address of *subnet*, cannot be one; "" if it can."""
+    if (address := ip_address(gateway)) not in ends_of(subnet):
+        return ""
+    kind = "network" if address == subnet.network_address else "broadcast"
+    return f"{gateway} is the {kind} address of {subnet}; choose another"
+
+
 def usual_gateway(subnet: IPNetwork, ip_range: str = "", reserved: Collection[str] = ()) -> str:
     """Return the gateway of *subnet* if nobody chose one; "" if it has no address for that.
 

@@ -1,11 +1,15 @@
-"""Networks whose addresses of IPv6 are given out apart from those of IPv4."""
+"""The subnets, ranges and gateways that a network may have, and the addresses given of them."""
 
 from __future__ import annotations
 
+from ipaddress import ip_network
 from typing import Any
 
 import pytest
 
+from swarmlet.agent.standalone.errors import Invalid
+from swarmlet.agent.standalone.pools import pool_in
+from swarmlet.agent.standalone.records import Pool
 from swarmlet.api.convert.network import addresses_on, read_network_spec, write_network
 from swarmlet.codec import unpack_untrusted
 from swarmlet.fields.errors import SpecError
@@ -140,3 +144,14 @@ def test_what_cannot_work_is_refused(world: World, configs, fields, words) -> No
     create(world, {"Subnet": "fd00:9::/64"}, SECOND)
     with pytest.raises(SpecError, match=words):
         create(world, *configs, **fields)
+
+
+@pytest.mark.parametrize(
+    ("config", "gateway"), [(FOUR, "10.5.0.0"), (FOUR, "10.5.0.255"), (SIX, "fd00:1::")]
+)
+def test_an_end_of_a_subnet_is_not_a_gateway(world: World, config, gateway) -> None:
+    with pytest.raises(SpecError, match="address of"):
+        create(world, config | {"Gateway": gateway})
+    with pytest.raises(Invalid, match="failed to allocate gateway"):
+        pool_in(ip_network(config["Subnet"]), Pool(gateway=gateway), (), is_lan=True)
+    assert pool_in(ip_network("10.5.0.0/31"), Pool(gateway="10.5.0.0"), (), is_lan=True)

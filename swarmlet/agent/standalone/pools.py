@@ -9,7 +9,7 @@ from contextlib import suppress
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
 from swarmlet.agent.standalone.records import LocalNetwork, Pool
 from swarmlet.fields.reader import shown
-from swarmlet.model.subnets import IPNetwork, size_in, usual_gateway
+from swarmlet.model.subnets import IPNetwork, gateway_fault, size_in, usual_gateway
 
 
 def taken_by(networks: Iterable[LocalNetwork], lan_ranges: Iterable[str]) -> dict[IPNetwork, str]:
@@ -106,7 +106,10 @@ def pool_in(subnet: IPNetwork, asked: Pool, reserved: Collection[str], *, is_lan
     usual = usual_gateway(subnet, "" if is_lan else ip_range, reserved)
     if not usual:
         raise Invalid(f"failed to allocate gateway: {subnet} has no address for it; take a /64")
-    return Pool(str(subnet), _address_in(subnet, asked.gateway, "gateway") or usual, ip_range)
+    gateway = _address_in(subnet, asked.gateway, "gateway") or usual
+    if fault := gateway_fault(subnet, gateway):
+        raise Invalid(f"failed to allocate gateway: {fault}")
+    return Pool(str(subnet), gateway, ip_range)
 
 
 def _range_in(subnet: IPNetwork, asked: str) -> str:
