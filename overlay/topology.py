@@ -48,6 +48,8 @@ WIREGUARD_OVERHEAD_BYTES = 80
 DETOUR_MTU_BYTES = 1420
 #: The least MTU that every IPv4 host must accept (RFC 791).
 MTU_BYTES_MIN = 576
+#: Linux takes IPv4 off an interface with less.
+LINK_BYTES_MIN = 68
 #: Linux takes IPv6 off an interface with less (RFC 8200).
 IPV6_MTU_BYTES_MIN = 1280
 VNI_MAX = (1 << 24) - 1
@@ -130,8 +132,8 @@ class Network:
             raise ValueError(
                 f"network {self.name}: {self.vni} is not a VNI (1 to {VNI_MAX}; 0: none)"
             )
-        if self.mtu_bytes is not None and self.mtu_bytes < MTU_BYTES_MIN:
-            raise ValueError(f"network {self.name}: MTU {self.mtu_bytes} is under {MTU_BYTES_MIN}")
+        if self.mtu_bytes is not None and self.mtu_bytes < LINK_BYTES_MIN:
+            raise ValueError(f"network {self.name}: MTU {self.mtu_bytes} is under {LINK_BYTES_MIN}")
 
     @property
     def subnets(self) -> tuple[IPNetwork, ...]:

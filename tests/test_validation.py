@@ -167,7 +167,7 @@ def test_what_a_node_says_of_itself_stops_no_other_hosts_network(facts: NodeFact
     assert topology.underlay.mtu_bytes in (None, 1500)
 
 
-@pytest.mark.parametrize("mtu", ["abc", "", "-1", "100", "99999999999999999999"])
+@pytest.mark.parametrize("mtu", ["abc", "", "-1", "67", "99999999999999999999"])
 def test_a_networks_mtu_is_a_number_that_a_packet_can_have(mtu: str) -> None:
     check_network_spec(NetworkSpec(name="shop", options={MTU_OPTION: "1400"}))
     with pytest.raises(SpecError, match="is not an MTU"):

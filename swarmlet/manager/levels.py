@@ -17,6 +17,7 @@ from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import ClusterSpec, Network, Node, Role, ServiceSpec, TaskTemplate
 from swarmlet.model.attachments import SYSCTLS_OPTION
+from swarmlet.model.networkchecks import has_small_mtu
 from swarmlet.model.validation import VALUE_SIGNS
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 
@@ -72,6 +73,8 @@ CONSTRAINT_SIGNS = 23
 #: Since when addresses of IPv6 need not be paired with those of IPv4, and any network may have more
 #: subnets: an older leader would give out other addresses, and an older node would use others.
 FREE_POOLS = 24
+#: Since when a network may have an MTU under 576: an older node could not build its topology.
+SMALL_MTU = 24
 
 
 def next_step(view: View) -> Step:
@@ -179,6 +182,8 @@ def asked_by_network(network: Network) -> Asked:
         asked.append((LANS, "older release, which has no networks of the swarm on a LAN"))
     if network.ipvlan_flag:
         asked.append((IPVLAN_FLAGS, "older release, which ignores ipvlan_flag"))
+    if has_small_mtu(network.spec):
+        asked.append((SMALL_MTU, "older release, which refuses so small an MTU"))
     if has_free_pools(network):
         asked.append((FREE_POOLS, "older release, which does not know such subnets and IP ranges"))
     return tuple(asked)

@@ -35,7 +35,7 @@ from swarmlet.model import (
     Table,
 )
 from swarmlet.model.lans import flag_of
-from swarmlet.model.networkchecks import check_network_spec
+from swarmlet.model.networkchecks import check_network_spec, has_small_mtu
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import longest_beside
 from swarmlet.model.validation import VXLAN_OPTION
@@ -71,6 +71,8 @@ def create(
         levels.require(state, levels.LANS, "networks of the swarm by macvlan and ipvlan")
     if flag_of(spec.driver, spec.options):
         levels.require_of_nodes(state, levels.IPVLAN_FLAGS, "ipvlan_flag private and vepa")
+    if has_small_mtu(spec):
+        levels.require(state, levels.SMALL_MTU, "MTUs under 576")
     if spec.encrypted:
         refuse_plain_nodes(state, leadership.view.connections)
     if not levels.has(state, levels.AS_WRITTEN):

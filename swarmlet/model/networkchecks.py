@@ -8,6 +8,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.model.specs import NetworkSpec, Subnet
 from swarmlet.model.subnets import IPNetwork, gateway_fault
 from swarmlet.model.validation import (
+    MTU_MIN,
     MTU_OPTION,
     SWARM_DRIVERS,
     check_address,
@@ -16,6 +17,7 @@ from swarmlet.model.validation import (
     check_network,
     read_mtu,
 )
+from swarmlet.numerals import is_number
 
 #: Of one family in one network. Each is compared with every other one.
 SUBNETS_MAX = 64
@@ -53,8 +55,15 @@ def check_network_spec(spec: NetworkSpec) -> None:
         raise SpecError(
             "ipam.config[1].subnet", "the ingress network has one subnet: give a larger"
         )
+    if spec.ingress and has_small_mtu(spec):  # every node is on it, whatever its release
+        raise SpecError(f"options.{MTU_OPTION}", f"the ingress network needs {MTU_MIN} or more")
     if spec.ingress and not spec.has_ipv4:
         raise SpecError("ingress", "the ingress network has IPv4: leave out --ipv4=false")
+
+
+def has_small_mtu(spec: NetworkSpec) -> bool:
+    text = spec.options.get(MTU_OPTION, "")
+    return is_number(text) and 0 < int(text) < MTU_MIN
 
 
 def _check_subnets_are_named(spec: NetworkSpec) -> None:
@@ -79,7 +88,7 @@ def _needs_subnet(what: str) -> SpecError:
 
 def _check_subnet(spec: NetworkSpec, text: str, path: str, *, is_beside: bool) -> IPNetwork:
     subnet = check_network(text, path)
-    if subnet.version == 6 and not spec.ipv6:
+    if subnet.version == 6 and not (spec.ipv6 or is_beside):
         raise SpecError(path, f"{subnet} is of IPv6, which needs --ipv6")
     if subnet.version != (version := 4 if spec.has_ipv4 and not is_beside else 6):
         raise SpecError(path, f"{subnet} is not a subnet of IPv{version}")

@@ -65,6 +65,8 @@ HEARTBEAT_MIN, HEARTBEAT_MAX = 0.5, 300.0
 DAEMON_GRACE_MAX = 86_400.0
 #: The least MTU that every IPv4 host must accept (RFC 791), and what an IP packet can have.
 MTU_MIN, MTU_MAX = 576, 65_535
+#: Linux takes IPv4 off an interface with less.
+LINK_MTU_MIN = 68
 MTU_OPTION = "com.docker.network.driver.mtu"
 VXLAN_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 #: Drivers that a network of the swarm may name. Docker's bridge of the swarm joins the tasks of
@@ -475,8 +477,8 @@ def check_node(spec: NodeSpec) -> None:
 
 def read_mtu(text: str, path: str) -> int:
     """0 says nothing, as with Docker."""
-    if text != "0" and not (is_number(text) and MTU_MIN <= int(text) <= MTU_MAX):
-        raise SpecError(path, f"{text[:20]!r} is not an MTU from {MTU_MIN} to {MTU_MAX}")
+    if text != "0" and not (is_number(text) and LINK_MTU_MIN <= int(text) <= MTU_MAX):
+        raise SpecError(path, f"{text[:20]!r} is not an MTU from {LINK_MTU_MIN} to {MTU_MAX}")
     return int(text)
 
 

@@ -10,13 +10,20 @@ import pytest
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.pools import pool_in
 from swarmlet.agent.standalone.records import Pool
-from swarmlet.api.convert.network import addresses_on, read_network_spec, write_network
+from swarmlet.api.convert.network import (
+    addresses_on,
+    read_network_spec,
+    without_effect,
+    write_network,
+)
+from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.codec import unpack_untrusted
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import ControlError, Denied, Exhausted
 from swarmlet.model import Endpoint, Network, Task
+from swarmlet.model.validation import MTU_OPTION
 from swarmlet.state import SCHEMA
 from tests.manager.test_containerendpoints import CACHE, DB, join
 from tests.manager.test_levels import create_network, give_worker, world_of
@@ -25,6 +32,7 @@ from tests.manager.world import World, on_network, service_spec
 FOUR, SIX = {"Subnet": "10.5.0.0/24"}, {"Subnet": "fd00:1::/64"}
 RANGE, SECOND = SIX | {"IPRange": "fd00:1::100/126"}, {"Subnet": "fd00:2::/125"}
 LAN = {"Driver": "macvlan", "Options": {"parent": "eth0"}}
+SMALL_MTU = {"EnableIPv6": False, "Options": {MTU_OPTION: "500"}}
 #: As schema 23 packed them: a network of FOUR and SIX, and a task at 10.5.0.2 there.
 OLD_NETWORK = bytes.fromhex(
     "99a16e9ba36f6c64a76f7665726c617980c2c2c2ab31302e352e302e302f3234a080c3ab666430303a313a3a"
@@ -88,6 +96,7 @@ def test_a_container_chooses_any_free_address(world: World) -> None:
         ([SIX, SECOND], {}),
         ([SIX, SECOND], {"EnableIPv4": False}),
         ([FOUR, {"Subnet": "10.6.0.0/24"}], LAN),
+        ([], SMALL_MTU),
     ],
 )
 def test_older_releases_are_kept_away(configs, fields) -> None:
@@ -138,6 +147,7 @@ def test_both_addresses_on_a_lan_move_with_their_task(world: World) -> None:
         ([SIX | {"IPRange": "fd00:3::/80"}], {}, "is not in fd00:1::/64"),
         ([{"IPRange": "fd00:1::/80"}], {}, "an IP range needs a subnet"),
         ([RANGE], {"Ingress": True}, "the ingress network has one subnet of IPv6"),
+        ([], SMALL_MTU | {"Ingress": True}, "the ingress network needs 576"),
     ],
 )
 def test_what_cannot_work_is_refused(world: World, configs, fields, words) -> None:
@@ -155,3 +165,23 @@ def test_an_end_of_a_subnet_is_not_a_gateway(world: World, config, gateway) -> N
     with pytest.raises(Invalid, match="failed to allocate gateway"):
         pool_in(ip_network(config["Subnet"]), Pool(gateway=gateway), (), is_lan=True)
     assert pool_in(ip_network("10.5.0.0/31"), Pool(gateway="10.5.0.0"), (), is_lan=True)
+
+
+def test_a_subnet_of_ipv6_needs_the_flag_except_on_a_lan(world: World) -> None:
+    plain = create(world, RANGE, EnableIPv6=False)
+    assert not write_network(plain)["EnableIPv6"]
+    assert without_effect(plain.spec) == [
+        "fd00:1::/64 has no effect: it is of IPv6, which needs --ipv6"
+    ]
+    assert create(world, FOUR, SIX, EnableIPv6=False, **LAN).subnet_ipv6 == SIX["Subnet"]
+
+
+def test_global_is_another_word_for_the_scope_of_an_overlay(world: World) -> None:
+    assert write_network(create(world, Scope="global"))["Scope"] == "swarm"
+
+
+def test_the_mode_of_another_driver_is_passed_over() -> None:
+    body = {"Name": "yard", "Options": {"macvlan_mode": "l3"}}
+    assert read_local_network(body)
+    with pytest.raises(SpecError, match="is not supported"):
+        read_local_network(body | {"Driver": "macvlan"})

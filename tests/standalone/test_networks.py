@@ -395,6 +395,15 @@ async def test_who_reaches_whom_on_a_host() -> None:
         ]
 
 
+async def _subnets_need_no_parent(b: Box) -> None:
+    subnets = "--subnet", "10.5.0.0/24", "--subnet", "10.6.0.0/24"
+    small = "-o", "com.docker.network.driver.mtu=500"
+    await b.docker("network", "create", "-d", "macvlan", *subnets, *small, "unwired")
+    for name, address in (("one", "10.5.0.9"), ("two", "10.6.0.9")):
+        await b.docker("network", "connect", "--ip", address, "unwired", name)
+    assert "mtu 500 " in await b.out("exec", "one", "sh", "-c", "ping -c 1 10.6.0.9 && ip link")
+
+
 async def _networks_share_a_lan_by_their_ranges(b: Box) -> None:
     """`one` has the only address of the range 192.0.2.9/32."""
     create = ("network", "create", "--subnet", "192.0.2.0/24")
@@ -436,6 +445,7 @@ async def test_a_lan_may_have_several_subnets_with_a_gateway_each() -> None:
         assert "Pool overlaps" in said
         assert "198.51.100.0/25 of network lan" in said
         await _networks_share_a_lan_by_their_ranges(b)
+        await _subnets_need_no_parent(b)
         await b.docker("run", "-d", "--name", "both", "busybox", "sleep", "999")
         before = await b.out("exec", "both", "ip", "route")
         await b.swarmlet("network", "connect", "--gw-priority", "1", "lan", "both")

@@ -204,7 +204,7 @@ class NetworkTable:
         """Raises Conflict, Invalid."""
         is_lan = driver in LAN_MODES
         vlan = 0
-        if is_lan and not (options.get(PARENT_OPTION) or more):
+        if is_lan and not options.get(PARENT_OPTION):
             internal = True  # as with Docker: its containers reach each other, and nothing else
         elif is_lan:
             vlan = await trio.to_thread.run_sync(_vlan_of, options.get(PARENT_OPTION, ""))
@@ -562,8 +562,6 @@ def _vlan_of(parent: str) -> int:
 def _check_parent(name: str) -> None:
     """Raises Invalid."""
     example = "name the host's interface on the LAN, as in -o parent=eth0"
-    if not name:
-        raise Invalid(f"Options.{PARENT_OPTION}: is missing: {example}")
     if name == "lo":
         raise Invalid(f"Options.{PARENT_OPTION}: lo is not on a LAN: {example}")
     try:

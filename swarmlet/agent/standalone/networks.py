@@ -158,6 +158,7 @@ def _network(network: LocalNetwork) -> Network:
         subnet=ipaddress.ip_network(network.subnet),
         mtu_bytes=network.mtu or None,
         subnet_ipv6=ipaddress.IPv6Network(network.ipv6.subnet) if network.ipv6 else None,
+        more_subnets=tuple(ipaddress.ip_network(pool.subnet) for pool in network.more),
         apart=network.options.get(TOGETHER_OPTION, "true") in NO,
         host_address=gateway_of(network) if not network.parent else None,
         host_address_ipv6=ipaddress.IPv6Address(network.ipv6.gateway)
@@ -186,7 +187,6 @@ def _lan_of(network: LocalNetwork) -> dict[str, Any]:
         "flag": flag_of(network.driver, network.options),
         "vlan": network.vlan,
         "router": gateway_of(network),
-        "more_subnets": tuple(ipaddress.ip_network(pool.subnet) for pool in network.more),
         "more_routers": tuple(ipaddress.ip_address(pool.gateway) for pool in network.more),
         "router_ipv6": ipaddress.IPv6Address(network.ipv6.gateway)
         if network.ipv6 and goes_out

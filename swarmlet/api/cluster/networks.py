@@ -23,9 +23,9 @@ from swarmlet.api.calls.filters import (
 from swarmlet.api.calls.once import Once
 from swarmlet.api.cluster.lookup import error_of, find_network
 from swarmlet.api.convert.network import (
-    misspelt_options,
     read_network_spec,
     with_warnings,
+    without_effect,
     write_asked,
     write_network,
     write_network_service,
@@ -70,7 +70,7 @@ def _write(network: Network, view: View) -> dict[str, Any]:
         "with other addresses"
         for used in (address_faults(view, network) if network.subnet else ())
     ]
-    return with_warnings(write_network(network), faults + misspelt_options(network.spec))
+    return with_warnings(write_network(network), faults + without_effect(network.spec))
 
 
 async def inspect_network(call: Call) -> Answer:
@@ -96,7 +96,7 @@ async def _create(call: Call) -> list[str]:
         raise ApiError(400, "the ingress network cannot be attachable; leave out one of the two")
     call.control.see_own_host(await call.node.standalone.networks.look_around())
     await call.control.create_network(spec)
-    return misspelt_options(spec)
+    return without_effect(spec)
 
 
 async def _remove(call: Call) -> None:

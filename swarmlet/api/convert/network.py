@@ -45,6 +45,7 @@ SPECIAL = {
 
 #: What `GET /networks?asked=true` adds: IPAM without what the swarm has chosen.
 ASKED = "AskedIPAM"
+NEEDS_IPV6 = "has no effect: it is of IPv6, which needs --ipv6"
 
 
 def read_network_spec(body: Any) -> NetworkSpec:
@@ -59,6 +60,7 @@ def read_network_spec(body: Any) -> NetworkSpec:
         raise SpecError("IPAM.Config", reason)
     driver = _read_driver(fields)
     is_lan = driver in LAN_MODES
+    has_ipv6 |= is_lan and bool(ipam.ipv6)  # Docker's manual leaves out --ipv6 there
     source = fields.child("ConfigFrom") if is_lan else None
     spec = NetworkSpec(
         name=fields.text("Name"),
@@ -82,7 +84,7 @@ def read_network_spec(body: Any) -> NetworkSpec:
         more_ipv6=ipam.more_ipv6,
     )
     scope = fields.text("Scope", "swarm")
-    if scope not in ("", "swarm"):
+    if scope not in ("", "swarm", "global"):
         raise SpecError("Scope", f"{scope!r}: an overlay network reaches every node; leave it out")
     for name in ("ConfigOnly",) if is_lan else ("ConfigOnly", "ConfigFrom"):
         fields.refuse(name, "is for networks of one host; give the options with the overlay itself")
@@ -112,7 +114,13 @@ def read_network_options(fields: Fields, *, has_ipv6: bool) -> dict[str, str]:
     return options
 
 
-def misspelt_options(spec: NetworkSpec) -> list[str]:
+def without_effect(spec: NetworkSpec) -> list[str]:
+    """Warnings of what was asked for, and is passed over as by Docker."""
+    unused = () if spec.ipv6 else spec.subnets_ipv6
+    return [*(f"{one.subnet} {NEEDS_IPV6}" for one in unused), *_misspelt_options(spec)]
+
+
+def _misspelt_options(spec: NetworkSpec) -> list[str]:
     """Unknown options are kept, as by Docker. But a typing error must not pass for encryption."""
     if not spec.options:
         return []

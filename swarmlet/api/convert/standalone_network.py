@@ -35,7 +35,13 @@ from swarmlet.agent.standalone.routing import (
     trusted_of,
 )
 from swarmlet.agent.surroundings import NAMING
-from swarmlet.api.convert.network import Ipam, read_families, read_ipam, read_network_options
+from swarmlet.api.convert.network import (
+    NEEDS_IPV6,
+    Ipam,
+    read_families,
+    read_ipam,
+    read_network_options,
+)
 from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
@@ -153,8 +159,9 @@ def read_local_network(body: Any) -> Asked | None:
     ipam = read_ipam(fields.child("IPAM"), has_ipv4=has_ipv4)
     has_ipv6 |= bool(ipam.ipv6) and driver in LAN_MODES  # Docker's manual leaves out --ipv6 there
     options = read_network_options(fields, has_ipv6=has_ipv6)
+    is_bridge = driver not in LAN_MODES and not fields.flag("ConfigOnly")
     has_more = ipam.more or (has_ipv6 and ipam.more_ipv6)
-    if has_more and driver not in LAN_MODES and not fields.flag("ConfigOnly"):
+    if has_more and is_bridge:
         version = 4 if has_ipv4 and ipam.more else 6
         reason = f"a bridge has one subnet of IPv{version}; give one, or make an overlay"
         raise SpecError("IPAM.Config", reason)
@@ -166,7 +173,7 @@ def read_local_network(body: Any) -> Asked | None:
         internal=fields.flag("Internal"),
         labels=fields.text_map("Labels"),
         options=options,
-        mtu=_read_options(options),
+        mtu=_read_options(options, is_bridge=is_bridge),
         driver=driver if driver in LAN_MODES else BRIDGE,
         attachable=fields.flag("Attachable"),
     )
@@ -181,7 +188,7 @@ def read_local_network(body: Any) -> Asked | None:
     return asked
 
 
-def _read_options(options: Mapping[str, str]) -> int:
+def _read_options(options: Mapping[str, str], *, is_bridge: bool) -> int:
     """Return the MTU; 0: as the underlay has it."""
     mtu = 0
     for key, value in options.items():
@@ -196,6 +203,8 @@ def _read_options(options: Mapping[str, str]) -> int:
         elif key == PREFIX_OPTION and not INTERFACE_PREFIX.fullmatch(value):
             reason = f"{value[:40]!r} is not the beginning of an interface's name, such as lan"
             raise SpecError(f"Options.{key}", reason)
+        elif is_bridge and key not in MODE_OPTIONS.values():
+            continue  # of another driver
         elif value not in _AS_IT_IS.get(key, (value,)):
             known = " or ".join(filter(None, _AS_IT_IS[key]))
             advice = f"write {known}, or leave it out" if known else "leave it out"
@@ -210,9 +219,7 @@ def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
     """
     warnings = []
     if asked.ipam.ipv6 and not asked.ipv6:
-        warnings.append(
-            f"{asked.ipam.ipv6.subnet} has no effect: it is of IPv6, which needs --ipv6"
-        )
+        warnings.append(f"{asked.ipam.ipv6.subnet} {NEEDS_IPV6}")
     sources, goes_by_host = sources_of(asked.options), asked.driver not in LAN_MODES
     if not (goes_by_host or asked.internal or asked.options.get(PARENT_OPTION)):
         warnings.append(
