@@ -42,6 +42,9 @@ def check_network_spec(spec: NetworkSpec) -> None:
         for other in filter(subnet.overlaps, subnets):
             raise SpecError(f"{path}.subnet", f"{subnet} overlaps {other}")
         _check_parts(one, subnet, path)
+        # Nothing goes by the gateway of an overlay, and the first release took any address for it.
+        if spec.is_lan and one.gateway and (fault := gateway_fault(subnet, one.gateway)):
+            raise SpecError(f"{path}.gateway", fault)
         subnets.append(subnet)
     for name, address in spec.reserved.items():
         path = f"ipam.config[0].auxiliary_addresses.{name}"
@@ -104,8 +107,6 @@ def _check_parts(one: Subnet, subnet: IPNetwork, path: str) -> None:
         is_on_link = gateway.version == subnet.version == 6 and gateway.is_link_local
         if gateway not in subnet and not is_on_link:
             raise SpecError(f"{path}.gateway", f"{one.gateway} is not in {subnet}")
-        if fault := gateway_fault(subnet, one.gateway):
-            raise SpecError(f"{path}.gateway", fault)
     if one.ip_range:
         part = check_network(one.ip_range, f"{path}.ip_range")
         if part.version != subnet.version or not part.subnet_of(subnet):  # type: ignore[arg-type]

@@ -159,9 +159,11 @@ def test_what_cannot_work_is_refused(world: World, configs, fields, words) -> No
 @pytest.mark.parametrize(
     ("config", "gateway"), [(FOUR, "10.5.0.0"), (FOUR, "10.5.0.255"), (SIX, "fd00:1::")]
 )
-def test_an_end_of_a_subnet_is_not_a_gateway(world: World, config, gateway) -> None:
+def test_an_end_of_a_subnet_is_a_gateway_on_overlays_only(world: World, config, gateway) -> None:
     with pytest.raises(SpecError, match="address of"):
-        create(world, config | {"Gateway": gateway})
+        create(world, config | {"Gateway": gateway}, Driver="macvlan", Options={"parent": "eth0"})
+    overlay = create(world, config | {"Gateway": gateway})
+    assert gateway in [one.gateway for one in overlay.all_subnets]
     with pytest.raises(Invalid, match="failed to allocate gateway"):
         pool_in(ip_network(config["Subnet"]), Pool(gateway=gateway), (), is_lan=True)
     assert pool_in(ip_network("10.5.0.0/31"), Pool(gateway="10.5.0.0"), (), is_lan=True)
