@@ -16,14 +16,13 @@ from typing import TypeAlias
 
 import trio
 
+from overlay import arp
 from overlay.apart import apart, own_descriptors
-from overlay.desired import ROUTED_MODES
+from overlay.lans import ROUTED_MODES
 from overlay.netns import run_in_netns
 from overlay.topology import Attachment, IPAddress, NetworkId, SandboxId, Topology
+from overlay.values import packed_mac
 
-ETH_P_IP, ETH_P_ARP = 0x0800, 0x0806
-ETHERNET, ARP_REQUEST, ARP_REPLY = 1, 1, 2
-BROADCAST = b"\xff" * 6
 NEIGHBOUR_ADVERTISEMENT, OVERRIDE, TARGET_MAC = 136, 0x20, 2
 ALL_NODES = "ff02::1"
 #: Announcements after the first, and seconds between two. One may get lost, or be overtaken by the
@@ -99,7 +98,7 @@ def announce(attachment: Attachment) -> None:
         mac = wire.getsockname()[4]  # with ipvlan it is the host's
         for address in filter(None, (attachment.address, attachment.address_ipv6)):
             if isinstance(address, IPv4Address):
-                wire.sendto(_arp(address, mac), (attachment.interface, ETH_P_ARP, 0, 0, BROADCAST))
+                wire.sendto(arp.request(mac, address, address), arp.to(attachment.interface))
             else:
                 _advertise(attachment.interface, address, mac)
 
@@ -113,15 +112,7 @@ def announce_for(macs: Mapping[IPAddress, str], link: str) -> None:
     wire = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     own_descriptors().later.push(wire)  # the kernel takes 12 ms to close it
     for address, mac in macs.items():
-        reply = _arp(address, bytes.fromhex(mac.replace(":", "")), ARP_REPLY)
-        wire.sendto(reply, (link, ETH_P_ARP, 0, 0, BROADCAST))
-
-
-def _arp(address: IPAddress, mac: bytes, operation: int = ARP_REQUEST) -> bytes:
-    """A gratuitous request (RFC 5227, section 2.3) or reply (RFC 5944, section 4.6)."""
-    head = struct.pack("!HHBBH", ETHERNET, ETH_P_IP, len(mac), len(address.packed), operation)
-    target = mac if operation == ARP_REPLY else bytes(len(mac))
-    return head + mac + address.packed + target + address.packed
+        wire.sendto(arp.gratuitous_reply(packed_mac(mac), address), arp.to(link))
 
 
 def _advertise(interface: str, address: IPv6Address, mac: bytes) -> None:

@@ -33,7 +33,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 
-from overlay import contacts, crossing, internal, naming, shutin, wiring
+from overlay import contacts, crossing, internal, lans, naming, shutin, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.naming import Naming
@@ -77,7 +77,6 @@ from overlay.topology import (
     NetworkId,
     Sandbox,
     Topology,
-    goes_by_lan,
 )
 from overlay.underlay import lan_chains
 from overlay.virtual import Circle, VirtualChains
@@ -90,8 +89,6 @@ LOCAL_TABLE = 255
 MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32")
 #: In halves, which come before the route for the whole that each interface has.
 MULTICAST_6 = ip_network("ff00::/9"), ip_network("ff80::/9")
-#: Modes of ipvlan in which the host's interface routes for those on it.
-ROUTED_MODES = "l3", "l3s"
 #: The host's switch for forwarding IPv6; kernel.py sees to what else it changes.
 FORWARDING_6 = "ipv6/conf/all/forwarding"
 #: What every wire takes, whatever the underlay does.
@@ -438,7 +435,7 @@ class _Builder:
                 own = address if gateway.link_local else None
                 source = outer if outer != address else own
                 of_host = (ip_network(a) for a in host if a.version == address.version)
-                by_lan = self._way_by_lan(sandbox, address.version)
+                by_lan = lans.way_out(sandbox, self._networks, address.version)
                 most = wiring.outer_mtu_bytes(networks, source, self._underlay_mtu_bytes)
                 for to in of_host if by_lan else (everything, *of_host):
                     yield Route(namespace, MAIN_TABLE, to, by, gateway.interface, source, most)
@@ -455,7 +452,7 @@ class _Builder:
     def _only_way_in(self, sandbox: Sandbox) -> tuple[str, IPNetwork] | None:
         """Its interface on the ingress network and the subnet there, if it has no way out."""
         ingress = self._topology.ingress
-        if ingress is None or sandbox.gateway or self._way_by_lan(sandbox, 4):
+        if ingress is None or sandbox.gateway or lans.way_out(sandbox, self._networks, 4):
             return None
         there = (a for a in sandbox.attachments if a.network == ingress.network)
         return next(((a.interface, self._networks[a.network].subnet) for a in there), None)
@@ -483,26 +480,13 @@ class _Builder:
             length = network.subnet_of(address).prefixlen
             yield InterfaceAddress(namespace, interface, address, length)
         for version in (4, 6):
-            if attachment == self._way_by_lan(sandbox, version):
-                router = _router(network, version)
+            if attachment == lans.way_out(sandbox, self._networks, version):
+                router = lans.router_of(network, version)
                 assert router is not None
                 if not router.is_unspecified:
                     router = network.other_router(attachment.addresses[version]) or router
                 everything = ip_network((bytes(len(router.packed)), 0))
                 yield Route(namespace, MAIN_TABLE, everything, router, interface)
-
-    def _way_by_lan(self, sandbox: Sandbox, version: int) -> Attachment | None:
-        """The LAN of the default route, if that is one."""
-        on = [(a, self._networks[a.network]) for a in sandbox.attachments]
-        lans = (
-            a for a, network in on if _router(network, version) and (version == 4 or a.has_ipv6)
-        )
-        first = max(lans, key=lambda a: a.priority, default=None)
-        if first is None or sandbox.gateway is None:
-            return first
-        by_host = [a.priority for a, network in on if not (network.parent or network.internal)]
-        by_host += [sandbox.gateway.priority] if sandbox.gateway.meets else []
-        return first if goes_by_lan([first.priority], by_host) else None
 
     def _rules(
         self, sandbox: Sandbox, common: tuple[Chain, ...], common_6: tuple[Chain, ...] | None
@@ -564,12 +548,3 @@ def _tunnel() -> Iterator[Resource]:
     # While a host changes its key, packets come by one device and answers go by the other.
     for name in ("all", "default"):
         yield Sysctl(naming.TUNNEL_NAMESPACE, f"ipv4/conf/{name}/rp_filter", "0")
-
-
-def _router(network: Network, version: int) -> IPAddress | None:
-    """By which those on a LAN go out; the unspecified address where all is on the link."""
-    routers = network.router, network.router_ipv6  # the first is of IPv6 where that is all
-    router = next((one for one in routers if one and one.version == version), None)
-    if router is None or network.mode not in ROUTED_MODES:
-        return router
-    return type(router)(0)

@@ -33,6 +33,14 @@ def from_the_start(table: nftables.Known) -> nftables.Known:
     return table
 
 
+def carry_over(visits: Visits, tables: Tables, namespace: str, generation: int) -> None:
+    """Our own transaction has made *generation*, which is the namespace's: it outdates no table."""
+    for name in visits.naming.table, visits.naming.table_6:
+        key = namespace, visits.inode(namespace), name
+        if (known := tables.get(key)) and known.generation + 1 == generation:
+            tables[key] = replace(known, generation=generation)
+
+
 def end_flows(
     visits: Visits, tables: Tables, topology: Topology, survivors: Survivors, where: Collection[str]
 ) -> None:
@@ -84,13 +92,10 @@ def _contacts(visits: Visits, tables: Tables, namespace: str, version: int) -> s
 
 def _empty_notes(visits: Visits, tables: Tables, key: tuple[str, int, str]) -> None:
     """Most are of tasks that ended long ago. The next look finds which flows are left."""
-    namespace, inode, name = key
+    namespace, _, name = key
     tables[key] = replace(tables[key], unnoted=None)
     nftables.open_nft()(f"flush set {name} {contacts.NAME}\n")
-    now = nftables.generation()
-    for own in visits.naming.table, visits.naming.table_6:  # the generation is the namespace's
-        if (known := tables.get((namespace, inode, own))) and known.generation + 1 == now:
-            tables[namespace, inode, own] = replace(known, generation=now)
+    carry_over(visits, tables, namespace, nftables.generation())
 
 
 def announce_arrivals(visits: Visits, topology: Topology, survivors: Survivors) -> None:

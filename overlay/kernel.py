@@ -440,11 +440,7 @@ class Pass:
             nftables.remove(nft, table)
         else:
             made = forgetting.from_the_start(nftables.replace(nft, table, chains, known))
-            # The generation is the namespace's: our change of one table does not outdate the other.
-            for name in self._naming.table, self._naming.table_6:
-                other = self._memory.rulesets.get(beside := (*key[:2], name))
-                if other and other.generation + 1 == made.generation:
-                    self._memory.rulesets[beside] = replace(other, generation=made.generation)
+            forgetting.carry_over(self._visits, self._memory.rulesets, namespace, made.generation)
             self._memory.rulesets[key] = made
             if made.generation == nftables.NEVER:
                 self.doubted.add(namespace)  # another program changed rules as well

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId
+from overlay.values import packed_mac
 
 #: Interfaces within the namespaces that hold our bridges: no other program makes any there.
 BRIDGE = "br0"
@@ -176,7 +177,7 @@ def short_digest(text: str) -> str:
 
 def link_local_of(mac: str) -> IPv6Address:
     """Return the address that the kernel gives an interface with *mac* (RFC 4291, appendix A)."""
-    first, *rest = bytes.fromhex(mac.replace(":", ""))
+    first, *rest = packed_mac(mac)
     return IPv6Address(
         b"\xfe\x80" + bytes(6) + bytes([first ^ 2, *rest[:2], 0xFF, 0xFE, *rest[2:]])
     )

@@ -110,6 +110,7 @@ from overlay.rtnetlink import (
     u32,
 )
 from overlay.topology import IPAddress
+from overlay.values import packed_mac
 
 #: From which ports VXLAN's packets come, without the last: enough to spread them over links and
 #: queues. With all ports each connection of a task would be two more flows for both hosts to track.
@@ -208,7 +209,7 @@ def apply_settings(resource: LinkSettings, index: int, master_index: int) -> Mes
         u32(IFLA_MASTER, master_index),
     ]
     if resource.name != "lo" and resource.mac:  # else it has no address to set
-        parts.append(attribute(IFLA_ADDRESS, bytes.fromhex(resource.mac.replace(":", ""))))
+        parts.append(attribute(IFLA_ADDRESS, packed_mac(resource.mac)))
     return Message(RTM_NEWLINK, 0, b"".join(parts))
 
 
@@ -290,7 +291,7 @@ def entry_request(resource: FdbEntry | PortEntry, index: int, *, create: bool) -
     remote = isinstance(resource, FdbEntry)
     state, flags = (NUD_PERMANENT, NTF_SELF) if remote else (NUD_NOARP, NTF_MASTER)
     body = NDMSG.pack(socket.AF_BRIDGE, index, state, flags, 0)
-    body += attribute(NDA_LLADDR, bytes.fromhex(resource.mac.replace(":", "")))
+    body += attribute(NDA_LLADDR, packed_mac(resource.mac))
     if isinstance(resource, FdbEntry):
         body += attribute(NDA_DST, resource.remote.packed)
     if create:
@@ -302,7 +303,7 @@ def entry_request(resource: FdbEntry | PortEntry, index: int, *, create: bool) -
 def neighbour_request(resource: Neighbour, index: int, *, create: bool) -> Message:
     body = NDMSG.pack(family_of(resource.address), index, NUD_PERMANENT, 0, 0)
     body += attribute(NDA_DST, resource.address.packed)
-    body += attribute(NDA_LLADDR, bytes.fromhex(resource.mac.replace(":", "")))
+    body += attribute(NDA_LLADDR, packed_mac(resource.mac))
     if create:
         return Message(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, body)
     return Message(RTM_DELNEIGH, 0, body)

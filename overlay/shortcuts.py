@@ -68,6 +68,7 @@ from overlay.rtnetlink import (
     u32,
 )
 from overlay.shaping import RTM_DELQDISC, RTM_GETQDISC, RTM_NEWQDISC, TCA_KIND, TCA_OPTIONS, TCMSG
+from overlay.values import packed_mac
 
 logger = logging.getLogger(__name__)
 
@@ -254,10 +255,10 @@ class Shortcuts:
         flags = ISOLATED * shortcut.isolated | QUEUED * shortcut.queued
         macs, links = self._tables()
         ebpf.put(links, *[struct.pack("=I", index)] * 2)
-        ebpf.put(macs, _key(shortcut.mac), _ENTRY.pack(index, flags))
+        ebpf.put(macs, packed_mac(shortcut.mac), _ENTRY.pack(index, flags))
 
     def remove(self, mac: str) -> None:
-        ebpf.remove(self._tables()[0], _key(mac))
+        ebpf.remove(self._tables()[0], packed_mac(mac))
 
     def _tables(self) -> list[int]:
         if len(self._open) < 2:
@@ -295,7 +296,3 @@ def _try_out() -> None:
         sock.request(port_request(index, create=True))
         shortcuts.set_program(True)
         shortcuts.put(Shortcut("", EVERYBODY, "lo"), index)
-
-
-def _key(mac: str) -> bytes:
-    return bytes.fromhex(mac.replace(":", ""))

@@ -81,3 +81,7 @@ def check_settings(settings: Settings) -> None:
 def check_port(value: int) -> None:
     if not 0 < value <= PORT_MAX:
         raise ValueError(f"{value} is not a port (1 to {PORT_MAX})")
+
+
+def packed_mac(mac: str) -> bytes:
+    return bytes.fromhex(mac.replace(":", ""))

@@ -181,6 +181,8 @@ PURE = {
     "overlay/desired.py",
     "overlay/drafts.py",
     "overlay/crossing.py",
+    "overlay/lans.py",
+    "overlay/arp.py",
     "overlay/parts.py",
     "overlay/plan.py",
     "overlay/balancing.py",

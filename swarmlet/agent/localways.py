@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
+from overlay.lans import ROUTED_MODES
 from overlay.topology import HostPort, IPAddress, Listener, Network, Protocol, Topology
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK
 from swarmlet.quickclass import dataclass
 
-#: Modes of macvlan and ipvlan whose members meet on the LAN's link, and those where only the ones
-#: of one host meet without a router. In the others it is up to the switch, or nobody meets.
-LINKED_MODES, ROUTED_MODES = ("bridge", "l2"), ("l3", "l3s")
+#: Modes of macvlan and ipvlan whose members meet on the LAN's link. In ROUTED_MODES only those of
+#: one host meet without a router. In the others it is up to the switch, or nobody meets.
+LINKED_MODES = "bridge", "l2"
 
 
 @dataclass(frozen=True, slots=True)

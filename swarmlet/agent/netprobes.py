@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from overlay import arp
 from overlay.dns import Kind as Question
 from overlay.netns import run_in_netns
 from overlay.topology import Attachment, IPAddress
@@ -25,9 +26,6 @@ PATIENCE, TRIES = 1.0, 3
 AT_ONCE = 50
 RESOLVER = "127.0.0.11", 53
 HOST = Path("/proc/self/ns/net")
-ETH_P_ARP = 0x0806
-#: How a request and a reply begin, for IPv4 on Ethernet (RFC 826).
-ARP_REQUEST, ARP_REPLY = (struct.pack("!HHBBH", 1, 0x0800, 6, 4, kind) for kind in (1, 2))
 REFUSED, SILENT = "refuses", "does not answer"
 
 
@@ -83,15 +81,13 @@ async def answers_arp(source: Path, own: Attachment, address: IPAddress, mac: st
     with suppress(OSError):
         opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
         with trio.socket.from_stdlib_socket(opened) as sock:
-            await sock.bind((own.interface, ETH_P_ARP))
-            sender = sock.getsockname()[4] + own.address.packed
-            to = own.interface, ETH_P_ARP, 0, 0, bytes.fromhex(mac.replace(":", ""))
+            await sock.bind((own.interface, arp.ETH_P_ARP))
+            request = arp.request(sock.getsockname()[4], own.address, address)
             for _ in range(TRIES):
                 with trio.move_on_after(PATIENCE):
-                    await sock.sendto(ARP_REQUEST + sender + bytes(6) + address.packed, to)
+                    await sock.sendto(request, arp.to(own.interface, mac))
                     while True:
-                        reply = await sock.recv(64)
-                        if reply.startswith(ARP_REPLY) and reply[14:18] == address.packed:
+                        if arp.is_reply_of(await sock.recv(64), address):
                             return True
     return False
 
