@@ -208,7 +208,9 @@ class _Builder:
         surroundings = self._same("surroundings", surroundings)
         for sandbox in topology.sandboxes:
             networks = tuple(attachment.network for attachment in sandbox.attachments)
-            basis = surroundings, sandbox, tuple(self._networks[network] for network in networks)
+            definitions = tuple(self._networks[network] for network in networks)
+            answers_lan = lans.has_host_ports(topology, sandbox, self._networks)
+            basis = surroundings, sandbox, definitions, answers_lan
             yield (LINKS, sandbox.id), basis, partial(self._sandbox, sandbox)
             circles = self._virtual.circles_of(sandbox)
             chains, chains_6 = self._chains_on(networks, circles), None
@@ -414,6 +416,8 @@ class _Builder:
                     yield Sysctl(namespace, "ipv4/tcp_early_demux", "0")
         if way_in := self._only_way_in(sandbox):
             yield shutin.route_to_clients(namespace, MAIN_TABLE, *way_in)
+        if lans.has_host_ports(topology, sandbox, self._networks):
+            yield from lans.way_back(topology, sandbox)
         if gateway := sandbox.gateway:
             yield from wiring.way_out(sandbox, gateway, self._underlay_mtu_bytes)
             # A host route only: other tasks on the bridge are not on the link for it, since the
@@ -496,6 +500,7 @@ class _Builder:
             own.append(shutin.answers_only(*way_in))
         own += gateway_resolver_chains(self._topology, sandbox)
         own += crossing.chains(self._topology, sandbox)
+        own += lans.chains(self._topology, sandbox, self._networks)
         own += lan_chains(self._topology, sandbox, 4)
         subnets = [s for a in sandbox.attachments for s in self._networks[a.network].subnets]
         own += contacts.chains(subnets, 4)

@@ -41,6 +41,8 @@ DETOURS = IPv4Network("240.0.0.0/4")
 #: an entry host; below it, the entry host's place in the ingress subnet.
 MARK_BASE = 0x53000000
 MARK_MASK = 0xFF000000
+#: No host has the first place. It stands for a sandbox's own host, by its way out (lans.py).
+HOST_MARK = MARK_BASE
 #: The ingress subnet must fit below the top byte.
 INGRESS_PREFIX_LENGTH_MIN = 8
 

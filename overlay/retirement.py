@@ -232,12 +232,13 @@ def _live(topology: Topology) -> frozenset[IPAddress]:
         pools += [(network, pool) for pool in topology.ports_by_pool]
     live = {address for network, backends in pools for address in topology.live(network, backends)}
     published = {port.sandbox for port in topology.host_ports}
+    lans = {network.id for network in topology.networks if network.parent}
     for sandbox in topology.sandboxes:
-        # In its own namespace the mesh's datagrams are sent on to it (rulesets, "wildcard").
-        if sandbox.gateway and _on_ingress(topology, sandbox):
-            live.add(sandbox.gateway.address)
-        if sandbox.id in published and (address := topology.outer_address(sandbox)):
-            live.add(address)
+        # In its own namespace datagrams are sent on to these (rulesets, "wildcard"; lans.py).
+        if sandbox.id in published or _on_ingress(topology, sandbox):
+            live.update(one.address for one in sandbox.attachments if one.network in lans)
+            if address := topology.outer_address(sandbox):
+                live.add(address)
     return frozenset(live)
 
 

@@ -28,6 +28,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
     prerouting           the entry host of a connection is remembered in its mark; two connections
                          with one port of a client, by two hosts, are kept apart (clashes.py)
     output (route)       answers are marked likewise, and routed back to the entry host
+    prerouting, output   so it is with the host's own ports, for clients on its LAN (lans.py)
     output, prerouting   in a privileged one, port 53 of its gateways is the resolver's, too
     forward              nothing goes from one of its networks into another (crossing.py)
     postrouting          where it has sent to is noted (contacts.py)
@@ -475,9 +476,9 @@ def entry_chains(
             "type route hook output priority mangle",
         ),
     ]
-    if sandbox.gateway:
+    if outer := topology.outer_address(sandbox):
         # A server of UDP or SCTP that is bound to no address answers from the address of its route
-        # to the client, which is the gateway's (only the mark leads back here, and that comes
+        # to the client, which is its way out (only the mark leads back here, and that comes
         # later). So that is the address it is asked at. Clients on the link need no such help.
         wildcard = (
             f"{arrived} meta l4proto {{ udp, sctp }} ip saddr != {subnet} "
@@ -486,7 +487,7 @@ def entry_chains(
         chains.append(
             Chain(
                 "wildcard",
-                (f"{wildcard} dnat ip to {sandbox.gateway.address}",),
+                (f"{wildcard} dnat ip to {outer}",),
                 "type nat hook prerouting priority dstnat",
             )
         )

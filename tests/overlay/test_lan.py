@@ -18,18 +18,23 @@ from overlay import announcing, netlink
 from overlay.desired import desired
 from overlay.naming import Naming
 from overlay.resources import HOST, LinkSettings, Route, Sublink
+from overlay.retirement import Flow, survivors
 from overlay.rtnetlink import attributes
 from overlay.sublinks import alias_of, create_sublink, knows, read_sublink
-from overlay.topology import Network, NetworkId, Topology
+from overlay.topology import HostPort, Network, NetworkId, Protocol, PublishedPort, Topology
 from tests.lab import eventually
 from tests.overlay.lab import (
+    INGRESS,
     OUTSIDE,
+    Task,
     answering,
     ask_tcp,
+    ask_udp,
     laboratory,
     reconciling,
     rest,
     run_in,
+    topology_of,
 )
 from tests.overlay.test_local import YARD, box, topology
 
@@ -246,3 +251,42 @@ async def test_the_lan_is_told_of_a_box_at_once_and_again(
             assert mac in known()
             mislead()
             await eventually(known, until=lambda said: mac in said)
+
+
+@pytest.mark.level4
+async def test_a_box_on_the_lan_answers_by_the_way_that_it_was_asked(tmp_path: Path) -> None:
+    yard = replace(YARD, host_address=YARD.subnet[1])
+    own, *meshed = tasks = [
+        Task("own", 0, (yard, LAN), 11),
+        Task("meshed", 0, (INGRESS, LAN), 12),
+        Task("bare", 0, (INGRESS, replace(BEHIND, id=NetworkId("behind"))), 13),
+        Task("bridged", 0, (INGRESS, yard), 14),
+    ]
+    both = Protocol.TCP, Protocol.UDP
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        closed = topology_of(lab, host, tasks)
+        first, second, third, last = closed.sandboxes
+        closed = replace(closed, sandboxes=(first, second, replace(third, gateway=None), last))
+        of_host = (HostPort(protocol=p, port=11, sandbox=first.id, target_port=80) for p in both)
+        of_mesh = (
+            PublishedPort(protocol=p, port=t.number, target_port=80, backends=(t.address(INGRESS),))
+            for p in both
+            for t in meshed
+        )
+        asked = replace(closed, host_ports=tuple(of_host), published_ports=tuple(of_mesh))
+        async with reconciling(host):
+            await host.reconciler.converge(closed)
+            await host.reconciler.converge(asked)
+            for task, client, source, to in (
+                *((task, lab.client, OUTSIDE[100], (OUTSIDE[1], task.number)) for task in tasks),
+                (own, host.namespace, OUTSIDE[1], (OUTSIDE[1], own.number)),
+                (own, lab.client, OUTSIDE[100], (own.address(LAN), 80)),
+            ):
+                async with answering(host.sandbox(task.name), task.name, 80):
+                    for ask in ask_tcp, ask_udp:
+                        assert await ask(client, *to) == f"{task.name} {source}"
+            assert await host.reconciler.heal() == 0
+    kept, address = survivors(None, asked), own.address(LAN)
+    assert kept
+    assert not kept.is_over(Flow(own.address(yard), address, is_datagram=True, is_answered=True))
