@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from functools import cache
 from ipaddress import ip_address
 
+from overlay.naming import STRANDED_MARK
 from overlay.retirement import Datagrams, Flow, Survivors
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attribute, attributes, nested, u8
 from overlay.savedsettings import PROC_SYS_NET
@@ -21,7 +22,7 @@ from overlay.topology import IPAddress
 
 # linux/netfilter/nfnetlink.h, nfnetlink_conntrack.h, nf_conntrack_common.h
 _CTNETLINK = 1 << 8
-CT_GET, CT_DELETE = _CTNETLINK | 1, _CTNETLINK | 2
+CT_NEW, CT_GET, CT_DELETE = _CTNETLINK, _CTNETLINK | 1, _CTNETLINK | 2
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_ID, CTA_STATUS_MASK = 1, 2, 3, 12, 26
 CTA_MARK = 8
 CTA_TUPLE_IP, CTA_TUPLE_PROTO, CTA_TUPLE_ZONE = 1, 2, 3
@@ -64,16 +65,21 @@ def zoneless(protocol: int, *, assured: bool) -> Iterator[tuple[IPAddress, int, 
 
 
 def forget(
-    survivors: Survivors, versions: Iterable[int], hosts: Mapping[int, Set[IPAddress]]
+    survivors: Survivors,
+    versions: Iterable[int],
+    hosts: Mapping[int, Set[IPAddress]],
+    may_mark: bool,
 ) -> None:
     """End the flows that are over in these *versions* of IP, in the calling thread's namespace.
 
     And those that are astray, in the versions for which *hosts* has the host's own addresses.
+    The stranded ones are marked if we *may_mark*: a host's marks are its own programs'.
     Raises OSError.
     """
     with NetlinkSocket(NETFILTER) as sock:
         for version in versions:
-            end_flows(sock, survivors.is_over, FAMILIES[version])
+            is_stranded = survivors.is_stranded if may_mark else None
+            end_flows(sock, survivors.is_over, FAMILIES[version], is_stranded)
             if served := {one.packed for one in survivors.served if one.version == version}:
                 _end_untranslated(sock, served, FAMILIES[version])
         for version, own in hosts.items():
@@ -84,18 +90,30 @@ def forget(
 
 
 def end_flows(
-    sock: NetlinkSocket, is_over: Callable[[Flow], bool], family: int = socket.AF_INET
+    sock: NetlinkSocket,
+    is_over: Callable[[Flow], bool],
+    family: int = socket.AF_INET,
+    is_stranded: Callable[[Flow], bool] | None = None,
 ) -> int:
     """Forget the translated flows of *family* that *is_over* says are; return how many.
 
     The next packet of such a flow is a new connection: for UDP it goes to a backend that lives,
-    and so does a TCP connection that was not answered yet; one that was is reset.
+    and so does a TCP connection that was not answered yet; one that was is reset. Another that
+    *is_stranded* gets STRANDED_MARK, unless a program has given it a mark.
 
     Raises:
         NetlinkError: the kernel has no table of connections, or would not give it.
     """
     head = _NFGENMSG.pack(family, 0, 0)
-    return _end(sock, head, _over(_dump(sock, head, IPS_DST_NAT), is_over, family))
+    over: list[bytes] = []
+    stranded: list[bytes] = []
+    for flow, entries in _by_flow(_dump(sock, head, IPS_DST_NAT), family):
+        if is_over(flow):
+            over += entries
+        elif is_stranded and is_stranded(flow):
+            stranded += (entry for entry in entries if not _number(_parts(entry), CTA_MARK))
+    _change(sock, CT_NEW, head + attribute(CTA_MARK, STRANDED_MARK.to_bytes(4, "big")), stranded)
+    return _end(sock, head, over)
 
 
 def _dump(sock: NetlinkSocket, head: bytes, status: int, bit: int = IPS_DST_NAT) -> Iterable[bytes]:
@@ -118,21 +136,17 @@ def _end_untranslated(sock: NetlinkSocket, addresses: Set[bytes], family: int) -
     _end(sock, head, filter(is_there, filter(is_near, _dump(sock, head, 0))))
 
 
-def _over(
-    entries: Iterable[bytes], is_over: Callable[[Flow], bool], family: int
-) -> Iterator[bytes]:
-    """Return the *entries* whose flows are over. Of those that differ by their clients alone, one
-    is taken apart: a busy host has 100,000, and its load balancers wait meanwhile."""
+def _by_flow(entries: Iterable[bytes], family: int) -> Iterator[tuple[Flow, list[bytes]]]:
+    """Group the translated *entries* that differ by their clients alone. One of each group is taken
+    apart: a busy host has 100,000, and its load balancers wait meanwhile."""
     usual = _usual_entry(4 if family == socket.AF_INET else 16)
-    verdicts: dict[object, bool] = {}
+    groups: dict[object, list[bytes]] = {}
     for body in entries:
         match = usual.match(body, _NFGENMSG.size)
-        kind = match.groups() if match else body
-        if kind not in verdicts:
-            flow = _flow(_parts(body))
-            verdicts[kind] = bool(flow and is_over(flow))
-        if verdicts[kind]:
-            yield body
+        groups.setdefault(match.groups() if match else body, []).append(body)
+    for group in groups.values():
+        if flow := _flow(_parts(group[0])):
+            yield flow, group
 
 
 @cache
@@ -172,6 +186,11 @@ def _number(found: Mapping[int, bytes], kind: int) -> int:
 
 def _end(sock: NetlinkSocket, head: bytes, entries: Iterable[bytes]) -> int:
     """Delete *entries*; return how many."""
+    return _change(sock, CT_DELETE, head, entries)
+
+
+def _change(sock: NetlinkSocket, kind: int, head: bytes, entries: Iterable[bytes]) -> int:
+    """Send a request of that *kind* for each of *entries*; return how many were still there."""
     requests = []
     for found in map(_parts, entries):
         # By the reply's addresses, which name the backend. The client may have used its port
@@ -180,7 +199,7 @@ def _end(sock: NetlinkSocket, head: bytes, entries: Iterable[bytes]) -> int:
         parts = [nested(CTA_TUPLE_REPLY, found[CTA_TUPLE_REPLY])]
         if CTA_ID in found:
             parts.append(attribute(CTA_ID, found[CTA_ID]))
-        requests.append(Message(CT_DELETE, 0, head + b"".join(parts)))
+        requests.append(Message(kind, 0, head + b"".join(parts)))
     errors = [error for error in sock.execute(requests) if error]
     for error in errors:
         if error.errno != errno.ENOENT:  # it ended by itself meanwhile

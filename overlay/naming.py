@@ -43,6 +43,8 @@ MARK_BASE = 0x53000000
 MARK_MASK = 0xFF000000
 #: No host has the first place. It stands for a sandbox's own host, by its way out (lans.py).
 HOST_MARK = MARK_BASE
+#: Of a sandbox's connection whose backend has left before it answered (retirement.py).
+STRANDED_MARK = 0x52000000
 #: The ingress subnet must fit below the top byte.
 INGRESS_PREFIX_LENGTH_MIN = 8
 

@@ -108,6 +108,15 @@ class Survivors:
             return backend not in self.live or backend in self.left
         return not flow.is_answered and backend in self.silent
 
+    def is_stranded(self, flow: Flow) -> bool:
+        """Whether *flow*, which is not over, still waits for a backend that has left.
+
+        If a segment was lost, its client repeats the SYN a second later, when the task may have
+        closed its port. The client must not hear that refusal. It ends the flow for conntrack, so
+        the next SYN finds a backend that lives.
+        """
+        return not flow.is_answered and flow.backend in self.left
+
 
 def survivors(
     old: Topology | None, new: Topology, owed: Iterable[Survivors] = ()

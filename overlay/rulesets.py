@@ -25,6 +25,7 @@ the host's address. Those sandboxes have a second one, too, for virtual IPs.
 In a sandbox (connections of the task, and those that come in through the mesh):
 
     output               a virtual IP becomes a backend; the resolver's port 53 becomes ours
+    input                a backend that has left during a handshake does not refuse it
     prerouting           the entry host of a connection is remembered in its mark; two connections
                          with one port of a client, by two hosts, are kept apart (clashes.py)
     output (route)       answers are marked likewise, and routed back to the entry host
@@ -43,7 +44,7 @@ from overlay import clashes, internal, senders
 from overlay.balancing import REFUSAL
 from overlay.clashes import Care
 from overlay.drafts import Drafts
-from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
+from overlay.naming import MARK_BASE, MARK_MASK, STRANDED_MARK, Naming, return_mark
 from overlay.publishing import (
     PortRange,
     kept_by_programs,
@@ -372,6 +373,7 @@ def common_chains(
     family = "ip" if is_ipv4 else "ip6"
     refuse, nobody = (_REFUSE, _NOBODY) if is_ipv4 else (_REFUSE_6, _NOBODY_6)
     resolver = (_RESOLVER,) if is_ipv4 else ()
+    stranded = (f"{REFUSAL} ct mark {STRANDED_MARK:#x} drop",) if vips else ()
     return (
         refuse,
         *(chain for chains in vips.values() for chain in chains),
@@ -391,6 +393,7 @@ def common_chains(
             (
                 f"{family} daddr {NOBODY if is_ipv4 else NOBODY_6} "
                 f"ct direction original ct original {family} daddr vmap @refused",
+                *stranded,
             ),
             "type filter hook input priority filter",
             tuple((str(vip), "goto refuse") for vip, chains in vips.items() if not chains),

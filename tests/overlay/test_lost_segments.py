@@ -3,16 +3,29 @@
 from __future__ import annotations
 
 import socket
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
+from overlay.conntrack import FAMILIES
 from overlay.netns import run_in_netns
 from overlay.sockets import read_connected
-from overlay.topology import Protocol, PublishedPort
+from overlay.topology import Protocol, PublishedPort, VirtualIp
 from tests.lab import eventually
-from tests.overlay.lab import INGRESS, OUTSIDE, Lab, Task, run_in, socket_in
+from tests.overlay import test_dual_stack as dual
+from tests.overlay.lab import (
+    INGRESS,
+    OUTSIDE,
+    Lab,
+    Task,
+    laboratory,
+    reconciling,
+    run_in,
+    socket_in,
+)
 from tests.overlay.shop import WEB, place, wanted
 
 pytestmark = pytest.mark.level4
@@ -29,16 +42,18 @@ async def publish(cluster: Lab, task: Task) -> None:
 
 
 def listen(namespace: Path) -> socket.socket:
-    return run_in_netns(namespace, lambda: socket.create_server(("", PORT)))
+    both = partial(socket.create_server, ("", PORT), family=socket.AF_INET6, dualstack_ipv6=True)
+    return run_in_netns(namespace, both)
 
 
 def lose(namespace: Path) -> None:
-    chain = "chain c { type filter hook input priority 0; meta l4proto tcp counter drop; }"
-    run_in(namespace, "nft", f"table ip lossy {{ {chain}; }}")
+    hook = "type filter hook prerouting priority raw"  # as on the wire: conntrack sees nothing
+    chain = f"chain c {{ {hook}; meta l4proto tcp counter drop; }}"
+    run_in(namespace, "nft", f"table inet lossy {{ {chain}; }}")
 
 
 async def wait_lost(namespace: Path) -> None:
-    await eventually(lambda: "packets 0" not in run_in(namespace, "nft", "list table ip lossy"))
+    await eventually(lambda: "packets 0" not in run_in(namespace, "nft", "list table inet lossy"))
 
 
 async def connect(cluster: Lab) -> None:
@@ -59,9 +74,40 @@ async def test_a_handshake_with_a_task_that_has_left_finds_another(cluster: Lab,
             await wait_lost(lossy)
             await publish(cluster, WEB[1])
             leaving.close()
-            run_in(lossy, "nft", "delete table ip lossy")
+            run_in(lossy, "nft", "delete table inet lossy")
     with pytest.raises(ConnectionRefusedError):  # one that has not left is believed
         await connect(cluster)
+
+
+@pytest.mark.parametrize(("version", "lost"), [(4, "SYN"), (6, "SYN-ACK")])
+async def test_so_it_does_by_a_virtual_ip(tmp_path: Path, version: int, lost: str) -> None:
+    """The task that is left is the client itself."""
+    subnet = dual.DUAL.subnet if version == 4 else dual.SIX
+    before = VirtualIp(network=dual.DUAL.id, address=subnet[100], backends=(subnet[12],))
+    after = replace(before, backends=(subnet[11],))
+
+    async def call(number: int) -> None:
+        made = socket_in(client, socket.SOCK_STREAM, family=FAMILIES[version])
+        with trio.socket.from_stdlib_socket(made) as sock:
+            await sock.connect((str(subnet[number]), PORT))
+
+    with laboratory(tmp_path, hosts=2) as lab:
+        client, old = (place(lab, task) for task in dual.TASKS)
+        lossy, here = old if lost == "SYN" else client, lab.hosts[0]
+        async with reconciling(*lab.hosts):
+            for host in lab.hosts:
+                await host.reconciler.converge(dual.wanted(lab, host, before))
+            lose(lossy)
+            with listen(old) as leaving, listen(client):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(call, 100)
+                    await wait_lost(lossy)
+                    await here.reconciler.converge(dual.wanted(lab, here, after))
+                    leaving.close()
+                    run_in(lossy, "nft", "delete table inet lossy")
+            for number in 100, 12:  # a task that stays is believed, and one that was asked for
+                with pytest.raises(ConnectionRefusedError):
+                    await call(number)
 
 
 async def test_a_connection_is_open_from_its_first_segment_to_its_last(cluster: Lab) -> None:
@@ -73,7 +119,7 @@ async def test_a_connection_is_open_from_its_first_segment_to_its_last(cluster: 
             nursery.start_soon(connect, cluster)
             await wait_lost(cluster.client)
             assert PORT in run_in_netns(task, read_connected)
-            run_in(cluster.client, "nft", "delete table ip lossy")
+            run_in(cluster.client, "nft", "delete table inet lossy")
         with (await server.accept())[0] as served:
             assert await served.recv(1) == b""
             lose(cluster.client)
