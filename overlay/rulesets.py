@@ -220,7 +220,8 @@ def _refusals(ports: Iterable[PortRange]) -> Chain:
     """Keep from clients the refusals of tasks that have left the mesh.
 
     A SYN that is repeated after a loss goes where the first one went. The refusal ends that flow
-    for conntrack, so the client's next SYN finds a backend that lives.
+    for conntrack, so the client's next SYN finds a backend that lives. If an answer has passed this
+    host and was lost beyond it, the flow ends only with the task (retirement.py).
     """
     live = sorted({backend.address for port in ports for backend in port.backends}, key=int)
     verdicts = tuple((str(address), "return") for address in live)

@@ -25,8 +25,9 @@ from tests.overlay.lab import (
     reconciling,
     run_in,
     socket_in,
+    topology_of,
 )
-from tests.overlay.shop import WEB, place, wanted
+from tests.overlay.shop import TASKS, WEB, place
 
 pytestmark = pytest.mark.level4
 
@@ -34,11 +35,11 @@ PORT = 90
 ENTRY = str(OUTSIDE[3]), PORT
 
 
-async def publish(cluster: Lab, task: Task) -> None:
+async def publish(cluster: Lab, task: Task, tasks: list[Task] = TASKS) -> None:
     behind = (task.address(INGRESS),)
     port = PublishedPort(protocol=Protocol.TCP, port=PORT, target_port=PORT, backends=behind)
     host = cluster.hosts[2]
-    await host.reconciler.converge(wanted(cluster, host, published_ports=(port,)))
+    await host.reconciler.converge(topology_of(cluster, host, tasks, published_ports=(port,)))
 
 
 def listen(namespace: Path) -> socket.socket:
@@ -54,6 +55,11 @@ def lose(namespace: Path) -> None:
 
 async def wait_lost(namespace: Path) -> None:
     await eventually(lambda: "packets 0" not in run_in(namespace, "nft", "list table inet lossy"))
+
+
+def resets_sent(namespace: Path) -> int:
+    names, values = run_in(namespace, "grep", "^Tcp:", "/proc/net/snmp").splitlines()
+    return int(values.split()[names.split().index("OutRsts")])
 
 
 async def connect(cluster: Lab) -> None:
@@ -75,6 +81,9 @@ async def test_a_handshake_with_a_task_that_has_left_finds_another(cluster: Lab,
             await publish(cluster, WEB[1])
             leaving.close()
             run_in(lossy, "nft", "delete table inet lossy")
+            if lost == "SYN-ACK":  # the entry host has seen it, and keeps the flow for the task
+                await eventually(lambda: resets_sent(old))
+                await publish(cluster, WEB[1], TASKS[1:])
     with pytest.raises(ConnectionRefusedError):  # one that has not left is believed
         await connect(cluster)
 
