@@ -232,6 +232,8 @@ class Resolver:
                 try:
                     await self._look_at(sandbox, nursery)
                 except Exception as exc:
+                    if isinstance(exc, OSError) and not _inode(self._directory / sandbox):
+                        continue  # it goes before its view; else the reconciler says what is wrong
                     reason = self._faults.reason_of(exc, sandbox)
                     logger.warning("resolver not listening sandbox=%s error=%s", sandbox, reason)
 

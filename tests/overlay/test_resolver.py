@@ -524,6 +524,17 @@ async def test_a_namespace_that_was_made_anew_is_served_anew(lab: Lab, resolver:
     assert await ask(host.sandbox("a"), "example.org") == "NOERROR 192.0.2.1"
 
 
+async def test_a_sandbox_that_was_just_removed_is_not_warned_of(
+    lab: Lab, resolver: Resolver, caplog: pytest.LogCaptureFixture
+) -> None:
+    (host,) = lab.hosts
+    await host.reconciler.converge(topology_of(lab, host, []))
+    async with trio.open_nursery() as nursery:
+        await resolver._look(nursery, at_all=True)  # its time has come before the next update
+    assert resolver.statistics().sandboxes == 0
+    assert "not listening" not in caplog.text
+
+
 def test_resolv_conf_is_read_as_far_as_it_makes_sense(tmp_path: Path) -> None:
     path = tmp_path / "resolv.conf"
     path.write_bytes(
