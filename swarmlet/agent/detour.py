@@ -29,7 +29,15 @@ from swarmlet.agent.detours import (
     is_detour,
     needs_detour,
 )
-from swarmlet.agent.encryption import LOOK, Review, can_encrypt, is_made, make_tunnel, new_key_pair
+from swarmlet.agent.encryption import (
+    LOOK,
+    SETTLE,
+    Review,
+    can_encrypt,
+    is_made,
+    make_tunnel,
+    new_key_pair,
+)
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.files.trees import remove_all
 from swarmlet.model import NodeId, detour_port
@@ -40,8 +48,6 @@ from swarmlet.waiting import Bell
 logger = logging.getLogger(__name__)
 
 FILE = "detour"
-#: Seconds from a notice to the look: the kernel tells of a link before it removes its routes.
-SETTLE = 0.05
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,7 +13,9 @@ import socket
 import time
 from base64 import b64encode
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -22,10 +24,12 @@ from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, Naming
 from overlay.netlink import RTA_OIF, RTM_GETROUTE, RTMSG
 from overlay.netns import run_in_netns
-from overlay.rtnetlink import NetlinkSocket, u32
+from overlay.notices import ADDRESSES, LINKS, ROUTES, subscribed
+from overlay.rtnetlink import ROUTE, NetlinkSocket, u32
 from overlay.topology import WIREGUARD_OVERHEAD_BYTES, IPAddress
 from overlay.tunnel import MISSING, PROGRAM, RTPROT_STATIC, Peer, Tunnel
 from swarmlet.agent.errands import ErrandFailed, run_errand
+from swarmlet.agent.reaching import look_inside
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.tunnelkeys import Listed, TunnelKey, TunnelKeys, advance, devices
 from swarmlet.files.trees import remove_all
@@ -35,8 +39,10 @@ from swarmlet.waiting import Bell
 logger = logging.getLogger(__name__)
 
 KEYS_FILE = "wireguard"
-#: Seconds from one look whether the device is there to the next.
+#: Seconds from one look whether the device is there to the next, unless the kernel tells sooner.
 LOOK = 5.0
+#: Seconds from a notice to the look: the kernel tells of a link before it removes its routes.
+SETTLE = 0.05
 #: Seconds after which a host that is new in the tunnel is greeted again, if it has not answered.
 AGAIN = 1.0
 #: The least and most seconds between two reviews: the greetings of hosts in step would cross.
@@ -113,22 +119,49 @@ class Encryption:
     async def run(self) -> None:
         while True:
             rung = self._bell.rung
-            before = self.public_keys, self.fault
-            try:
-                lack = await self._see_to_keys() if self._epoch else BEGINS  # 0: in no cluster
-                if self._wanted is None:
-                    self._made, self.fault = None, BEGINS
-                elif self._keys is None:
-                    self.fault = lack
-                else:
-                    await self._see_to_device(self._wanted, self._keys)
-            finally:  # after a fault as well: the next turn would not see that the keys are new
-                if before != (self.public_keys, self.fault):
-                    self._changed()
-            rests = self._wanted is None and self._keys is not None and len(self._keys.keys) == 1
-            pause = AGAIN if self._made and self._strangers else LOOK
-            with trio.move_on_after(float("inf") if rests else pause):
-                await self._bell.wait_beyond(rung)
+            # From before the look, so that nothing is missed; and for one turn only, because a
+            # socket keeps its namespace alive.
+            notices = await self._subscribe()
+            with notices or nullcontext():
+                await self._see_to_all()
+                async with trio.open_nursery() as nursery:
+                    if notices and not self.fault:  # a try that fails causes notices itself
+                        nursery.start_soon(self._ring_when_told, notices)
+                    with trio.move_on_after(self._pause):
+                        await self._bell.wait_beyond(rung)
+                    nursery.cancel_scope.cancel()
+
+    @property
+    def _pause(self) -> float:
+        if self._wanted is None and self._keys is not None and len(self._keys.keys) == 1:
+            return float("inf")
+        return AGAIN if self._made and self._strangers else LOOK
+
+    async def _subscribe(self) -> socket.socket | None:
+        if self._wanted is None:
+            return None
+        subscribe = partial(subscribed, ROUTE, LINKS | ADDRESSES | ROUTES)
+        return await look_inside(self._namespace, subscribe, None)
+
+    async def _ring_when_told(self, notices: socket.socket) -> None:
+        """Whatever it is: nothing but the devices is in that namespace."""
+        await trio.lowlevel.wait_readable(notices)
+        await trio.sleep(SETTLE)
+        self._bell.ring()
+
+    async def _see_to_all(self) -> None:
+        before = self.public_keys, self.fault
+        try:
+            lack = await self._see_to_keys() if self._epoch else BEGINS  # 0: in no cluster
+            if self._wanted is None:
+                self._made, self.fault = None, BEGINS
+            elif self._keys is None:
+                self.fault = lack
+            else:
+                await self._see_to_device(self._wanted, self._keys)
+        finally:  # after a fault as well: the next turn would not see that the keys are new
+            if before != (self.public_keys, self.fault):
+                self._changed()
 
     async def _see_to_keys(self) -> str:
         """Take the step that is due; return why that cannot be done, "" if it is."""

@@ -1,4 +1,4 @@
-"""The detour's device comes back because the kernel tells of its loss."""
+"""WireGuard's devices come back because the kernel tells of their loss."""
 
 from __future__ import annotations
 
@@ -38,6 +38,38 @@ async def main():
 
 trio.run(main)
 """
+ENCRYPTED = """
+import ipaddress, math, pathlib, sys, trio
+from overlay import naming, netns
+from swarmlet.agent import encryption
+from swarmlet.waiting import Bell
+
+async def main():
+    folder, made, make = pathlib.Path(sys.argv[1]), Bell(), encryption.make_tunnel
+    path = folder / "netns" / naming.TUNNEL_NAMESPACE
+    netns.run_in_thread(lambda: netns.create(path))
+
+    async def make_and_tell(tunnel):
+        assert await make(tunnel) == ""
+        made.ring()
+        return ""
+
+    encryption.LOOK, encryption.make_tunnel = math.inf, make_and_tell
+    own = encryption.Encryption(folder, folder, lambda: None)
+    address = ipaddress.ip_address(sys.argv[2])
+    own.want(encryption.Wanted(address=address, port=7947, mtu_bytes=1500, peers=()), 1, ())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(own.run)
+        await made.wait()
+        for harm in "route flush", "link delete":
+            rung, command = made.rung, f"ip {harm} dev swl-wg0"
+            await trio.run_process(["nsenter", f"--net={path}", *command.split()])
+            await made.wait_beyond(rung)
+        nursery.cancel_scope.cancel()
+    netns.remove(path)
+
+trio.run(main)
+"""
 
 
 async def test_what_another_program_takes_of_the_detour_is_noticed() -> None:
@@ -45,3 +77,9 @@ async def test_what_another_program_takes_of_the_detour_is_noticed() -> None:
         (host,) = lab.hosts
         await host.run(sys.executable, "-c", STORY, str(lab.folder), str(Path(__file__).parents[2]))
         assert "static" in (await host.run("ip", "route", "show", "dev", "swl-detour")).stdout
+
+
+async def test_so_it_is_with_the_device_of_encrypted_networks() -> None:
+    async with Lab(1) as lab:
+        (host,) = lab.hosts
+        await host.run(sys.executable, "-c", ENCRYPTED, str(lab.folder), host.address)
