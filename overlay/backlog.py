@@ -12,8 +12,8 @@ from dataclasses import replace
 
 from overlay.parts import LINKS, RULES, Parts
 from overlay.resources import HOST
-from overlay.retirement import Survivors, concerned_sandboxes, survivors
-from overlay.topology import Topology
+from overlay.retirement import Survivors, bystanders, concerned_sandboxes, survivors
+from overlay.topology import IPAddress, Topology
 
 #: Sandboxes that get new rules in one step. Each takes 1 to 20 ms, by the size of its maps.
 RULES_A_STEP = 32
@@ -27,6 +27,7 @@ class Backlog:
         self._remembering: dict[str, None] = {}
         self._owed: list[tuple[Survivors, set[str]]] = []  # of each change, and who remembers
         self._failed: Survivors | None = None
+        self._bystanders: frozenset[IPAddress] = frozenset()
         self._had_new = False  # the last step made a sandbox
         self._lets_pass = False  # this step is a new sandbox's alone
 
@@ -64,7 +65,10 @@ class Backlog:
 
         A sandbox forgets when it has its new rules: else a flow would find its old backend again.
         """
-        fresh = survivors(old, new) if old is not new else None
+        fresh = None
+        if old is not new:
+            fresh = survivors(old, new, bystanding=self._bystanders)
+            self._bystanders = bystanders(old, new, self._bystanders)
         for one in filter(None, (self._failed, fresh)):
             concerned = concerned_sandboxes(new, one)
             self._remembering |= dict.fromkeys(concerned)

@@ -45,6 +45,8 @@ def end_flows(
     visits: Visits, tables: Tables, topology: Topology, survivors: Survivors, where: Collection[str]
 ) -> None:
     changed = {address.packed for address in survivors.changed or ()}
+    if survivors.changed is not None and not changed:
+        where = {HOST}.intersection(where)
 
     def is_concerned(namespace: str, version: int) -> bool:
         found = _contacts(visits, tables, namespace, version)

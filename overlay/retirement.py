@@ -118,13 +118,29 @@ class Survivors:
         return not flow.is_answered and flow.backend in self.left
 
 
+def bystanders(
+    old: Topology | None, new: Topology, before: frozenset[IPAddress]
+) -> frozenset[IPAddress]:
+    """Return the addresses of *new* to which no virtual IP has ever led; *before*: those of *old*.
+
+    Of what was there when the daemon started, that is not known.
+    """
+    if old is None:
+        return frozenset()
+    found = new.addresses - (old.addresses - before)
+    return found.difference(*(vip.backends for vip in new.virtual_ips))
+
+
 def survivors(
-    old: Topology | None, new: Topology, owed: Iterable[Survivors] = ()
+    old: Topology | None,
+    new: Topology,
+    owed: Iterable[Survivors] = (),
+    bystanding: frozenset[IPAddress] = frozenset(),
 ) -> Survivors | None:
     """Return what to keep on the way from *old* to *new*; None if there is nothing to forget.
 
     Without *old* (a daemon that starts) whatever is not wanted now has to go. *owed* is of earlier
-    changes, and has not been forgotten everywhere yet.
+    changes, and has not been forgotten everywhere yet. *bystanding* are bystanders() of *old*.
     """
     moved: dict[NetworkId, set[IPAddress]] = {}
     # A new address may have been another endpoint's while no daemon ran.
@@ -150,6 +166,7 @@ def survivors(
         # What was refused at one stays so, though its address may be a task's next.
         changed |= {v.address for v in old.virtual_ips} - {v.address for v in new.virtual_ips}
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
+        changed -= bystanding - served  # only the host can have translated to those
         if _open_ports(new) - _open_ports(old):
             concerned |= {new.gateway}  # the host's own clients were refused until now
     opened = _opened(old, new)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +16,8 @@ from overlay.topology import VirtualIp
 from tests.overlay import test_dual_stack as dual
 from tests.overlay.lab import (
     Task,
+    answering,
+    ask_tcp,
     laboratory,
     reconciling,
     rest_until_told,
@@ -102,6 +105,28 @@ async def test_so_it_is_with_ipv6(lab, looks):
         assert has_flow(client, dual.VIRTUAL.address)
         await host.reconciler.converge(dual.wanted(lab, host, replace(dual.VIRTUAL, backends=())))
         assert not has_flow(client, dual.VIRTUAL.address)
+
+
+@pytest.mark.parametrize("was_backend", [False, True])
+async def test_no_flows_are_looked_for_when_a_bystander_goes(lab, monkeypatch, was_backend):
+    host, guest = lab.hosts[0], Task("guest", 0, (SHOP,), 20)
+    client, address = host.sandbox("client"), guest.address(SHOP)
+    without = served_by(lab, (OLD,))
+    beside = topology_of(lab, host, [CLIENT, *OTHERS, guest], virtual_ips=without.virtual_ips)
+    serving = replace(beside, virtual_ips=served_by(lab, (address,)).virtual_ips)
+    async with reconciling(host):
+        for topology in without, beside, serving if was_backend else beside:
+            await host.reconciler.converge(topology)
+        async with answering(host.sandbox("guest"), "guest", 80):
+            await ask_tcp(client, VIP if was_backend else address, 80)
+        await host.reconciler.converge(beside)
+        assert has_flow(client, address)
+        monkeypatch.setattr(conntrack, "count", count := Mock(wraps=conntrack.count))
+        await host.reconciler.converge(without)
+        if was_backend:
+            assert not has_flow(client, address)
+        else:
+            assert count.call_count == 1, "the host's"
 
 
 @pytest.mark.parametrize("why", ["no room", "rules lost", "notes lost", "connected later"])
