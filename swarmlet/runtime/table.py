@@ -1,9 +1,9 @@
 """The table of this host's containers, kept in step with the zygote and the state files.
 
-`ContainerTable` has the connection to the zygote, finds again what an earlier daemon or zygote
-left, follows exits, and tells subscribers. What changes a container on purpose is in supervisor.py.
-Each entry is a frozen `ContainerState`; the truth is the zygote's list and the state files, from
-which the table is built again after a restart.
+`ContainerTable` has the connection to the zygote, follows exits, and tells subscribers. What
+changes a container on purpose is in supervisor.py. Each entry is a frozen `ContainerState`; the
+truth is the zygote's list and the state files, from which adoption.py builds the table again
+after a restart.
 """
 
 from __future__ import annotations
@@ -12,8 +12,6 @@ import contextlib
 import errno
 import logging
 import math
-import os
-import time
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -24,14 +22,13 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import asynccontextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
 import trio
 
 from swarmlet.files.boots import boot_id
-from swarmlet.runtime import cgroups, hostside, journal
+from swarmlet.runtime import adoption, cgroups, hostside, journal
 from swarmlet.runtime.client import Answer, Client, connect, greet
 from swarmlet.runtime.deposit import Deposit
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
@@ -45,8 +42,6 @@ from swarmlet.runtime.state import (
     ContainerState,
     ExitStatus,
     Status,
-    read_exit,
-    read_state,
     write_state,
 )
 from swarmlet.runtime.steps import ChildStep, HostStep, RemoveTree
@@ -166,7 +161,7 @@ class ContainerTable:
             await trio.to_thread.run_sync(hostside.make_directory, str(folder))
         for folder in (self.run_dir / "containers", self.state_dir / "containers"):
             await trio.to_thread.run_sync(hostside.make_directory, str(folder))
-        await self._load()
+        await adoption.load(self)
         try:
             await self._stay_connected(task_status)
         finally:
@@ -188,7 +183,7 @@ class ContainerTable:
                     await self.deposit.connect(client)
                     # What is removed from now on, this one has to forget.
                     self.client = client
-                    await self._adopt(client)
+                    await adoption.adopt(self, client)
                     await self._hold_all(client)
                     nursery.start_soon(self._remove_left_over)
                     self._connected.set()
@@ -212,7 +207,7 @@ class ContainerTable:
             backoff = min(2 * backoff, BACKOFF_MAX)
 
     @contextlib.contextmanager
-    def _contained(self, container_id: str) -> Iterator[None]:
+    def contained(self, container_id: str) -> Iterator[None]:
         """Log what fails for one container, so that the others are served; raise ZygoteLost."""
         try:
             yield
@@ -223,108 +218,12 @@ class ContainerTable:
 
     async def _hold_all(self, client: Client) -> None:
         for container_id, record in list(self.records.items()):
-            with self._contained(container_id):
+            with self.contained(container_id):
                 await self.hold(client, record)
 
     async def _listen(self, client: Client, scope: trio.CancelScope) -> None:
         await client.run(self._hear)
         scope.cancel()
-
-    async def _load(self) -> None:
-        """Read what earlier daemons left; folders without a whole state file are removed."""
-        folder = self.state_dir / "containers"
-        for name in await trio.to_thread.run_sync(os.listdir, folder):
-            with self._contained(name):
-                state = await trio.to_thread.run_sync(read_state, str(folder / name))
-                if state is None or state.id != name:
-                    logger.warning("removed leftovers of a container id=%s", name)
-                    await self._sweep(name)
-                else:
-                    self.add(state)
-                    self.driver.put_below(name, state.spec.cgroup_parent)
-
-    async def _adopt(self, client: Client) -> None:
-        """Bring the table and the zygote's list together."""
-        answer = await client.request("list")
-        items = {(i["id"], i["exec"]): i for i in answer.fields["items"]}
-        known = {container_id: i for (container_id, exec_id), i in items.items() if not exec_id}
-        for container_id in [i for i in known if i not in self.records]:
-            logger.warning("container unknown to this daemon removed id=%s", container_id)
-            await client.request("forget", id=container_id)
-            await self._sweep(container_id)
-        for container_id, record in list(self.records.items()):
-            with self._contained(container_id):
-                await self._adopt_one(client, record, known.get(container_id))
-        for key in [key for key, end in self.execs.items() if end.facts and key not in items]:
-            await self._adopt_exec(client, key)
-        if not self.records:
-            # The last removal may have been cut off after the last trace of its container.
-            await self.execute("", self.driver.prunes())
-
-    async def _adopt_one(
-        self, client: Client, record: Record, facts: dict[str, Any] | None
-    ) -> None:
-        container_id, status = record.state.id, record.state.status
-        if status is Status.REMOVING or (
-            status is Status.CREATING and (facts is None or facts["status"] == "creating")
-        ):
-            if record.lock.locked():
-                return  # an operation of this daemon is at it, and will clean up itself
-            logger.warning("container half made or removed id=%s", container_id)
-            await client.request("forget", id=container_id)
-            await self._sweep(container_id)
-        elif facts is not None:
-            await self.take_facts(record, facts)
-        elif status is not Status.EXITED:
-            await self._adopt_orphan(client, record)
-        await self._compare_freezer(record)
-
-    async def _compare_freezer(self, record: Record) -> None:
-        """Make the state and the freezer agree, where a daemon died between changing the two.
-
-        A pause that no state file has was never confirmed to a client, or was a commit's: it ends.
-        """
-        status, container_id = record.state.status, record.state.id
-        if not status.running or record.lock.locked():
-            return
-        is_frozen = self.driver.is_frozen(container_id)
-        if status is Status.PAUSED and not is_frozen:
-            self.change(record, status=Status.RUNNING)
-        elif status is Status.RUNNING and is_frozen:
-            logger.warning("container goes on after a pause that was cut off id=%s", container_id)
-            thaw = partial(self.driver.freeze, container_id, frozen=False)
-            with contextlib.suppress(OSError):  # it has just ended
-                await trio.to_thread.run_sync(thaw)
-
-    async def _adopt_orphan(self, client: Client, record: Record) -> None:
-        """Its zygote is gone: have the new one adopt it, or note how it ended."""
-        state = record.state
-        left = await trio.to_thread.run_sync(read_exit, self.place_of(state.id).state)
-        status = record.state.status
-        if status is Status.REMOVING:
-            return  # since its folder was read: its removal ends what is left
-        if left is None and state.boot_id == self.boot_id and status.running:
-            streams = self.streams_of(state.id, state.spec)
-            answer = await client.request(
-                "adopt",
-                record.held or (),
-                id=state.id,
-                pid=state.pid,
-                start_ticks=state.start_ticks,
-                started_at=state.started_at,
-                **streams,
-            )
-            if record.state.status is Status.REMOVING:  # since it was asked
-                await client.request("forget", id=state.id)
-                return
-            if "failed" not in answer.fields:
-                logger.info("container adopted id=%s pid=%d", state.id, state.pid)
-                await self.take_facts(record, answer.fields)
-                return
-        # No daemon manages what is left of it (of a start that none has seen).
-        await trio.to_thread.run_sync(self.driver.kill, state.id)
-        wait_status, at = left or (None, time.time())
-        await self.note_exit(record, wait_status, at)
 
     async def hold(self, client: Client, record: Record) -> None:
         """Take descriptors that keep the container's input open, for the next zygote."""
@@ -336,15 +235,6 @@ class ContainerTable:
                 close_all(answer.descriptors)
             elif "failed" not in answer.fields:
                 record.held = answer.descriptors
-
-    async def _adopt_exec(self, client: Client, key: tuple[str, str]) -> None:
-        """Its zygote is gone: have the new one report its exit to the waiting caller."""
-        end = self.execs[key]
-        facts = {name: end.facts[name] for name in ("pid", "start_ticks", "started_at")}
-        answer = await client.request("adopt", id=key[0], exec=key[1], **facts)
-        if "failed" in answer.fields:  # it ended, with a status that is lost
-            self.execs.pop(key, None)
-            end.finish(None, time.time())
 
     async def take_facts(self, record: Record, facts: dict[str, Any]) -> None:
         if record.state.exit is not None:
@@ -366,7 +256,7 @@ class ContainerTable:
     # Events.
 
     async def _hear(self, event: dict[str, Any]) -> None:
-        with self._contained(event["id"]):
+        with self.contained(event["id"]):
             await self._on_event(event)
 
     async def _on_event(self, event: dict[str, Any]) -> None:
@@ -388,7 +278,7 @@ class ContainerTable:
         if state.exit is not None:
             return
         kills = 0
-        with self._contained(state.id):  # even if this fails, the exit is noted
+        with self.contained(state.id):  # even if this fails, the exit is noted
             kills = self.driver.oom_kills(state.id)  # one read of a file that is not on a disk
             if state.spec.namespaces.pid != "private":
                 # No PID namespace dies with the first process: the rest of the group ends here.
@@ -547,7 +437,7 @@ class ContainerTable:
             record.end()
             self._notify(container_id)
 
-    async def _sweep(self, container_id: str) -> None:
+    async def sweep(self, container_id: str) -> None:
         """Remove a container's leftovers. If the host refuses they stay, and the daemon goes on."""
         try:
             await self.remove_remains(container_id)
@@ -567,9 +457,9 @@ class ContainerTable:
             ]
             for container_id, record in found:
                 if not self.driver.processes(container_id):
-                    with self._contained(container_id):
+                    with self.contained(container_id):
                         async with record.lock:
-                            await self._sweep(container_id)
+                            await self.sweep(container_id)
             with trio.move_on_after(LOOK_AGAIN if found else math.inf):
                 await self.left_over.wait_beyond(rung)
 
