@@ -3,7 +3,7 @@
 Stdlib only. The zygote clones a child for each file, reaps it, and only then renames: so of the
 files' names one thread decides, also when the log was rotated again meanwhile. What is made is one
 gzip member (RFC 1952). A reader in the middle of the file finds its place in it again by the file's
-inode, which stands where gzip has a time (logs.py): several files may begin with the same text.
+inode, which stands where gzip has a time (logreader.py): files may begin with the same text.
 """
 
 from __future__ import annotations

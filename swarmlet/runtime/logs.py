@@ -1,8 +1,7 @@
 """Reading the json-file logs of containers, also while they are written and rotated.
 
 The zygote writes (logfile.py), the daemon only reads, so the file is the interface: a follower
-waits on inotify for the container's state folder and finds its place again after a rotation: by the
-inode of the file that it holds open, which also stands in what was compressed from it.
+waits on inotify for the container's state folder and keeps its place over rotations (logreader.py).
 
 What a reader costs goes by what it asked for. The last lines are counted from the end of the file,
 a time is searched by halves, and only then is read: one piece at a time, in a worker thread unless
@@ -12,45 +11,29 @@ the kernel has it in memory. Only compressed files must be read from their start
 from __future__ import annotations
 
 import contextlib
-import gzip
 import os
-import re
 import zlib
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from itertools import dropwhile
-from typing import BinaryIO, ClassVar, TypedDict, cast
+from typing import TypedDict
 
 import trio
 
 from swarmlet.files.heap import moving_files
 from swarmlet.runtime.birth import EXIT_FILE
-from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
-from swarmlet.runtime.logentries import Entries, parse_entries, parse_entry
+from swarmlet.runtime.logentries import Entries, parse_entries
+from swarmlet.runtime.logreader import READ_BYTES, Reader, listing, sortable_time, time_of
+from swarmlet.runtime.logreader import made_from as made_from
+from swarmlet.runtime.logreader import parse_time as parse_time
 from swarmlet.runtime.watching import watching
 from swarmlet.waiting import run_stoppable
 
-#: Bytes read from a log file at a time. To parse them takes the daemon's loop half a millisecond,
-#: and two if each line has its own time, which counts. Larger ones are mapped again for each read.
-READ_BYTES = 120 * 1024
-#: So many reads for one visit to the worker thread, which costs as much as parsing what one brings.
-READS_AT_ONCE = 8
-#: What all readers of a process read ahead together, and what each may all the same: the logs of
-#: a service with hundreds of tasks are read side by side.
-AHEAD_BYTES, AHEAD_BYTES_MIN = 6 << 20, 16 * 1024
 #: Less than this, as followers get it, does not queue behind those who read much.
 TURN_BYTES_MIN = 4096
 #: After so much without a wait, a reader's freed pieces are used again and not given back.
 BULK_BYTES = 1 << 20
-#: A line of a log file: 16 KiB of text, each byte at most six in JSON; attributes, which have
-#: fitted into a request to the zygote (64 KiB); and the rest.
-ENTRY_BYTES_MAX = (6 * 16 + 64 + 1) * 1024
-#: Tries to find a file between two rotations. After them lines may be missed, or come twice.
-LOOKS_MAX = 100
-#: Of preadv2(2). A Python built for an old C library lacks the name, and may refuse the flag.
-RWF_NOWAIT = 8
-_ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
 
 
 class Choice(TypedDict, total=False):
@@ -94,7 +77,7 @@ async def read_logs(
     last_moment = until.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f999Z") if until else ""
     first_moment = sortable_time(since) if since else ""
     timed = timed or bool(last_moment)
-    reader = _Reader(path, follow=follow, piece_bytes=piece_bytes, aside=aside)
+    reader = Reader(path, follow=follow, piece_bytes=piece_bytes, aside=aside)
     # Before the first read: what is written after it wakes us.
     changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
     bulk, in_a_row = contextlib.ExitStack(), 0
@@ -117,12 +100,12 @@ async def read_logs(
                 # Here, not in the thread: that would hold Python's lock each time others need it.
                 piece = parse_entries(texts.pop(0), timed=timed or is_early)
                 if is_early:
-                    piece = list(dropwhile(lambda one: _time_of(one) < first_moment, piece))
+                    piece = list(dropwhile(lambda one: time_of(one) < first_moment, piece))
                     is_early = not piece
                 if len(wanted) < 2:
                     piece = [entries for entries in piece if entries[0] in wanted]
                 if last_moment:
-                    late = (n for n, entries in enumerate(piece) if _time_of(entries) > last_moment)
+                    late = (n for n, entries in enumerate(piece) if time_of(entries) > last_moment)
                     if (first := next(late, None)) is not None:
                         if first:
                             yield piece[:first]
@@ -192,370 +175,4 @@ def _has_exited(path: str) -> bool:
     """Whether the zygote has left the exit status, or the whole folder is gone."""
     folder = os.path.dirname(path)
     # In a rotation the newest file is missing for a moment, but never all are.
-    return os.path.exists(f"{folder}/{EXIT_FILE}") or not (os.path.exists(path) or _listing(path))
-
-
-def _listing(*paths: str) -> dict[str, int]:
-    """Return the files of the set at any of *paths*, oldest first, with their inodes.
-
-    In a rotation a number may be missing, and a file that is compressed is there twice.
-    """
-    found: dict[int, tuple[str, int]] = {}
-    for folder, name in map(os.path.split, paths):
-        with contextlib.suppress(FileNotFoundError), os.scandir(folder) as entries:
-            for one in entries:
-                if one.name.startswith(name) and (ours := _ROTATED.fullmatch(one.name, len(name))):
-                    number = int(ours[1] or 0)
-                    if number not in found or not ours[2]:
-                        found[number] = one.path, one.inode()
-    return dict(found[number] for number in sorted(found, reverse=True))
-
-
-def parse_time(text: str) -> datetime:
-    """Read RFC 3339 with any number of decimals (Python knows microseconds)."""
-    found = re.fullmatch(r"(.*?)(\.\d+)?(Z|[+-]\d\d:\d\d)", text)
-    if found is None:
-        raise ValueError(f"{text!r} is not a time of RFC 3339")
-    zone = "+00:00" if found[3] == "Z" else found[3]
-    decimals = (found[2] or ".0")[:7].ljust(7, "0")
-    return datetime.fromisoformat(f"{found[1]}{decimals}{zone}").astimezone(UTC)
-
-
-def sortable_time(time: datetime) -> str:
-    """Return *time* as our log files have it: there, the later text is the later time."""
-    return time.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f000Z")
-
-
-def _time_of(entry: Entries) -> str:
-    text = entry[1]
-    if len(text) == len("2024-01-01T00:00:00.123456789Z") and text[-1] == "Z":  # as ours all are
-        return text
-    try:
-        return sortable_time(parse_time(text))
-    except (TypeError, ValueError):
-        return ""
-
-
-def _times_in(text: bytes) -> Iterator[tuple[int, str]]:
-    """Yield where each entry in *text* begins, and its time."""
-    start = 0
-    while (end := text.find(b"\n", start)) >= 0:
-        if (line := parse_entry(text[start:end])) is not None:
-            yield start, _time_of(line)
-        start = end + 1
-
-
-class _File:
-    """One file of a set, open for reading: plain, or compressed."""
-
-    def __init__(self, path: str) -> None:
-        self._compressed = path.endswith(".gz")
-        opener = gzip.open if self._compressed else open
-        self.stream = cast(BinaryIO, opener(path, "rb"))
-
-    @property
-    def size(self) -> int:
-        return os.fstat(self.stream.fileno()).st_size
-
-    def read_cached(self, size: int) -> bytearray:
-        """Read what needs no disk; nothing if the file system or this Python cannot tell."""
-        buffer, offset, count = bytearray(size), self.stream.tell(), 0
-        if not self._compressed:
-            with contextlib.suppress(OSError, NotImplementedError):
-                count = os.preadv(self.stream.fileno(), [buffer], offset, RWF_NOWAIT)
-                self.stream.seek(offset + count)
-        del buffer[count:]
-        return buffer
-
-    def seek_last(self, count: int, end: int, go_on: Callable[[], None]) -> int:
-        """Stand before the last *count* lines of those up to *end*.
-
-        Return how many more there should be, when it has fewer: then it stands at its start.
-        """
-        ends = count + 1  # to find: that of the last line, and the one before each
-        for offset, found in self._count_ends(end, go_on):
-            if found >= ends:
-                self.stream.seek(offset)
-                text, place = self.stream.read(READ_BYTES), -1
-                for _ in range(found - ends + 1):
-                    place = text.index(b"\n", place + 1)
-                self.stream.seek(offset + place + 1)
-                return 0
-            ends -= found
-        self.stream.seek(0)
-        return ends - 1
-
-    def _count_ends(self, end: int, go_on: Callable[[], None]) -> Iterator[tuple[int, int]]:
-        """Yield the offsets of blocks, the last first, with how many lines end in each."""
-        if self._compressed:
-            found = []
-            while text := self.stream.read(READ_BYTES):
-                go_on()
-                found.append(text.count(b"\n"))
-            yield from reversed([(n * READ_BYTES, ends) for n, ends in enumerate(found)])
-            return
-        for offset in reversed(range(0, end, READ_BYTES)):
-            go_on()
-            self.stream.seek(offset)
-            yield offset, self.stream.read(min(READ_BYTES, end - offset)).count(b"\n")
-
-    def begins_before(self, moment: str) -> bool:
-        """Whether its first entry is older than *moment*. It stands at its start then."""
-        self.stream.seek(0)
-        first = next(_times_in(self.stream.read(ENTRY_BYTES_MAX)), None)
-        self.stream.seek(0)
-        return first is not None and first[1] < moment
-
-    def seek_time(self, moment: str, go_on: Callable[[], None]) -> None:
-        """Go on from here to the first entry that is not older than *moment*."""
-        low, high = self.stream.tell(), 0 if self._compressed else self.size
-        while high - low > 2 * ENTRY_BYTES_MAX:
-            middle = (low + high) // 2
-            self.stream.seek(middle)
-            rest, _, text = self.stream.read(2 * ENTRY_BYTES_MAX).partition(b"\n")
-            first = next(_times_in(text), None)
-            if first is not None and first[1] < moment:
-                low = middle + len(rest) + 1 + first[0]
-            else:
-                high = middle
-        self.stream.seek(low)
-        text = b""
-        while chunk := self.stream.read(READ_BYTES):
-            go_on()
-            text += chunk
-            end = text.rfind(b"\n") + 1
-            last = parse_entry(text[text.rfind(b"\n", 0, max(end - 1, 0)) + 1 : end])
-            if last is None or _time_of(last) >= moment:
-                for offset, time in _times_in(text):
-                    if time >= moment:
-                        self.stream.seek(low + offset)
-                        return
-            if not end and len(text) > ENTRY_BYTES_MAX:
-                end = len(text)  # no entry of ours
-            low, text = low + end, text[end:]
-        self.stream.seek(low)
-
-    def place_in(self, paths: Sequence[str]) -> int:
-        """Return which of *paths*, oldest first, is this file now, -1 for none."""
-        own = os.fstat(self.stream.fileno()).st_ino
-        # Open here, so its number is not that of a newer file; it may have been an older one's.
-        for index in reversed(range(len(paths))):
-            with contextlib.suppress(OSError):
-                if os.stat(paths[index]).st_ino == own:
-                    return index
-                if not self._compressed and made_from(paths[index]) == own & INODE_MASK:
-                    return index
-        return -1
-
-    def is_all_of(self, path: str) -> bool:
-        """Whether it is the file at *path*, and was read to its end."""
-        with contextlib.suppress(OSError):
-            there, own = os.stat(path), os.fstat(self.stream.fileno())
-            return (there.st_ino, there.st_size) == (own.st_ino, self.stream.tell())
-        return False
-
-    @property
-    def has_more(self) -> bool:
-        return not self._compressed and self.size > self.stream.tell()
-
-    @property
-    def started_over(self) -> bool:
-        """Whether it was cut to nothing, as the only file of a set is."""
-        return not self._compressed and os.fstat(self.stream.fileno()).st_size < self.stream.tell()
-
-
-def made_from(path: str) -> int:
-    """Return the inode, as far as it is kept, of what the file at *path* was compressed from."""
-    if not path.endswith(".gz"):
-        return -1
-    with open(path, "rb") as file:
-        return int.from_bytes(file.read(INODE_AT + 4)[INODE_AT:], "little")
-
-
-class _Reader:
-    """A place in a set of rotated files. Sync: one call at a time, in a worker thread.
-
-    Unless it is to *follow*, it ends where the set ended at the start.
-    """
-
-    _all: ClassVar[set[_Reader]] = set()  # that are not closed
-
-    def __init__(
-        self, path: str, *, follow: bool, piece_bytes: int = READ_BYTES, aside: str = ""
-    ) -> None:
-        self._all.add(self)
-        self._path = path
-        self._paths = (path, aside) if aside else (path,)
-        self._follow = follow
-        self._piece_bytes = min(piece_bytes, READ_BYTES)
-        self._file: _File | None = None
-        #: The newest file at the start, with its size then; open, so that no other gets its inode.
-        self._last: _File | None = None
-        self._end = 0
-        self._is_last = False  # whether that is the file at hand
-        self._rest = b""
-        self._has_read = False
-
-    def start(
-        self, tail: int | None = None, since: str = "", go_on: Callable[[], None] = lambda: None
-    ) -> None:
-        """Find the first entry to read: of the last *tail*, and not older than *since*."""
-        newest = self._open_chosen(lambda _: -1)
-        if newest is None:
-            return
-        end = newest.size
-        if not self._follow:
-            self._last, self._end = newest, end
-        self._file = newest
-        if tail is None and not since:
-            self._take(self._open_chosen(self._choose_oldest) or newest)
-            return
-        missing = tail
-        while True:
-            if missing is not None:
-                missing = self._file.seek_last(missing, end, go_on)
-            if missing == 0 or (since and self._file.begins_before(since)):
-                break
-            older = self._older()
-            if older is None:
-                break
-            self._take(older)
-            end = older.size
-        self._is_last = self._file is self._last
-        if since:
-            self._file.seek_time(since, go_on)
-
-    def read_some(self) -> list[bytes]:
-        """Return the next whole lines, as several reads gave them; none when there are none yet."""
-        texts: list[bytes] = []
-        reads = min(READS_AT_ONCE, max(1, self._share // READ_BYTES))
-        while len(texts) < reads and (text := self.read()):
-            texts.append(text)
-            if len(text) < READ_BYTES // 2:
-                break  # most likely there is no more
-        return texts
-
-    @property
-    def _share(self) -> int:
-        if not self._has_read:
-            return AHEAD_BYTES_MIN  # hundreds of others may be about to begin
-        return max(AHEAD_BYTES_MIN, AHEAD_BYTES // max(1, len(self._all)))
-
-    def read(self) -> bytes:
-        """Return the next whole lines, none when there are none yet."""
-        while True:
-            if self._file is None:
-                self._file = self._open(self._path)
-                if self._file is None:
-                    return b""
-            chunk = self._file.stream.read(self._readable())
-            if chunk:
-                if text := self._whole_lines(chunk):
-                    return text
-            elif self._is_at_end() or not self._next_file():
-                return b""
-
-    def read_cached(self) -> bytes:
-        """As read(), but it never waits for a disk, and so needs no thread; it may find none."""
-        return self._whole_lines(self._file.read_cached(self._readable())) if self._file else b""
-
-    def has_all(self) -> bool:
-        """Whether read() would surely find nothing. A follower asks after each line: no thread."""
-        if self._file is None:
-            return False
-        return self._file.is_all_of(self._path) if self._follow else self._is_at_end()
-
-    def _whole_lines(self, chunk: bytes | bytearray) -> bytes:
-        self._has_read |= bool(chunk)
-        text, end = b"", chunk.rfind(b"\n") + 1
-        if end:
-            text, self._rest = self._rest + memoryview(chunk)[:end], b""  # one copy
-        self._rest += chunk[end:]
-        if len(self._rest) > ENTRY_BYTES_MAX:
-            self._rest = b""  # no entry of ours
-        return text
-
-    def _take(self, file: _File) -> None:
-        """Go on with *file* in place of the file at hand."""
-        if self._file is not None and self._file not in (file, self._last):
-            self._file.stream.close()
-        self._file = file
-
-    def _older(self) -> _File | None:
-        """Open the file before the one at hand."""
-        file = self._file
-        assert file is not None
-        return self._open_chosen(lambda files: n - 1 if (n := file.place_in(files)) > 0 else None)
-
-    def _choose_oldest(self, files: Sequence[str]) -> int:
-        self._is_last = self._place_of_last(files) == 0
-        return 0
-
-    def _readable(self) -> int:
-        """Return how many bytes of the file at hand may be read now."""
-        assert self._file is not None
-        size = min(self._piece_bytes, self._share)
-        if not self._is_last:
-            return size
-        return max(0, min(size, self._end - self._file.stream.tell()))
-
-    def _is_at_end(self) -> bool:
-        return not self._readable()
-
-    def _place_of_last(self, files: Sequence[str]) -> int:
-        return self._last.place_in(files) if self._last is not None else -1
-
-    def close(self) -> None:
-        self._all.discard(self)
-        for file in (self._file, self._last):
-            if file is not None:
-                file.stream.close()
-
-    def _open_chosen(self, choose: Callable[[list[str]], int | None]) -> _File | None:
-        """Open the file whose place *choose* names among those of the set, oldest first.
-
-        A rotation in between gives the names to other files: then it chooses again.
-        """
-        before, tries = _listing(*self._paths), LOOKS_MAX
-        while True:
-            place = choose(list(before)) if before else None
-            file = self._open(list(before)[place]) if place is not None else None
-            after, tries = _listing(*self._paths), tries - 1
-            if after == before or not tries:
-                return file
-            if file is not None:
-                file.stream.close()
-            before = after
-
-    def _next_file(self) -> bool:
-        """Step to the file after the one at hand, when that was rotated; False at the newest."""
-        file, is_last = self._file, False
-        assert file is not None
-
-        def following(files: list[str]) -> int | None:
-            nonlocal is_last
-            # Rotated away altogether: the oldest is the next that there is.
-            place, last = file.place_in(files) + 1, self._place_of_last(files)
-            is_last = last == place
-            return None if place == len(files) or (last < 0 and self._last is not None) else place
-
-        fresh = self._open_chosen(following)
-        if fresh is None:
-            if file.started_over:  # as the only file of a set does
-                file.stream.seek(0)
-                self._rest = b""
-                return True
-            return False
-        if file.has_more:  # it was written to between the last read and the rotation
-            fresh.stream.close()
-            return True
-        file.stream.close()
-        self._file, self._rest, self._is_last = fresh, b"", is_last
-        return True
-
-    @staticmethod
-    def _open(path: str) -> _File | None:
-        try:
-            return _File(path)
-        except FileNotFoundError:
-            return None
+    return os.path.exists(f"{folder}/{EXIT_FILE}") or not (os.path.exists(path) or listing(path))

@@ -27,7 +27,7 @@ from swarmlet.docker.times import timestamp
 from swarmlet.model import NodeId, Role, ServiceId, Task, TaskId
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logs import READ_BYTES
+from swarmlet.runtime.logreader import READ_BYTES
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
 from tests.api.test_logs import ALL, follow, lines, lines_until

@@ -17,7 +17,8 @@ from swarmlet.files import heap
 from swarmlet.runtime import logentries
 from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
-from swarmlet.runtime.logs import BULK_BYTES, READ_BYTES, read_logs, wait_for_turn
+from swarmlet.runtime.logreader import READ_BYTES
+from swarmlet.runtime.logs import BULK_BYTES, read_logs, wait_for_turn
 from tests.lab import eventually
 from tests.runtime.lab import lines_in
 

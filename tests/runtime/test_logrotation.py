@@ -13,11 +13,12 @@ from typing import Any
 
 import pytest
 
-from swarmlet.runtime import logs
+from swarmlet.runtime import logreader
 from swarmlet.runtime.answering import MESSAGE_BYTES_MAX
 from swarmlet.runtime.logentries import parse_entries
 from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog
-from swarmlet.runtime.logs import _has_exited, _Reader, read_logs
+from swarmlet.runtime.logreader import Reader
+from swarmlet.runtime.logs import _has_exited, read_logs
 from tests.runtime.lab import lines_of
 
 #: Four lines fill a file.
@@ -36,19 +37,19 @@ class Writer:
             self.log.append("stdout", self.written[-1:], 0)
 
 
-def read_on(reader: _Reader) -> list[bytes]:
+def read_on(reader: Reader) -> list[bytes]:
     texts = iter(reader.read, b"")
     return [line for text in texts for _, _, lines in parse_entries(text) for line in lines]
 
 
 @contextlib.contextmanager
 def interrupted(step: int, act: Callable[[], None]) -> Iterator[list[bool]]:
-    """Do *act* before the line of logs.py that is the *step*th to run; yield whether it was."""
+    """Do *act* before the reader's line that is the *step*th to run; yield whether it was."""
     steps = itertools.count()
     done: list[bool] = []
 
     def trace(frame: FrameType, event: str, _: object) -> Any:
-        if frame.f_code.co_filename != logs.__file__:
+        if frame.f_code.co_filename != logreader.__file__:
             return None
         if event == "line" and next(steps) == step:
             act()
@@ -67,7 +68,7 @@ def test_each_line_comes_once_whenever_the_log_is_rotated(tmp_path: Path) -> Non
     for step in itertools.count():
         writer = Writer(tmp_path / str(step))
         writer.write(6)
-        reader = _Reader(writer.log.path, follow=True)
+        reader = Reader(writer.log.path, follow=True)
         with contextlib.closing(reader), contextlib.closing(writer.log):
             with interrupted(step, lambda: writer.write(4)) as done:  # noqa: B023
                 reader.start()
@@ -85,7 +86,7 @@ def test_a_follower_finds_its_way_in_the_middle_of_a_rotation(
     writer = Writer(tmp_path / "logs")
     writer.write(10)
     path, replace = writer.log.path, os.replace
-    reader = _Reader(path, follow=True)
+    reader = Reader(path, follow=True)
     reader.start()
     found: list[bytes] = []
 
@@ -102,7 +103,7 @@ def test_a_follower_finds_its_way_in_the_middle_of_a_rotation(
 
 def test_the_only_file_keeps_the_line_that_fills_it(tmp_path: Path) -> None:
     path = str(tmp_path / "log")
-    log, reader = JsonFileLog(path, FILE_BYTES, 1), _Reader(path, follow=True)
+    log, reader = JsonFileLog(path, FILE_BYTES, 1), Reader(path, follow=True)
     with contextlib.closing(reader), contextlib.closing(log):
         for number in range(20):
             log.append("stdout", [b"%d\n" % number], 0)
@@ -112,7 +113,7 @@ def test_the_only_file_keeps_the_line_that_fills_it(tmp_path: Path) -> None:
 def test_half_a_line_is_not_joined_to_a_file_that_starts_over(tmp_path: Path) -> None:
     path = tmp_path / "log"
     path.write_bytes(b'{"log":"' + b"x" * FILE_BYTES)
-    log, reader = JsonFileLog(str(path), FILE_BYTES, 1), _Reader(str(path), follow=True)
+    log, reader = JsonFileLog(str(path), FILE_BYTES, 1), Reader(str(path), follow=True)
     with contextlib.closing(reader), contextlib.closing(log):
         assert read_on(reader) == []
         log.append("stdout", [b"whole\n"], 0)
@@ -121,7 +122,7 @@ def test_half_a_line_is_not_joined_to_a_file_that_starts_over(tmp_path: Path) ->
 
 def test_a_follower_knows_without_a_read_that_it_has_all(tmp_path: Path) -> None:
     writer = Writer(tmp_path / "folder")
-    reader = _Reader(writer.log.path, follow=True)
+    reader = Reader(writer.log.path, follow=True)
     with contextlib.closing(reader), contextlib.closing(writer.log):
         # After four lines the next file is as long as the one at hand.
         for count in (1, 4, 1, 2, 4):
@@ -134,16 +135,16 @@ def test_a_follower_knows_without_a_read_that_it_has_all(tmp_path: Path) -> None
 async def test_a_follower_needs_no_thread_to_learn_that_no_more_was_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    writer, found, read_some = Writer(tmp_path / "folder"), list[list[bytes]](), _Reader.read_some
+    writer, found, read_some = Writer(tmp_path / "folder"), list[list[bytes]](), Reader.read_some
 
-    def read_noted(reader: _Reader) -> list[bytes]:
+    def read_noted(reader: Reader) -> list[bytes]:
         found.append(read_some(reader))
         return [*found[-1]]  # which its caller empties
 
-    monkeypatch.setattr(_Reader, "read_some", read_noted)
+    monkeypatch.setattr(Reader, "read_some", read_noted)
     with contextlib.closing(writer.log):
         writer.write(2)
-    assert len([piece async for piece in logs.read_logs(writer.log.path, follow=True)]) == 1
+    assert len([piece async for piece in read_logs(writer.log.path, follow=True)]) == 1
     assert [] not in found
 
 

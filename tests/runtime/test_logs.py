@@ -20,14 +20,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.runtime import logs
+from swarmlet.runtime import logreader
 from swarmlet.runtime.compressing import Compressions
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.journal import JournalLog, field
 from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog, LineSplitter, timestamp
+from swarmlet.runtime.logreader import Reader
 from swarmlet.runtime.logrequest import found_address
-from swarmlet.runtime.logs import _Reader, parse_time, read_logs
+from swarmlet.runtime.logs import parse_time, read_logs
 from swarmlet.runtime.pump import Poller
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.waiting import Stopped
@@ -247,8 +248,8 @@ async def test_the_place_is_found_in_any_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compressed: bool
 ) -> None:
     """The last lines and those since a time are the ones that a look at every line finds."""
-    monkeypatch.setattr(logs, "READ_BYTES", 1000)
-    monkeypatch.setattr(logs, "ENTRY_BYTES_MAX", 600)
+    monkeypatch.setattr(logreader, "READ_BYTES", 1000)
+    monkeypatch.setattr(logreader, "ENTRY_BYTES_MAX", 600)
     compressor = Compressor()
     start = compressor.compressions.start if compressed else None
     log = JsonFileLog(str(tmp_path / "log"), 4096, 5, start)
@@ -292,7 +293,7 @@ def bytes_read() -> int:
 @pytest.mark.parametrize(("tail", "since"), [(1000, ""), (None, "1970-01-01T00:01:00")])
 async def test_a_search_ends_with_its_reader(tmp_path: Path, monkeypatch, tail, since) -> None:
     write_log(tmp_path / "log", 100)
-    start, ended = _Reader.start, list[bool]()
+    start, ended = Reader.start, list[bool]()
 
     def start_late(reader, _tail, _since, go_on) -> None:
         trio.from_thread.run_sync(scope.cancel)
@@ -302,7 +303,7 @@ async def test_a_search_ends_with_its_reader(tmp_path: Path, monkeypatch, tail, 
             start(reader, tail, since, go_on)
         ended.append(True)
 
-    monkeypatch.setattr(_Reader, "start", start_late)
+    monkeypatch.setattr(Reader, "start", start_late)
     with trio.CancelScope() as scope:
         await lines_of(read_logs(str(tmp_path / "log")))
     assert ended
@@ -400,7 +401,7 @@ def test_what_is_rotated_again_meanwhile_keeps_its_place(tmp_path: Path) -> None
     log.close()
     names = sorted(p.name for p in tmp_path.iterdir())
     assert names == ["log", *(f"log.{n}.gz" for n in range(1, 4))]
-    reader = _Reader(str(tmp_path / "log"), follow=True)
+    reader = Reader(str(tmp_path / "log"), follow=True)
     found: list[str] = []
     reader.start()
     while lines := lines_in(parse_entries(reader.read())):
@@ -426,7 +427,7 @@ def test_a_reader_in_the_middle_of_a_file_goes_on_when_it_was_compressed(tmp_pat
     compressor = Compressor()
     log = JsonFileLog(str(tmp_path / "log"), 4096, 4, compressor.compressions.start)
     log.append("stdout", [b"first\n"], SECOND)
-    reader = _Reader(str(tmp_path / "log"), follow=True)
+    reader = Reader(str(tmp_path / "log"), follow=True)
     reader.start()
     found = [line.data for line in lines_in(parse_entries(reader.read()))]
     for number in range(100):
@@ -446,7 +447,7 @@ async def test_files_that_begin_alike_are_read_once_each(tmp_path: Path) -> None
     compressor = Compressor()
     log = JsonFileLog(str(tmp_path / "log"), 4096, 4, compressor.compressions.start)
     pieces = 0
-    reader = _Reader(str(tmp_path / "log"), follow=True)
+    reader = Reader(str(tmp_path / "log"), follow=True)
     for _ in range(12):
         log.append("stdout", [b"y" * 1000], SECOND)
         pieces += len(lines_in(parse_entries(reader.read())))

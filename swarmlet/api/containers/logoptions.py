@@ -13,7 +13,7 @@ from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.docker.multiplexing import STDERR, STDOUT, STREAMS, encode_frame, encode_frames
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logs import READ_BYTES
+from swarmlet.runtime.logreader import READ_BYTES
 
 #: Just before the year 10000, where datetime ends. Milliseconds taken for seconds are later.
 LAST_MOMENT = 253_402_000_000
