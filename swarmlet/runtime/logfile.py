@@ -59,7 +59,7 @@ class JsonFileLog:
         )
         self._attributes = f'"attrs":{{{pairs}}},' if pairs else ""
         self.dropped = 0  # entries that the disk refused
-        self._fd = self._open()
+        self._fd = _open(path)
         self._size = os.fstat(self._fd).st_size
         # A write that was cut off by a crash left a line without its end: do not glue to it.
         self._torn = self._size > 0 and not self._ends_with_newline()
@@ -100,15 +100,15 @@ class JsonFileLog:
     def _rotate(self) -> None:
         try:
             if self.files_max == 1:
-                os.ftruncate(self._fd, 0)
+                fd = self._replace()
             else:
                 for number in range(self.files_max - 1, 0, -1):
                     self._shift(number)
-                fd = self._open()
-                os.close(self._fd)
-                self._fd = fd
-                if self._compress is not None:
-                    self._compress(self)
+                fd = _open(self.path)
+            os.close(self._fd)
+            self._fd = fd
+            if self._compress is not None:
+                self._compress(self)
         except OSError:
             # No room for a new file: start over in this one rather than grow for ever.
             os.ftruncate(self._fd, 0)
@@ -125,11 +125,23 @@ class JsonFileLog:
                 if os.path.exists(older + other):
                     os.unlink(older + other)
 
-    def _open(self) -> int:
-        return os.open(self.path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o640)
+    def _replace(self) -> int:
+        """Put an empty file in the place of the only one, which followers can read to its end."""
+        fresh = f"{self.path}.new"
+        fd = _open(fresh)
+        try:
+            os.replace(fresh, self.path)  # in one step: followers end when there is no file
+        except OSError:
+            os.close(fd)
+            raise
+        return fd
 
     def _ends_with_newline(self) -> bool:
         return os.pread(self._fd, 1, self._size - 1) == b"\n"
+
+
+def _open(path: str) -> int:
+    return os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o640)
 
 
 class LineSplitter:

@@ -200,7 +200,7 @@ class _File:
 
     @property
     def started_over(self) -> bool:
-        """Whether it was cut to nothing, as the only file of a set is."""
+        """Whether it was cut to nothing, by hand or because the disk is full."""
         return not self._compressed and os.fstat(self.stream.fileno()).st_size < self.stream.tell()
 
 
@@ -381,7 +381,7 @@ class Reader:
 
         fresh = self._open_chosen(following)
         if fresh is None:
-            if file.started_over:  # as the only file of a set does
+            if file.started_over:
                 file.stream.seek(0)
                 self._rest = b""
                 return True

@@ -153,3 +153,14 @@ async def test_the_longest_entries_are_read(tmp_path: Path) -> None:
     log.append("stdout", [bytes(LINE_BYTES_MAX - 1) + b"\n"] * 20, 0)
     log.close()
     assert len(await lines_of(read_logs(str(tmp_path / "log")))) == 20
+
+
+def test_a_follower_gets_what_the_only_file_had_before_it_started_over(tmp_path: Path) -> None:
+    path = str(tmp_path / "log")
+    log, reader = JsonFileLog(path, FILE_BYTES, 1), Reader(path, follow=True)
+    with contextlib.closing(reader), contextlib.closing(log):
+        reader.start()
+        for first in range(0, 30, 3):
+            lines = [b"%d\n" % number for number in range(first, first + 3)]
+            log.append("stdout", lines, 0)
+            assert read_on(reader) == lines
