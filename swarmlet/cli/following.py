@@ -76,7 +76,7 @@ def print_log(
         except Unreachable as exc:
             if not query.get("follow"):
                 raise
-            print("swarmlet: the daemon went away; the log goes on with it", file=sys.stderr)
+            print("swarmlet: the log broke off; asking the daemon for the rest", file=sys.stderr)
             _wait_for(client, path, exc)
         query = {**query, **place.resume(), "tail": "all"}
 

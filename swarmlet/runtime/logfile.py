@@ -154,6 +154,11 @@ class LineSplitter:
     def __init__(self) -> None:
         self._rest = b""
 
+    @property
+    def rest(self) -> bytes:
+        """The line that is begun, and not in the log yet."""
+        return self._rest
+
     def feed(self, chunk: bytes) -> list[bytes]:
         """Return the texts that *chunk* completes."""
         text = self._rest + chunk

@@ -88,9 +88,9 @@ def _times_in(text: bytes) -> Iterator[tuple[int, str]]:
 class _File:
     """One file of a set, open for reading: plain, or compressed."""
 
-    def __init__(self, path: str) -> None:
-        self._compressed = path.endswith(".gz")
-        opener = gzip.open if self._compressed else open
+    def __init__(self, path: str | int) -> None:
+        self._compressed = str(path).endswith(".gz")
+        opener: Callable[..., object] = gzip.open if self._compressed else open
         self.stream = cast(BinaryIO, opener(path, "rb"))
 
     @property
@@ -212,6 +212,28 @@ def made_from(path: str) -> int:
         return int.from_bytes(file.read(INODE_AT + 4)[INODE_AT:], "little")
 
 
+class LogEnd:
+    """Where a log ended at some moment: its newest file, by path or descriptor, and the size then.
+
+    The file is held open, so that no other gets its inode. Times would not do: clocks are set back.
+    """
+
+    def __init__(self, file: str | int, size: int | None = None) -> None:
+        self.file = _File(file)
+        self.size = self.file.size if size is None else size
+
+    def close(self) -> None:
+        self.file.stream.close()
+
+
+def end_of(*paths: str) -> LogEnd | None:
+    """Return the end of a log that is not being written, at the first of *paths* that has it."""
+    for path in paths:
+        with contextlib.suppress(OSError):
+            return LogEnd(path)
+    return None
+
+
 class Reader:
     """A place in a set of rotated files. Sync: one call at a time, in a worker thread.
 
@@ -235,20 +257,29 @@ class Reader:
         self._is_last = False  # whether that is the file at hand
         self._rest = b""
         self._has_read = False
+        self.is_cut = False  # the files up to its end were removed before it got there
+
+    def stop_at(self, end: LogEnd) -> None:
+        """Read no further than *end*, which is closed with this reader."""
+        self._last, self._end, self._follow = end.file, end.size, False
+        self._is_last = self._file is not None and os.path.sameopenfile(
+            self._file.stream.fileno(), end.file.stream.fileno()
+        )
 
     def start(
         self, tail: int | None = None, since: str = "", go_on: Callable[[], None] = lambda: None
     ) -> None:
         """Find the first entry to read: of the last *tail*, and not older than *since*."""
-        newest = self._open_chosen(lambda _: -1)
+        newest = self._last or self._open_chosen(lambda _: -1)
         if newest is None:
             return
-        end = newest.size
+        end = self._end if self._last else newest.size
         if not self._follow:
             self._last, self._end = newest, end
         self._file = newest
         if tail is None and not since:
             self._take(self._open_chosen(self._choose_oldest) or newest)
+            self._is_last = self._file is self._last
             return
         missing = tail
         while True:
@@ -285,7 +316,7 @@ class Reader:
         """Return the next whole lines, none when there are none yet."""
         while True:
             if self._file is None:
-                self._file = self._open(self._path)
+                self.start()
                 if self._file is None:
                     return b""
             chunk = self._file.stream.read(self._readable())
@@ -327,9 +358,9 @@ class Reader:
         assert file is not None
         return self._open_chosen(lambda files: n - 1 if (n := file.place_in(files)) > 0 else None)
 
-    def _choose_oldest(self, files: Sequence[str]) -> int:
-        self._is_last = self._place_of_last(files) == 0
-        return 0
+    def _choose_oldest(self, files: Sequence[str]) -> int | None:
+        """None if no file is older than the last one to read."""
+        return 0 if self._last is None or self._place_of_last(files) > 0 else None
 
     def _readable(self) -> int:
         """Return how many bytes of the file at hand may be read now."""
@@ -385,6 +416,7 @@ class Reader:
                 file.stream.seek(0)
                 self._rest = b""
                 return True
+            self.is_cut = self._last is not None and not self._is_last
             return False
         if file.has_more:  # it was written to between the last read and the rotation
             fresh.stream.close()

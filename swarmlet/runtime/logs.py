@@ -24,7 +24,15 @@ import trio
 from swarmlet.files.heap import moving_files
 from swarmlet.runtime.birth import EXIT_FILE
 from swarmlet.runtime.logentries import Entries, parse_entries
-from swarmlet.runtime.logreader import READ_BYTES, Reader, listing, sortable_time, time_of
+from swarmlet.runtime.logreader import (
+    READ_BYTES,
+    LogEnd,
+    Reader,
+    end_of,
+    listing,
+    sortable_time,
+    time_of,
+)
 from swarmlet.runtime.logreader import made_from as made_from
 from swarmlet.runtime.logreader import parse_time as parse_time
 from swarmlet.runtime.watching import watching
@@ -34,6 +42,10 @@ from swarmlet.waiting import run_stoppable
 TURN_BYTES_MIN = 4096
 #: After so much without a wait, a reader's freed pieces are used again and not given back.
 BULK_BYTES = 1 << 20
+
+
+class LogCut(Exception):
+    """The rest of a log was removed, with its container or by rotation, before it was read."""
 
 
 class Choice(TypedDict, total=False):
@@ -48,6 +60,7 @@ class Choice(TypedDict, total=False):
     timed: bool
     piece_bytes: int
     aside: str
+    whole: bool
 
 
 async def read_logs(
@@ -62,7 +75,10 @@ async def read_logs(
     timed: bool = True,
     piece_bytes: int = READ_BYTES,
     aside: str = "",
+    whole: bool = False,
+    end: LogEnd | None = None,
     ended: Callable[[], bool] = lambda: True,
+    at_end: set[Callable[[], None]] | None = None,
 ) -> AsyncGenerator[list[Entries], None]:
     """Yield the entries of the log at *path*, oldest first, in pieces of those that are there.
 
@@ -71,23 +87,33 @@ async def read_logs(
     Without *timed*, lines of one stream come together, with one time, which is quicker.
     A piece is of *piece_bytes* of the file at most, or of one entry; its reader may empty it.
     *aside* is a second path, to which the files may be moved and back while they are read.
+    A reader that wants it *whole* gets LogCut in the place of an early end.
+
+    *end* is an earlier place to stop at. The caller calls what is in *at_end* when the run ends: a
+    follower that is behind then stops there, and does not go on into the next run.
     """
     wanted = {name for name, on in (("stdout", stdout), ("stderr", stderr)) if on}
     # Python knows microseconds: entries of the whole last one are included.
     last_moment = until.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%f999Z") if until else ""
     first_moment = sortable_time(since) if since else ""
     timed = timed or bool(last_moment)
+    follow = follow and not ended()
     reader = Reader(path, follow=follow, piece_bytes=piece_bytes, aside=aside)
+    if end is not None:
+        reader.stop_at(end)
+    noting = _noting_end(path, at_end if follow and at_end is not None else set())
     # Before the first read: what is written after it wakes us.
     changes = watching(os.path.dirname(path)) if follow else contextlib.nullcontext()
     bulk, in_a_row = contextlib.ExitStack(), 0
-    with contextlib.closing(reader), changes as watch, _naming_damage(), bulk:
+    with contextlib.closing(reader), changes as watch, noting as ends, _naming_damage(), bulk:
         await run_stoppable(partial(reader.start, tail, first_moment))
         # That time may be still to come. From its first entry on all count: clocks are set back.
         is_early = follow and since is not None
         while True:
             # The order matters: what is written before the end is read after it was seen.
             over = not follow or ended() or _has_exited(path)
+            if ends:
+                reader.stop_at(ends.pop())
             texts = [reader.read_cached()]
             if not texts[0]:
                 texts = [] if reader.has_all() else await trio.to_thread.run_sync(reader.read_some)
@@ -114,11 +140,31 @@ async def read_logs(
                     yield piece
             if size:
                 continue
+            if whole and reader.is_cut:
+                raise LogCut("the rest of the log was removed before it was read")
             if over or watch is None:
                 return
             bulk.close()
             in_a_row = 0
             await watch.wait()
+
+
+@contextlib.contextmanager
+def _noting_end(path: str, at_end: set[Callable[[], None]]) -> Iterator[list[LogEnd]]:
+    """Give a list that gets the log's end. The reader may be busy in its thread at that time."""
+    ends: list[LogEnd] = []
+
+    def note() -> None:
+        if end := end_of(path):
+            ends.append(end)
+
+    at_end.add(note)
+    try:
+        yield ends
+    finally:
+        at_end.discard(note)
+        for end in ends:
+            end.close()
 
 
 @contextlib.contextmanager

@@ -186,10 +186,11 @@ class Pump:
         os.set_blocking(fd, False)
         self._resume()
 
-    def attach(self, fd: int, *, may_pause: bool = False) -> None:
+    def attach(self, fd: int, *, may_pause: bool = False, after_log: bool = False) -> None:
         """Copy what comes from now on to the pipe *fd*, which this pump closes at the end.
 
-        A reader that *may_pause* is never cut off.
+        A reader that *may_pause* is never cut off. One that goes on *after_log* gets the line that
+        is begun, too.
         """
         if len(self._readers) >= READERS_MAX:
             os.close(fd)
@@ -198,6 +199,8 @@ class Pump:
         reader = _Reader(fd, may_pause)
         self._readers.append(reader)
         self._heed_end(reader)
+        if after_log and self._splitter.rest:
+            self._send(reader, self._splitter.rest)
 
     def finish(self) -> None:
         """Take what is left in the pipe, end the log's last line, let the readers go."""

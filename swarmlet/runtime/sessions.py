@@ -15,6 +15,7 @@ from contextlib import suppress
 
 import trio
 
+from swarmlet.runtime.logreader import LogEnd
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.runtime.terminals import keep_open
 from swarmlet.waiting import wait_any
@@ -88,11 +89,13 @@ class Session:
         pid: int = 0,
         wait: Callable[[], Awaitable[ExitStatus]],
         end_input: Callable[[], Awaitable[None]] | None = None,
+        log_end: LogEnd | None = None,
     ) -> None:
         self.stdin = stdin
         self.stdout = stdout
         self.stderr = stderr
         self.pid = pid
+        self.log_end = log_end
         self._terminal_fd = terminal_fd
         self._wait = wait
         self._end_input = end_input
@@ -125,6 +128,8 @@ class Session:
 
     async def aclose(self) -> None:
         """Let go of the streams; the process goes on."""
+        if self.log_end is not None:
+            self.log_end.close()
         for stream in (self.stdin, self.stdout, self.stderr):
             if stream is not None:
                 with trio.CancelScope(shield=True):

@@ -38,6 +38,7 @@ from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLos
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logreader import LogEnd
 from swarmlet.runtime.logrequest import found_address, require_file
 from swarmlet.runtime.logs import Choice, read_logs
 from swarmlet.runtime.makers import Maker, Own
@@ -431,9 +432,8 @@ class Supervisor:
         """
         record = self.table.find(container_id)
         require_file(container_id, record.state.spec.log)
-        return read_logs(
-            self.table.place_of(container_id).log, **chosen, ended=record.exited.is_set
-        )
+        path = self.table.place_of(container_id).log
+        return read_logs(path, **chosen, ended=record.exited.is_set, at_end=record.at_end)
 
     async def stats(self, ids: Iterable[str] | None = None) -> list[ContainerStats]:
         """Read what the running containers (or those of *ids* that run) have used, in one call."""
@@ -545,15 +545,23 @@ class Supervisor:
             stdin=way_in, stdout=stdout, stderr=stderr, pid=answer.fields["pid"], wait=wait
         )
 
-    async def attach(self, container_id: str) -> Session:
+    async def attach(self, container_id: str, *, after_log: bool = False) -> Session:
         """Return the streams of the container's own process, from now on.
 
         Attach before `start` to miss nothing. A later session that is not read for STALL_SECONDS
-        while the container writes is cut off: its streams end.
+        while the container writes is cut off: its streams end. *after_log*: they go on exactly
+        where the log ends, which is the session's `log_end`.
         """
         record = self.table.find(container_id)
         spec = record.state.spec
-        answer = await self.table.ask("attach", container_id)
+        log = self.table.place_of(container_id).log if after_log else ""
+        answer = await self.table.ask("attach", container_id, log=log)
+        if spec.process.terminal and not answer.fields["terminal"]:
+            close_all(answer.descriptors)
+            advice = "restart the container for a new one"
+            raise RuntimeFailure(container_id, "its terminal was lost in a crash", advice=advice)
+        size = answer.fields.get("log_bytes")
+        log_end = None if size is None else LogEnd(answer.descriptors.pop(), size)
         wait = partial(self._wait, record)
 
         async def end_input() -> None:
@@ -570,11 +578,8 @@ class Supervisor:
                 terminal_fd=master,
                 pid=record.state.pid,
                 wait=wait,
+                log_end=log_end,
             )
-        if spec.process.terminal:
-            close_all(answer.descriptors)
-            advice = "restart the container for a new one"
-            raise RuntimeFailure(container_id, "its terminal was lost in a crash", advice=advice)
         *outputs, way_in = answer.descriptors
         stdout, stderr = map(trio.lowlevel.FdStream, outputs)
         stdin = trio.lowlevel.FdStream(way_in) if spec.process.stdin else None
@@ -587,4 +592,5 @@ class Supervisor:
             pid=record.state.pid,
             wait=wait,
             end_input=end_input,
+            log_end=log_end,
         )

@@ -96,6 +96,7 @@ class Record:
         self.lock = trio.Lock()
         self.stillness = Stillness()
         self.exited = trio.Event()  # also when it is removed
+        self.at_end: set[Callable[[], None]] = set()  # called then, before a next run can begin
         self.early_exit: dict[str, Any] | None = None  # it died before "created" was noted
         #: its terminal or the end of its input, which would hang up or end with the zygote's; None:
         #: the zygote was not asked
@@ -106,6 +107,8 @@ class Record:
     def end(self) -> None:
         """It has exited, or is gone altogether."""
         self.exited.set()
+        while self.at_end:
+            self.at_end.pop()()
         self.let_go()
 
     def let_go(self) -> None:

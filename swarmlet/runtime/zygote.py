@@ -18,6 +18,7 @@ One request a SEQPACKET message, JSON, with descriptors beside it; the answer be
 | create, exec | the same, and call: the child becomes another runtime (calls.py) | the same |
 | signal | id, exec, signal | |
 | attach | id | a pipe for each output; then the master of a terminal, or the input |
+| attach | the same, and log: its path | the same, and log_bytes; last the newest file of the log |
 | hold | id | the master of a terminal, or the end of an input that is open |
 | close_stdin | id | |
 | drain | id, exec; its outputs | reads them, for nobody, until the process has ended |
@@ -77,7 +78,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 14
+VERSION = 15
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
 LIST_ITEMS_MAX = 100
 #: Seconds between two looks at an adopted process that its parent has not reaped yet.
@@ -229,6 +230,7 @@ class Zygote:
 
     def _do_attach(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
         container = self._find(request)
+        log = request.get("log")
         opened: list[int] = []
         try:
             if container.status == EXITED:
@@ -236,10 +238,15 @@ class Zygote:
             for pump in container.pumps.values():
                 reader, writer = os.pipe2(os.O_CLOEXEC)
                 opened.append(reader)
-                pump.attach(writer, may_pause=container.status == CREATED)
+                pump.attach(writer, may_pause=container.status == CREATED, after_log=bool(log))
             has_terminal = container.master >= 0
             opened.append(os.dup(container.master) if has_terminal else container.open_input())
-            self._clients.answer(reply, {"terminal": has_terminal}, opened)
+            answer: dict[str, Any] = {"terminal": has_terminal}
+            if log:
+                with contextlib.suppress(FileNotFoundError):  # its driver keeps none
+                    opened.append(os.open(log, os.O_RDONLY | os.O_CLOEXEC))
+                    answer["log_bytes"] = os.fstat(opened[-1]).st_size
+            self._clients.answer(reply, answer, opened)
         finally:
             for fd in opened:
                 os.close(fd)

@@ -164,3 +164,17 @@ def test_a_follower_gets_what_the_only_file_had_before_it_started_over(tmp_path:
             lines = [b"%d\n" % number for number in range(first, first + 3)]
             log.append("stdout", lines, 0)
             assert read_on(reader) == lines
+
+
+@pytest.mark.parametrize(("later", "first"), [(0, 0), (1, 0), (9, 0), (99, 4)])
+async def test_reading_stops_at_an_end_noted_earlier(
+    tmp_path: Path, later: int, first: int
+) -> None:
+    writer = Writer(tmp_path / "logs")
+    with contextlib.closing(writer.log):
+        writer.write(6)
+        end = logreader.end_of(writer.log.path)
+        writer.write(later)
+    pieces = [piece async for piece in read_logs(writer.log.path, end=end, whole=True)]
+    found = [line for piece in pieces for _, _, lines in piece for line in lines]
+    assert found == writer.written[first:6]

@@ -17,6 +17,8 @@ from tests.standalone.box import Box, box
 
 pytestmark = pytest.mark.level5
 
+LAST_CHUNK = b"\r\n0\r\n\r\n"
+
 
 async def attach(b: Box, name: str, query: str) -> trio.SocketStream:
     """Return the connection behind the head of the answer."""
@@ -113,3 +115,36 @@ async def test_clients_that_wait_for_a_start() -> None:
                 with trio.fail_after(60):
                     while b'"die"' not in heard:
                         heard += await events.receive_some()
+
+
+async def test_the_log_and_what_follows_it_are_exact() -> None:
+    async with box() as b:
+        numbers = b"".join(b"%d\n" % number for number in range(1, 60_001))
+        script = "seq 59999; printf 60; read a; echo 000"
+        rotated = "--log-opt", "max-size=500k", "--log-opt", "max-file=50"
+        await b.docker("run", "-di", "--name", "one", *rotated, "busybox", "sh", "-c", script)
+        last = partial(b.out, "logs", "--tail", "1", "one")
+        await eventually(last, until=lambda said: said == "59999")
+        follow = partial(ask_as_compose, b, "GET /containers/one/logs?stdout=1&follow=1")
+        async with await follow() as slow, await follow() as too_slow:
+            async with await attach(b, "one", "logs=1&stdin=1") as client:
+                await client.send_all(b"\n")
+                assert (await read_all(client))[0] == numbers
+
+            # A follower that is behind ends with its own run.
+            await b.docker("wait", "one")
+            await b.docker("start", "one")
+            await eventually(last, until=lambda said: said == "59999")
+            assert (await read_chunks(slow)).count(b"59999\n") == 1
+
+            await b.docker("rm", "-f", "one")
+            assert not (await read_chunks(too_slow)).endswith(LAST_CHUNK)
+
+
+async def read_chunks(client: trio.SocketStream) -> bytes:
+    """An answer as it was sent, up to its end or to where it breaks off."""
+    heard = b""
+    with trio.fail_after(60):
+        while not heard.endswith(LAST_CHUNK) and (more := await client.receive_some()):
+            heard += more
+    return heard

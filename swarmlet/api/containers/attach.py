@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
 
@@ -19,6 +21,8 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.logreader import LogEnd, end_of
+from swarmlet.runtime.logs import read_logs
 from swarmlet.runtime.sessions import Session
 from swarmlet.waiting import wait_any
 
@@ -59,12 +63,21 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
         framed=framed and not found.config.tty,
         only_watches=found.runs,
     )
-    session = attacher = None
-    if wants_stream and found.runs:
-        session = await call.node.supervisor.attach(found.id)
+    session = attacher = end = None
+    if wants_stream and (found.runs or _is_launching(found)):
+        session = await _attach(call, found, after_log=wants_logs)
     elif wants_stream and found.standalone is not None:
         # Before the head of the answer is out: the client starts the container when it has that.
         attacher = Attacher(found.standalone)
+    if session is not None:
+        end = session.log_end
+    elif wants_logs and wants_stream:
+        # Twice: a start may be moving it from one path to the other, and back.
+        end = end_of(*_log_paths(call, found) * 2)
+
+    async def replay(raw: RawStream) -> None:
+        if end is not None or (wants_logs and not wants_stream):
+            await _replay(call, found, wanted, raw, end)
 
     async def wait_for_start(attacher: Attacher) -> None:
         nonlocal session
@@ -72,28 +85,51 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
             session = await attacher.wait()
 
     async def run(raw: RawStream) -> None:
-        if wants_logs:
-            await _replay(call, found, wanted, raw)
+        first = partial(replay, raw) if session is not None else None
+        if first is None:
+            await replay(raw)
         if attacher is not None:
             # What a client has sent before it left is still the container's input.
             leaving = () if wanted.stdin else (raw.wait_hung_up,)
             await wait_any((partial(wait_for_start, attacher), *leaving))
         if session is not None:
             tell(call.node, found, "attach")
-            await _follow(call, found, session, wanted, raw)
+            await _follow(call, found, session, wanted, raw, first)
 
     async def close() -> None:
+        if end is not None:
+            end.close()
         if (held := attacher or session) is not None:
             await held.aclose()
 
     return Upgraded(run, content_type(call.request.version, terminal=found.config.tty), close)
 
 
+def _is_launching(found: Found) -> bool:
+    """Whether a start has made its process, which may write before an Attacher is served."""
+    return found.standalone is not None and found.state is not None and found.state.status.alive
+
+
+async def _attach(call: Call, found: Found, *, after_log: bool) -> Session | None:
+    """None if it has just ended: then all of its output is in the log."""
+    try:
+        return await call.node.supervisor.attach(found.id, after_log=after_log)
+    except RuntimeFailure as failure:
+        if failure.errno != errno.ESRCH:
+            raise
+        return None
+
+
 async def _follow(
-    call: Call, found: Found, session: Session, wanted: Wanted, raw: RawStream
+    call: Call,
+    found: Found,
+    session: Session,
+    wanted: Wanted,
+    raw: RawStream,
+    first: Callable[[], Awaitable[None]] | None,
 ) -> None:
     try:
-        if await carry(raw, session, wanted) is None:
+        if await carry(raw, session, wanted, first) is None:
             tell(call.node, found, "detach")
     except* RuntimeFailure:
         pass  # it was removed, or its start has failed: its streams are over
@@ -105,10 +141,19 @@ def _input_of(found: Found) -> tuple[bool, bool]:
     return config.open_stdin, config.stdin_once and not config.tty
 
 
-async def _replay(call: Call, found: Found, wanted: Wanted, raw: RawStream) -> None:
-    if found.state is None or not found.state.spec.log.has_file:
-        return
-    log = call.node.supervisor.logs(found.id, stdout=wanted.stdout, stderr=wanted.stderr)
+def _log_paths(call: Call, found: Found) -> tuple[str, str]:
+    """Where its log is, and where that is kept between two runs."""
+    engine = call.node.standalone
+    return engine.log_path(found.record), str(engine.starter.saved_log(found.record).path)
+
+
+async def _replay(
+    call: Call, found: Found, wanted: Wanted, raw: RawStream, end: LogEnd | None
+) -> None:
+    path, aside = _log_paths(call, found)
+    log = read_logs(
+        path, aside=aside, end=end, stdout=wanted.stdout, stderr=wanted.stderr, timed=False
+    )
     async with aclosing(log) as pieces:
         async for piece in pieces:
             await raw.send_all(write_entries(LogOptions(), piece, {}, terminal=not wanted.framed))

@@ -61,6 +61,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
 from swarmlet.numerals import SHORT_ID, is_number
 from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs import LogCut
 from swarmlet.runtime.state import ContainerState
 
 FILTERS = (
@@ -221,11 +222,11 @@ async def container_logs(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     options = parse_log_options(call.request.query)
     if found.standalone is not None:
-        asked = _asked(options)
-        log = await call.node.standalone.logs(found.standalone, **asked, timed=options.timestamps)
+        asked = {**_asked(options), "timed": options.timestamps, "whole": True}
+        log = await call.node.standalone.logs(found.standalone, **asked)
         return _stream_logs(call, [log], options, found.state, terminal=found.config.tty)
     assert found.state is not None
-    logs = await open_logs(call.node, [found.state], options, timed=options.timestamps)
+    logs = await open_logs(call.node, [found.state], options, timed=options.timestamps, whole=True)
     return _stream_logs(call, logs, options, found.state, terminal=found.config.tty)
 
 
@@ -300,17 +301,25 @@ def _stream_logs(
     write = write_runs if in_runs else partial(write_entries, terminal=terminal)
 
     async def produce(send: Send) -> None:
-        for log in logs:
-            async with aclosing(log) as pieces:
-                async for piece in pieces:
-                    await send(_emptied(write, options, piece, details))
+        try:
+            for log in logs:
+                async with aclosing(log) as pieces:
+                    async for piece in pieces:
+                        await send(_emptied(write, options, piece, details))
+        except LogCut as exc:
+            raise ApiError(410, str(exc)) from None  # breaks the answer off
 
     type_ = content_type(call.request.version, terminal=terminal)
     return Streamed(200, produce, (("Content-Type", type_),))
 
 
 async def open_logs(
-    node: LocalNode, states: list[ContainerState], options: LogOptions, *, timed: bool = True
+    node: LocalNode,
+    states: list[ContainerState],
+    options: LogOptions,
+    *,
+    timed: bool = True,
+    whole: bool = False,
 ) -> list[AsyncGenerator[list[Entries], None]]:
     """The logs of one container after the other; the last is followed. Raises RuntimeFailure.
 
@@ -323,7 +332,7 @@ async def open_logs(
     states = [s for s in earlier if s.exit and s.exit.finished_at >= options.since] + [last]
     for state in reversed(states):
         follow = options.follow and state is states[-1]
-        asked = {**_asked(options), "follow": follow, "tail": left, "timed": timed}
+        asked = {**_asked(options), "follow": follow, "tail": left, "timed": timed, "whole": whole}
         logs.insert(0, node.supervisor.logs(state.id, **asked, piece_bytes=options.piece_bytes))
         if left is not None and state is not states[0]:
             async with aclosing(node.supervisor.logs(state.id, tail=left)) as pieces:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import trio
@@ -52,14 +53,21 @@ def read_keys(text: str) -> bytes:
         raise ApiError(400, f"detachKeys: {exc}") from None
 
 
-async def carry(raw: RawStream, session: Session, wanted: Wanted) -> ExitStatus | None:
+async def carry(
+    raw: RawStream,
+    session: Session,
+    wanted: Wanted,
+    first: Callable[[], Awaitable[None]] | None = None,
+) -> ExitStatus | None:
     """Carry the streams until the process has ended; None: the client let go of it.
+
+    *first* sends what comes before them. Meanwhile the client counts as one that is slow to read.
 
     Raises:
         ClientLeft: before the process has ended.
     """
     carrier = _Carrier(raw, session, wanted)
-    return await carrier.run()
+    return await carrier.run(first)
 
 
 class _Carrier:
@@ -76,7 +84,7 @@ class _Carrier:
         self._detached = self._has_ended = False
         self._scope = trio.CancelScope()  # cancelled when the client is not there any more
 
-    async def run(self) -> ExitStatus | None:
+    async def run(self, first: Callable[[], Awaitable[None]] | None) -> ExitStatus | None:
         outputs = [(STDOUT, self._session.stdout, self._wanted.stdout)]
         if self._session.stderr is not None:
             outputs.append((STDERR, self._session.stderr, self._wanted.stderr))
@@ -84,8 +92,12 @@ class _Carrier:
         end: ExitStatus | None = None
         with self._scope:
             async with trio.open_nursery() as nursery:
-                for number, stream, is_wanted in outputs:
-                    nursery.start_soon(self._carry_output, number, stream, is_wanted)
+                async with self._sending:
+                    for number, stream, is_wanted in outputs:
+                        nursery.start_soon(self._carry_output, number, stream, is_wanted)
+                    if first is not None:
+                        with suppress(trio.BrokenResourceError):  # _follow_client notices
+                            await first()
                 if self._wanted.ends_input and not self._wanted.stdin:
                     await self._session.close_stdin()
                 nursery.start_soon(self._follow_client)
