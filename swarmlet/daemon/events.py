@@ -22,18 +22,11 @@ if TYPE_CHECKING:
     from swarmlet.state import ClusterState
     from swarmlet.store import Store
 
-#: Events that wait for one listener; a slower one misses the next. A thousand containers that are
+#: Events that wait for one listener; a slower one is cut off. A thousand containers that are
 #: removed together make five each before any listener has its turn. All listeners share the events.
 WAITING_MAX = 20_000
 #: Events that are remembered for `--since`, as many as Docker's.
 PAST_MAX = 256
-
-_ACTIONS = {
-    Status.CREATED: "create",
-    Status.RUNNING: "start",
-    Status.PAUSED: "pause",
-    Status.EXITED: "die",
-}
 
 
 class EventBus:
@@ -52,11 +45,13 @@ class EventBus:
 
     def publish(self, event: Event) -> None:
         self._past.append(event)
-        for listener in self._listeners:
+        for listener in list(self._listeners):
             try:
                 listener.send_nowait(event)
             except trio.WouldBlock:
-                continue  # it does not keep up; it can look at the present state instead
+                # It gets what waits, and then the end: of a gap it would never learn.
+                self._listeners.remove(listener)
+                listener.close()
 
     @asynccontextmanager
     async def subscribe(self) -> AsyncIterator[trio.MemoryReceiveChannel[Event]]:
@@ -160,7 +155,7 @@ class TaskEvents:
         attributes = _attributes(state, {**(self._describe(container) or attributes), **name})
         self._known[container] = state, attributes
         for action in _actions(before, state):
-            more = {"exitCode": str(state.exit.code)} if state.exit is not None else {}
+            more = _of_end(state) if action == "die" else {}
             self._publish(action, container, {**attributes, **more})
 
     def _publish(self, action: str, container: str, attributes: Mapping[str, str]) -> None:
@@ -169,13 +164,31 @@ class TaskEvents:
 
 
 def _actions(before: ContainerState | None, state: ContainerState) -> Iterator[str]:
-    status, oom_kills = (before.status, before.oom_kills) if before else (None, 0)
+    """All that lies between the two states: a short life may be over between two looks."""
+    status, oom_kills = (before.status, before.oom_kills) if before else (Status.CREATING, 0)
+    if status is Status.CREATING and (state.status.alive or _has_ended(state)):
+        yield "create"
+    if status in (Status.CREATING, Status.CREATED) and (state.status.running or state.started_at):
+        yield "start"
     if state.oom_kills > oom_kills:
         yield "oom"
     if (status, state.status) == (Status.PAUSED, Status.RUNNING):
         yield "unpause"
-    elif state.status is not status and state.status in _ACTIONS:
-        yield _ACTIONS[state.status]
+    if state.status is Status.PAUSED and status is not Status.PAUSED:
+        yield "pause"
+    if _has_ended(state) and not (before and _has_ended(before)):
+        yield "die"
+
+
+def _has_ended(state: ContainerState) -> bool:
+    return state.status is Status.EXITED or state.exit is not None
+
+
+def _of_end(state: ContainerState) -> dict[str, str]:
+    if state.exit is None:
+        return {}
+    ran = max(int(state.exit.finished_at - state.started_at), 0) if state.started_at else 0
+    return {"exitCode": str(state.exit.code), "execDuration": str(ran)}
 
 
 def _attributes(state: ContainerState, known: Mapping[str, str]) -> dict[str, str]:

@@ -274,6 +274,9 @@ class ContainerTable:
         if record.state.status is Status.CREATING:
             record.early_exit = event
             return
+        if record.state.status is Status.CREATED and event["started_at"]:
+            # Its end has overtaken the answer to its start.
+            self.change(record, status=Status.RUNNING, started_at=event["started_at"])
         await self.note_exit(record, event["wait_status"], event["exited_at"])
 
     async def note_exit(self, record: Record, wait_status: int | None, at: float) -> None:

@@ -11,7 +11,7 @@ import trio.lowlevel
 from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.api.backend import Event
-from swarmlet.api.calls.upstream import Upstream
+from swarmlet.api.calls.upstream import Broken, Upstream
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api
 
@@ -114,3 +114,32 @@ async def test_who_asks_for_events_of_one_thing_hears_of_nothing_else(
     query = f"filters={quote(json.dumps(filters))}&since={NOW}&until={NOW}"
     reply = await api.call("GET", f"/events?{query}")
     assert [json.loads(line)["Actor"]["ID"] for line in reply.text.splitlines()] == wanted
+
+
+async def test_a_listener_that_is_too_slow_learns_of_it(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr("swarmlet.daemon.events.WAITING_MAX", 1)
+    events, upstream = api.fake.nodes[H1].events, Upstream(api.connect())
+    await upstream.request("GET", "/events")
+    await wait_all_tasks_blocked()
+    for n in range(5):
+        events.publish(Event(type="node", action="update", id=f"n{n}", at=NOW))
+
+    async def read_all() -> None:
+        while await upstream.receive():
+            pass
+
+    with trio.fail_after(5), pytest.raises(Broken):
+        await read_all()
+    await upstream.aclose()
+
+
+async def test_what_waits_when_the_time_is_up_is_still_sent(api: Api, monkeypatch) -> None:
+    events = api.fake.nodes[H1].events
+
+    def happen_meanwhile(*_: float) -> tuple[Event, ...]:
+        for n in range(4):
+            events.publish(Event(type="node", action="update", id=f"n{n}", at=NOW + n))
+        return ()
+
+    monkeypatch.setattr(events, "past", happen_meanwhile)
+    assert (await api.call("GET", f"/events?until={NOW + 2}")).text.count(b"\n") == 3

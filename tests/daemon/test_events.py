@@ -30,3 +30,13 @@ async def test_what_an_earlier_daemon_left_is_no_news(
     table.change(table.records["runs"], status=Status.EXITED)
     await trio.testing.wait_all_tasks_blocked()
     assert [(event.id, event.action) for event in bus.past(0, math.inf)] == [("runs", "die")]
+
+    # One that is over before anybody looks has had a whole life all the same.
+    table.add(ContainerState(id="quick", spec=spec, status=Status.CREATED, created_at=0))
+    await table._hear(
+        {"id": "quick", "exec": "", "wait_status": 0, "started_at": 1, "exited_at": 3}
+    )
+    await trio.testing.wait_all_tasks_blocked()
+    _, *told = bus.past(0, math.inf)
+    assert [event.action for event in told] == ["create", "start", "die"]
+    assert [event.attributes.get("execDuration") for event in told] == [None, None, "2"]

@@ -346,14 +346,24 @@ async def events(call: Call) -> Answer:
             # No event is lost between the two: what is not past yet is in the stream.
             for event in happened.past(since, until) if asks_for_past else ():
                 await show(event)
-            with (
-                call.projects.listening(filters.get("label", ())),
-                trio.move_on_after(max(0.0, until - time.time())),
-            ):
-                async for event in stream:
-                    await show(event)
+            deadline = trio.current_time() + until - time.time()
+            with call.projects.listening(filters.get("label", ())):
+                while (new := await _next_event(stream, deadline)) and new.at <= until:
+                    await show(new)
 
     return Streamed(200, produce, (("Content-Type", form),))
+
+
+async def _next_event(stream: trio.MemoryReceiveChannel[Event], deadline: float) -> Event | None:
+    """None if none comes before *deadline*; those that wait come after it, too. Raises ApiError."""
+    try:
+        with trio.move_on_at(deadline):
+            return await stream.receive()
+        return stream.receive_nowait()
+    except trio.WouldBlock:
+        return None
+    except trio.EndOfChannel:
+        raise ApiError(503, "the client reads events too slowly") from None
 
 
 def write_event(event: Event) -> dict[str, Any]:
