@@ -20,6 +20,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import field
 from pathlib import Path
+from typing import Protocol
 
 import trio
 
@@ -51,6 +52,14 @@ CHECKS_MAX = 5
 #: Seconds beyond its timeout for a check's process to be made. After a start of the daemon all
 #: checks are due together, and the zygote makes one process at a time.
 EXEC_PATIENCE = 60.0
+#: The attribute by which the events of a check differ from those of a user's `exec`.
+OF_CHECK = "swarmlet.healthcheck"
+
+
+class Tell(Protocol):
+    """Sends an event about the container."""
+
+    def __call__(self, action: str, /, **more: str) -> None: ...
 
 
 class Health(enum.Enum):
@@ -118,11 +127,16 @@ class HealthLog:
 
 
 async def watch_health(
-    supervisor: Supervisor, container: str, spec: ContainerSpec, check: Healthcheck
+    supervisor: Supervisor,
+    container: str,
+    spec: ContainerSpec,
+    check: Healthcheck,
+    tell: Tell | None = None,
 ) -> AsyncGenerator[Verdict, None]:
     """Yield a verdict after each check, for ever. *check* has every time filled in.
 
     The start period is the container's: another daemon, or the end of a pause, begins none.
+    *tell* gets the events of each command that is run.
     """
     state = supervisor.state_of(container)
     started = trio.current_time() - (state.seconds_up if state is not None else 0.0)
@@ -131,7 +145,7 @@ async def watch_health(
         in_start_period = starting and trio.current_time() - started < check.start_period
         await trio.sleep(check.start_interval if in_start_period else check.interval)
         asked_at, state = time.time(), supervisor.state_of(container)
-        if (answer := await ask_unless_paused(supervisor, container, spec, check)) is None:
+        if (answer := await ask_unless_paused(supervisor, container, spec, check, tell)) is None:
             continue
         code, output = answer
         if code == 0:
@@ -143,13 +157,17 @@ async def watch_health(
 
 
 async def ask_unless_paused(
-    supervisor: Supervisor, container: str, spec: ContainerSpec, check: Healthcheck
+    supervisor: Supervisor,
+    container: str,
+    spec: ContainerSpec,
+    check: Healthcheck,
+    tell: Tell | None = None,
 ) -> tuple[int, str] | None:
     """As ask(); None if the container is paused, or a pause or its end may have failed it."""
     before = supervisor.state_of(container)
     if before is not None and before.status is Status.PAUSED:
         return None
-    code, output = await ask(supervisor, container, spec, check)
+    code, output = await ask(supervisor, container, spec, check, tell)
     if code == KILLED:
         # The kernel kills a container's other processes before it reports the end of the first.
         with trio.move_on_after(ENDING_SECONDS), suppress(NoSuchContainer):
@@ -161,7 +179,11 @@ async def ask_unless_paused(
 
 
 async def ask(
-    supervisor: Supervisor, container: str, spec: ContainerSpec, check: Healthcheck
+    supervisor: Supervisor,
+    container: str,
+    spec: ContainerSpec,
+    check: Healthcheck,
+    tell: Tell | None = None,
 ) -> tuple[int, str]:
     """Return the code and the output of one check, as a Verdict has them."""
     try:
@@ -179,7 +201,17 @@ async def ask(
     process = dataclasses.replace(
         spec.process, args=command_of(check.test), terminal=False, stdin=False
     )
-    code, output = await run_inside(supervisor, container, process, check.timeout, EXEC_PATIENCE)
+    code, about = -1, {"execID": os.urandom(32).hex(), OF_CHECK: "true"}
+    if tell is not None:
+        for action in ("exec_create", "exec_start"):
+            tell(f"{action}: {' '.join(process.args)}", **about)
+    try:
+        code, output = await run_inside(
+            supervisor, container, process, check.timeout, EXEC_PATIENCE
+        )
+    finally:
+        if tell is not None:
+            tell("exec_die", **about, exitCode=str(KILLED if code == -1 else code))
     if code == -1:
         return code, f"{late}: {output}" if output else late
     return code, output

@@ -91,11 +91,16 @@ class Probes:
         """Keep *log* and *tell* its changes; return what *check* has said once it is unhealthy."""
         if check is None:
             await trio.sleep_forever()
-        watching = watch_health(self._supervisor, self._container.id, self._container.spec, check)
+        container = self._container
+
+        def publish(action: str, /, **more: str) -> None:
+            self._supervisor.tell(container.id, action, **more)
+
+        watching = watch_health(self._supervisor, container.id, container.spec, check, publish)
         async with aclosing(watching):
             async for verdict in watching:
                 if log.note(verdict):
-                    self._supervisor.tell(self._container.id, verdict.action)
+                    publish(verdict.action)
                     tell(verdict.health)
                 if verdict.health is Health.UNHEALTHY:
                     return reason_of(verdict.code, verdict.output)

@@ -12,6 +12,7 @@ import trio
 
 from swarmlet.agent.building import MARK
 from swarmlet.agent.container import TASK_NAME
+from swarmlet.agent.health import OF_CHECK
 from swarmlet.api.backend import Event
 from swarmlet.boundary import Boundary
 from swarmlet.runtime.state import ContainerState, Status
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 #: Events that wait for one listener; a slower one is cut off. A thousand containers that are
 #: removed together make five each before any listener has its turn. All listeners share the events.
 WAITING_MAX = 20_000
+#: A listener that is so far behind gets no events of health checks.
+CHECKS_WAITING_MAX = 1000
 #: Events that are remembered for `--since`, as many as Docker's.
 PAST_MAX = 256
 
@@ -44,8 +47,13 @@ class EventBus:
         return tuple(event for event in self._past if since <= event.at <= until)
 
     def publish(self, event: Event) -> None:
-        self._past.append(event)
+        # Checks go on day and night, and must not push out the events that people look for.
+        of_check = OF_CHECK in event.attributes and event.action.startswith("exec_")
+        if not of_check:
+            self._past.append(event)
         for listener in list(self._listeners):
+            if of_check and listener.statistics().current_buffer_used >= CHECKS_WAITING_MAX:
+                continue
             try:
                 listener.send_nowait(event)
             except trio.WouldBlock:

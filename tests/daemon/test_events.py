@@ -8,8 +8,9 @@ from pathlib import Path
 import trio
 import trio.testing
 
+from swarmlet.agent.health import OF_CHECK
 from swarmlet.boundary import Boundary
-from swarmlet.daemon.events import EventBus, TaskEvents
+from swarmlet.daemon.events import CHECKS_WAITING_MAX, EventBus, TaskEvents
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
@@ -40,3 +41,12 @@ async def test_what_an_earlier_daemon_left_is_no_news(
     _, *told = bus.past(0, math.inf)
     assert [event.action for event in told] == ["create", "start", "die"]
     assert [event.attributes.get("execDuration") for event in told] == [None, None, "2"]
+
+
+async def test_health_checks_leave_room_for_other_events(tmp_path: Path) -> None:
+    bus = EventBus(Boundary(tmp_path))
+    async with bus.subscribe() as stream:
+        for _ in range(2 * CHECKS_WAITING_MAX):
+            bus.tell("container", "exec_die", "c", {OF_CHECK: "true"})
+        bus.tell("container", "die", "c", {})
+        assert stream.statistics().current_buffer_used == CHECKS_WAITING_MAX + 1

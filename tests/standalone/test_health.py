@@ -53,3 +53,13 @@ async def test_health_is_announced_again_after_a_pause() -> None:
         await b.docker("pause", "web")
         await b.docker("unpause", "web")
         await eventually(lambda: b.out(*events), until=lambda said: said.count(": healthy") == 2)
+
+        # Those who listen hear of each check, but none is remembered.
+        form = "{{.Action}} {{.Actor.Attributes.exitCode}}"
+        heard = await b.host.run("sh", "-c", f"docker events --format '{form}' | head -n 3 | sort")
+        assert heard.stdout.replace(" <no value>", "").splitlines() == [
+            "exec_create: /bin/sh -c true",
+            "exec_die 0",
+            "exec_start: /bin/sh -c true",
+        ]
+        assert "exec_" not in await b.out("events", "--since", "0", "--until", "0s")

@@ -3,19 +3,12 @@
 from __future__ import annotations
 
 from contextlib import aclosing
-from typing import Protocol
 
-from swarmlet.agent.health import watch_health
+from swarmlet.agent.health import Tell, watch_health
 from swarmlet.agent.healthcheck import as_asked
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.runtime.supervisor import Supervisor
-
-
-class Tell(Protocol):
-    """Sends an event to all who subscribed to events."""
-
-    def __call__(self, container: Container, action: str, /) -> None: ...
 
 
 def has_check(record: ContainerRecord) -> bool:
@@ -28,9 +21,9 @@ async def ask_after(container: Container, supervisor: Supervisor, tell: Tell) ->
     assert check is not None
     if state is None:
         return  # it has just been removed
-    watching = watch_health(supervisor, container.id, state.spec, check)
+    watching = watch_health(supervisor, container.id, state.spec, check, tell)
     async with aclosing(watching) as verdicts:
         async for verdict in verdicts:
             if container.health.note(verdict):
-                tell(container, verdict.action)
+                tell(verdict.action)
                 container.bell.ring()

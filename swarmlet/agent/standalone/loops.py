@@ -409,7 +409,9 @@ class Loops:
         await wait_any(
             [
                 lambda: self._wait_end(container),
-                lambda: ask_after(container, self._own.supervisor, self._own.tell),
+                lambda: ask_after(
+                    container, self._own.supervisor, partial(self._own.tell, container)
+                ),
             ]
         )
 
