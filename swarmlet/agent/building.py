@@ -43,6 +43,7 @@ from swarmlet.runtime.defaults import (
     SHM_BYTES,
     UNCONFINED,
 )
+from swarmlet.runtime.validation import TMPFS_FLAGS
 
 #: How the supervisor's containers of this package are told from tasks.
 MARK = "swarmlet.local"
@@ -350,6 +351,7 @@ def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
             propagation=propagation_of(point.propagation),
             options=options,
             data=tuple(option for option in point.options if "=" in option),
+            flags=tuple(option for option in point.options if option in TMPFS_FLAGS),
         )
     source = plain_path(point.source)  # as in --mount src=$PWD/../data
     if point.kind is MountKind.VOLUME:

@@ -37,7 +37,11 @@ LOG_BYTES_MIN = 4096
 #: The most files that a log may have, with those that were rotated.
 ROTATED_MAX = 1000
 #: What a tmpfs may be told besides its size in bytes and its mode (tmpfs(5)).
-TMPFS_DATA = r"(?:uid|gid)=[0-9]{1,9}|nr_(?:inodes|blocks)=[0-9]{1,9}[kmgKMG]?|size=[0-9]{1,3}%"
+TMPFS_DATA = (
+    r"(?:uid|gid)=[0-9]{1,9}|nr_(?:inodes|blocks)=[0-9]{1,9}[kmgKMG]?|size=[0-9]{1,3}%"
+    r"|mpol=(?:local|prefer|bind|interleave)(?:=static|=relative)?(?::[0-9]{1,4}(?:-[0-9]{1,4})?)?"
+)
+TMPFS_FLAGS = ("noatime", "nodiratime", "strictatime", "sync", "dirsync", "mand")
 
 SYSTEM_FOLDERS = ("/proc", "/dev", "/sys")
 #: Files that only tell how large the machine is; lxcfs has others for them, by the container's
@@ -221,8 +225,10 @@ def validate_mount(path: str, mount: Mount) -> None:
             require(
                 fits(TMPFS_DATA, word),
                 f"{path}.data[{index}]",
-                f"{word[:40]!r} is not uid=N, gid=N, nr_inodes=N, nr_blocks=N or size=N%",
+                f"{word[:40]!r} is not uid=N, gid=N, nr_inodes=N, nr_blocks=N, mpol=… or size=N%",
             )
+        for index, word in enumerate(mount.flags):
+            require(word in TMPFS_FLAGS, f"{path}.flags[{index}]", f"{word[:40]!r} is not known")
     else:
         absolute(f"{path}.source", mount.source)
         require(

@@ -45,7 +45,7 @@ def test_the_mode_of_a_tmpfs_may_begin_with_zeros() -> None:
 
 
 def test_a_tmpfs_takes_the_options_that_people_give_every_mount() -> None:
-    given = read_tmpfs("/tmp", "defaults,noatime,size=1m,rprivate")
+    given = read_tmpfs("/tmp", "defaults,noatime,atime,sync,async,size=1m,rprivate")
     assert (given.size_bytes, given.options) == (1 << 20, read_tmpfs("/tmp", "").options)
 
 

@@ -47,6 +47,9 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
         shown = await b.out("stats", "--no-stream", "--format", "{{.Name}} {{.Pressure}}")
         assert shown.startswith("web ")
         assert shown.count("%") == 3
+        tmpfs = "--tmpfs", "/t:noatime,sync"
+        mounted = await b.out("run", "--rm", *tmpfs, "busybox", "grep", " /t ", "/proc/mounts")
+        assert {"noatime", "sync"} <= set(mounted.split()[3].split(","))
         if "memory.swappiness" in probe().controls:  # cgroup v1
             limits = ("--memory-swappiness", "33", "--cpu-rt-runtime", "20000")
             show = "cat memory/memory.swappiness cpu/cpu.rt_runtime_us"

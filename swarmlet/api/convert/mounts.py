@@ -18,16 +18,21 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model.validation import PROPAGATIONS
-from swarmlet.runtime.validation import TMPFS_DATA, is_subpath
+from swarmlet.runtime.validation import TMPFS_DATA, TMPFS_FLAGS, is_subpath
 
 #: Modes of `-v SRC:DST:MODE` without effect: z is for SELinux, consistent and the like for macOS.
 MEANINGLESS = ("rw", "z", "Z", "consistent", "cached", "delegated", "volume-nocopy=false")
 TMPFS_DEFAULTS = ("nosuid", "nodev", "noexec")
-#: Taken and left out: they spare a disk writes or say what holds anyway, and a tmpfs has no disk.
+#: Words that take a flag of a tmpfs back, each with that flag.
+TMPFS_UNDOING = {
+    **{word: f"no{word}" for word in ("suid", "dev", "exec", "atime", "diratime")},
+    **{f"no{word}": word for word in ("strictatime", "mand")},
+    "async": "sync",
+}
+#: Taken and left out: they say what holds anyway, or are about binds of it.
 TMPFS_NO_EFFECT = (
-    *("defaults", "atime", "noatime", "diratime", "nodiratime", "relatime", "strictatime"),
-    *("sync", "async", "dirsync", "private", "rprivate"),
-    *("norelatime", "nostrictatime", "nomand", "mpol=default"),
+    *("defaults", "relatime", "norelatime", "mpol=default"),
+    *("private", "rprivate", "unbindable", "runbindable"),
 )
 #: What a tmpfs is told by value, each with an example.
 TMPFS_VALUES = {
@@ -37,6 +42,7 @@ TMPFS_VALUES = {
     "gid": "1000",
     "nr_inodes": "10k",
     "nr_blocks": "1024",
+    "mpol": "interleave or bind:0-1",
 }
 
 
@@ -258,17 +264,17 @@ def _tmpfs_option(point: MountPoint, word: str, path: str) -> MountPoint:
         return replace(point, mode=int(value, 8))
     if word in ("ro", "rw"):
         return replace(point, read_only=word == "ro")
-    if word in TMPFS_DEFAULTS or re.fullmatch(TMPFS_DATA, word):
+    if word in (*TMPFS_DEFAULTS, *TMPFS_FLAGS) or re.fullmatch(TMPFS_DATA, word):
         return replace(point, options=tuple(dict.fromkeys((*point.options, word))))
-    if f"no{word}" in TMPFS_DEFAULTS:
-        return replace(point, options=tuple(o for o in point.options if o != f"no{word}"))
+    if word in TMPFS_UNDOING:
+        return replace(point, options=tuple(o for o in point.options if o != TMPFS_UNDOING[word]))
     if word in TMPFS_NO_EFFECT:
         return point
     if key in TMPFS_VALUES:
         raise SpecError(
             path, f"{value[:40]!r} is not a {key}; write for example {TMPFS_VALUES[key]}"
         )
-    known = ", ".join((*TMPFS_VALUES, "ro", "exec", "dev"))
+    known = ", ".join((*TMPFS_VALUES, *TMPFS_FLAGS, "ro", "exec", "dev"))
     raise SpecError(path, f"{word[:40]!r} is not supported; there are {known} and suid")
 
 
