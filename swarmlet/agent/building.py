@@ -330,6 +330,7 @@ def resources_of(limits: Limits, io: tuple[runtime.IoLimit, ...] = ()) -> runtim
         ),
         io_weight=limits.io_weight or None,
         swappiness=limits.swappiness,
+        oom_kill_disable=limits.oom_kill_disable,
         realtime_us=limits.realtime_us or None,
         realtime_period_us=limits.realtime_period_us or None,
     )

@@ -410,6 +410,8 @@ class HybridDriver(Driver):
         values += [("blkio", file, text) for file, text in weights(resources, self.host.controls)]
         if resources.swappiness is not None and "memory.swappiness" in self.host.controls:
             values.append(("memory", "memory.swappiness", str(resources.swappiness)))
+        if resources.oom_kill_disable:
+            values.append(("memory", "memory.oom_control", "1"))
         limits = [SetLimit(f"{self.path(c, container_id)}/{f}", value) for c, f, value in values]
         limits += self._realtime(container_id, resources)
         return limits + self._huge_pages(container_id, huge_pages(resources))

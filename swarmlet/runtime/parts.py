@@ -225,6 +225,7 @@ class Resources:
     # What not every kernel has (Host.controls), and what is passed over without it:
     io_weight: int | None = None  # 10 to 1000, 100 is normal: the share of disks that are busy
     swappiness: int | None = None  # 0 to 100
+    oom_kill_disable: bool = False  # at the limit of memory its processes wait
     realtime_us: int | None = None  # for real-time threads, in each period
     realtime_period_us: int | None = None
 

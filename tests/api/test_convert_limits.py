@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmlet.agent.standalone.records import IoLimit
-from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
+from swarmlet.api.convert.limits import discarded, merge_limits, read_first_limits, read_limits
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 
@@ -61,3 +61,12 @@ def test_what_this_kernel_lacks_is_discarded_with_a_warning() -> None:
     for wrong in ({"BlkioWeight": 9}, {"CpuRealtimeRuntime": 2, "CpuRealtimePeriod": 1}):
         with pytest.raises(SpecError):
             read_limits(Fields(wrong))
+
+
+def test_the_oom_killer_is_turned_off_only_where_the_kernel_can() -> None:
+    limits = read_first_limits(Fields({"OomKillDisable": True}))
+    assert "discarded" in discarded(limits, ())[0]
+    assert "add --memory" in discarded(limits, ("memory.oom_control",))[0]
+    updated = merge_limits(limits, read_limits(Fields({"Memory": 1 << 26})))
+    assert updated.oom_kill_disable
+    assert discarded(updated, ("memory.oom_control",)) == []

@@ -51,10 +51,16 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
         mounted = await b.out("run", "--rm", *tmpfs, "busybox", "grep", " /t ", "/proc/mounts")
         assert {"noatime", "sync"} <= set(mounted.split()[3].split(","))
         if "memory.swappiness" in probe().controls:  # cgroup v1
-            limits = ("--memory-swappiness", "33", "--cpu-rt-runtime", "20000")
-            show = "cat memory/memory.swappiness cpu/cpu.rt_runtime_us"
+            limits = (
+                "--memory-swappiness",
+                "33",
+                "--cpu-rt-runtime",
+                "20000",
+                "--oom-kill-disable",
+            )
+            show = "cat memory/memory.swappiness cpu/cpu.rt_runtime_us; head -1 */*.oom_control"
             line = ("run", "--rm", "-w", "/sys/fs/cgroup", *limits, "busybox", "sh", "-c", show)
-            assert (await b.out(*line)).split() == ["33", "20000"]
+            assert (await b.out(*line)).split() == ["33", "20000", "oom_kill_disable", "1"]
         for options, words in (
             (["--limit-network-in", "10m"], "'10m' is not a bandwidth; write 500kbit, 10mbit"),
             (["--limit-network-in", "1kbit"], "HostConfig.NetworkIn: 1000 bit/s is not 8000"),

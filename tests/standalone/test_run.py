@@ -388,9 +388,9 @@ async def test_what_cannot_be_is_refused_by_name() -> None:
         body = {"Image": "busybox", "Cmd": ["true"], "HostConfig": {"PortBindings": scoped}}
         answer = await b.host.api("POST", "/containers/create", json.dumps(body).encode())
         assert b"names an interface" in answer.body
-        unkept = ("--kernel-memory", "9m", "--oom-kill-disable", "--isolation", "default")
+        unkept = ("--kernel-memory", "9m", "--isolation", "default")
         warned = await b.host.run("swarmlet", "run", "--rm", *unkept, "busybox", "true")
-        assert warned.stderr.count(" discarded: ") == 2
+        assert warned.stderr.count(" discarded: ") == 1
         for options, words in (
             (["--link", "x"], "No such container: x"),
             (["--gpus", "all"], "gpu=all: this host has no such kind of device"),

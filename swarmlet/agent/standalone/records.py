@@ -212,6 +212,7 @@ class Limits:
     swappiness: int | None = None
     realtime_us: int = 0
     realtime_period_us: int = 0
+    oom_kill_disable: bool = False
 
 
 #: The terminal's size when a client says none.

@@ -326,7 +326,7 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
         # What the kernel gets: as much swap as memory, if nothing was said.
         "MemorySwap": limits.memory_swap_bytes or 2 * max(limits.memory_bytes, 0),
         "MemorySwappiness": limits.swappiness,
-        "OomKillDisable": False,
+        "OomKillDisable": limits.oom_kill_disable,
         "PidsLimit": max(limits.pids, 0) if limits.pids else None,  # 0: an update lifted it
         **dict.fromkeys(("CpuCount", "CpuPercent", "IOMaximumIOps", "IOMaximumBandwidth"), 0),
         "NetworkIn": max(limits.network_in, 0),

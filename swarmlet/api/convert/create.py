@@ -269,8 +269,6 @@ def discarded_of_host(host: Fields) -> list[str]:
     ]
     asked = filter(host.integer, WINDOWS_CPUS)
     warnings += [f"{name} discarded: it exists on Windows only; use --cpus" for name in asked]
-    if host.flag("OomKillDisable"):
-        warnings.append("OomKillDisable discarded: give more --memory, or --oom-score-adj")
     return warnings
 
 

@@ -74,7 +74,7 @@ def read_limits(host: Fields, *, zero_lifts_pids: bool = False) -> Limits:
 
 def read_first_limits(host: Fields) -> Limits:
     """Those of a new container, which has none to lift. Raises SpecError."""
-    asked = read_limits(host)
+    asked = replace(read_limits(host), oom_kill_disable=host.flag("OomKillDisable"))
     return merge_limits(Limits(), replace(asked, pids=max(asked.pids, 0)))
 
 
@@ -104,6 +104,10 @@ def discarded(limits: Limits, controls: Collection[str]) -> list[str]:
         warnings.append("MemorySwappiness: 0 has no effect without a limit; add --memory")
     if limits.swappiness and "memory.swappiness" not in controls:
         warnings.append("MemorySwappiness discarded: limit with --memory-swap")
+    if limits.oom_kill_disable and "memory.oom_control" not in controls:
+        warnings.append("OomKillDisable discarded: give more --memory, or --oom-score-adj")
+    elif limits.oom_kill_disable and not limits.memory_bytes:
+        warnings.append("OomKillDisable: without a limit the host may run out; add --memory")
     has_weights = any(name.endswith(".weight") for name in controls)
     if (limits.io_weight or any(limit.weight for limit in limits.io)) and not has_weights:
         warnings.append("Weight discarded: limit a device with --device-write-bps")

@@ -168,7 +168,7 @@ async def info(call: Call) -> Answer:
         "IPv4Forwarding": True,
         "BridgeNfIptables": True,
         "BridgeNfIp6tables": True,
-        "OomKillDisable": False,
+        "OomKillDisable": "memory.oom_control" in node.supervisor.host.controls,
         "Debug": False,
         "NGoroutines": trio.lowlevel.current_statistics().tasks_living,
         "NFd": await trio.to_thread.run_sync(_open_files),
