@@ -487,12 +487,16 @@ class HybridDriver(Driver):
         pids_limit = None
         if self.host.hierarchy("pids"):
             pids_limit = read_number(f"{self.path('pids', container_id)}/pids.max")
+        usages = ""
+        if self.host.hierarchy("cpuacct"):
+            usages = read_if_there(f"{self.path('cpuacct', container_id)}/cpuacct.usage_percpu")
         read, written = _io_of_processes(self.processes(container_id))
         pressure = self._pressure(container_id)
         return CgroupStats(
             cpu_usage_us=cpu.get("usage_usec", 0),
             cpu_user_us=cpu.get("user_usec", 0),
             cpu_system_us=cpu.get("system_usec", 0),
+            cpu_usages_ns=tuple(map(int, usages.split())),
             cpu_periods=throttling.get("nr_periods", 0),
             throttled_periods=throttling.get("nr_throttled", 0),
             throttled_us=throttling.get("throttled_time", 0) // 1000,

@@ -47,6 +47,8 @@ class CgroupStats:
     cpu_pressure: Pressure
     memory_pressure: Pressure
     io_pressure: Pressure
+    #: by processor; none outside a group of cpuacct, None on cgroup v2, which has no such figures
+    cpu_usages_ns: tuple[int, ...] | None = None
 
     @property
     def memory_bytes(self) -> int:

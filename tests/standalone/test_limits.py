@@ -51,6 +51,8 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
         mounted = await b.out("run", "--rm", *tmpfs, "busybox", "grep", " /t ", "/proc/mounts")
         assert {"noatime", "sync"} <= set(mounted.split()[3].split(","))
         if "memory.swappiness" in probe().controls:  # cgroup v1
+            cpu = stats["cpu_stats"]
+            assert len(cpu["cpu_usage"]["percpu_usage"]) >= cpu["online_cpus"]
             limits = (
                 "--memory-swappiness",
                 "33",
