@@ -38,6 +38,15 @@ async def test_paths_may_climb_and_options_without_effect_are_taken() -> None:
         refused = await b.docker("run", "--rm", *over, "busybox", "true", check=False)
         assert "belongs to the runtime" in refused.stderr
 
+        # The paths that `inspect` names are true, also once it has stopped.
+        await b.docker("exec", "web", "touch", "/written")
+        await b.docker("kill", "web")
+        shown = await b.inspect("web")
+        data = shown["GraphDriver"]["Data"]
+        paths = f"{data['UpperDir']}/written", f"{data['LowerDir']}/bin/busybox", data["WorkDir"]
+        await b.host.run("ls", "-d", shown["HostsPath"], shown["ResolvConfPath"], *paths)
+        assert (await b.inspect("busybox"))["GraphDriver"]["Data"] == {"UpperDir": data["LowerDir"]}
+
 
 async def test_inspect_repeats_what_clients_compare_with_their_wish() -> None:
     host = {

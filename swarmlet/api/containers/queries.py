@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import AsyncGenerator, Callable, Mapping
@@ -62,6 +63,7 @@ from swarmlet.manager.errors import NotFound
 from swarmlet.numerals import SHORT_ID, is_number
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logs import LogCut
+from swarmlet.runtime.rootfs import Place, upper_of
 from swarmlet.runtime.state import ContainerState
 
 FILTERS = (
@@ -171,10 +173,14 @@ INSPECT = on_any_node(inspect_container)
 
 async def write_found(call: Call, found: Found) -> dict[str, Any]:
     node = call.node
+    log_path = node.standalone.log_path(found.record)
+    layers, work = _layers_of(found, os.path.dirname(log_path))
     document = write_container(
         found,
         around_of(node),
-        log_path=node.standalone.log_path(found.record),
+        log_path=log_path,
+        layers=layers,
+        work=work,
         execs=call.execs.of_container(found.id),
     )
     main = on_main_network(found.config)
@@ -190,6 +196,17 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
         document |= (await sizes_of(node, [found]))[found.id]
     fillings = firstrelease.TASK_CONTAINER if found.task else firstrelease.CONTAINER
     return firstrelease.filled_for(call.request, document, fillings)
+
+
+def _layers_of(found: Found, folder: str) -> tuple[tuple[str, ...], str]:
+    """Its layers, the writable one first, and the overlay's work folder; *folder* is its run's."""
+    if found.state is None:
+        return (), ""
+    spec = found.state.spec
+    upper, work = upper_of(spec, Place(found.id, folder, ""))
+    if not found.runs and not os.path.isdir(upper):  # a task that has ended keeps only its log
+        return (), ""
+    return (upper, *reversed(spec.root.layers)), work
 
 
 def around_of(node: LocalNode) -> Around:

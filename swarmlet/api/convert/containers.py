@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
@@ -28,6 +28,7 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.api.containers.found import Found
 from swarmlet.api.convert.devices import write_devices
 from swarmlet.api.convert.hostwording import as_of_task, write_bindings
+from swarmlet.api.convert.layers import write_graph_driver
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
 from swarmlet.docker.ages import human_age
@@ -135,11 +136,17 @@ def _status(container: Found, now: float) -> str:
 
 
 def write_container(
-    container: Found, around: Around, *, log_path: str, execs: list[str]
+    container: Found,
+    around: Around,
+    *,
+    log_path: str,
+    execs: list[str],
+    layers: Sequence[str] = (),
+    work: str = "",
 ) -> dict[str, Any]:
     """What `docker inspect` shows."""
     record, config = container.record, container.config
-    folder = log_path.rpartition("/")[0] if container.pid else ""
+    folder = log_path.rpartition("/")[0] if container.state is not None else ""
     host = write_host_config(record)
     return {
         "Id": record.id,
@@ -161,7 +168,7 @@ def write_container(
         "AppArmorProfile": _profile_of(container),
         "ExecIDs": execs or None,
         "HostConfig": as_of_task(host) if container.task else host,
-        "GraphDriver": {"Name": "overlayfs", "Data": None},
+        "GraphDriver": write_graph_driver(layers, work),
         "Mounts": write_points(config.mounts, around.volumes),
         "Config": _write_config(container),
         "NetworkSettings": _write_network_settings(container, around),

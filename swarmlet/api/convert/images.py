@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from swarmlet.api.convert.layers import write_graph_driver
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import without_empty
 from swarmlet.images.catalog import ImageRecord
@@ -86,7 +87,9 @@ def disk_usage_of(image: ImageRecord, summary_of: Callable[[ImageRecord], ImageS
     return sum({digest: size for parts in each for digest, size in parts.items()}.values())
 
 
-def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
+def write_image(
+    image: ImageRecord, summary: ImageSummary, layers: Sequence[str] = ()
+) -> dict[str, Any]:
     config = image.config
     names = list(summary.references)
     return {
@@ -104,7 +107,7 @@ def write_image(image: ImageRecord, summary: ImageSummary) -> dict[str, Any]:
         "Os": config.os,
         "Size": summary.size,
         "VirtualSize": summary.size,
-        "GraphDriver": {"Name": "overlayfs", "Data": None},
+        "GraphDriver": write_graph_driver(layers),
         "RootFS": {"Type": "layers", "Layers": list(config.diff_ids)},
         "Metadata": {"LastTagTime": timestamp(summary.tagged_at)},
         "Descriptor": write_descriptor(image.target),

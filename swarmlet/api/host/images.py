@@ -127,7 +127,8 @@ async def inspect_image(call: Call) -> Answer:
         image = await look_up(reference, store.registries, auth, platform)
         return json_response(write_image(image, replace(store.summary(image), size=image.size)))
     image = _find_image(call)
-    document = write_image(image, store.summary(image))
+    layers = store.layers(image.digest) if store.is_unpacked(image.digest) else ()
+    document = write_image(image, store.summary(image), list(map(str, layers)))
     if call.request.query.flag("manifests"):
         users = _ids_of(users_of_images(call.node))
         document["Manifests"] = write_manifests(image, store.summary, users)
