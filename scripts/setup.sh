@@ -140,6 +140,15 @@ ssh_programs() {
   rm -rf "$scratch"
 }
 
+# sshfs_programs: a network file system and its server, into build/sshfs. Installed, sshfs would replace this machine's fuse.
+sshfs_programs() {
+  [ ! -x build/sshfs/sshfs ] || return 0
+  packages $(apt-cache depends sshfs | sed -nE 's/^ *Depends: (lib.*)$/\1/p')
+  mkdir -p build/sshfs
+  unpack openssh-sftp-server usr/lib/openssh/sftp-server "$PWD/build/sshfs/sftp-server" &&
+    unpack sshfs usr/bin/sshfs "$PWD/build/sshfs/sshfs" || say "no sshfs to be had: its test is skipped"
+}
+
 # clients_environment: what others wrote for Docker's API, for tests/clients; remade when its lists changed.
 clients_environment() {
   local folder=tests/clients place=build/clients

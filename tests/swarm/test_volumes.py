@@ -7,11 +7,14 @@ import shutil
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.lab import Host, eventually
 from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
+
+SSHFS = Path(__file__).parents[2] / "build/sshfs"
 
 
 async def test_a_new_volume_has_what_the_image_has_there() -> None:
@@ -107,6 +110,47 @@ async def test_a_task_writes_to_a_file_system_by_fuse() -> None:
         await s.create("web", "--mount", mount, command=("sh", "-c", "touch /x/file; sleep 1000"))
         await eventually(lambda: (base / "real/file").exists(), until=bool)
         assert (base / "real/file").stat().st_uid == 0
+
+
+@pytest.mark.skipif(
+    not ((SSHFS / "sshfs").exists() and Path("/dev/fuse").exists()),
+    reason="needs FUSE, and the sshfs that scripts/test unpacks",
+)
+async def test_binds_on_a_network_file_system() -> None:
+    async with swarm(1, 0) as s:
+        h1, base = s.first, Path(s.lab.folder)
+        served, mounted = base / "served", base / "mounted"
+        for folder in (served, mounted):
+            folder.mkdir()
+        # SFTP over plain TCP: SSH around it would change nothing for the mount.
+        serve = f"echo $$ > {base}/pid; exec busybox nc -l -p 2222 -e {SSHFS}/sftp-server"
+        await h1.popen("sh", "-c", serve)
+        options = "directport=2222,allow_other,dir_cache=no,attr_timeout=0,entry_timeout=0"
+        mount = f"{SSHFS}/sshfs", "-o", options, f"{h1.address}:{served}", str(mounted)
+        await eventually(lambda: h1.run(*mount, check=False), until=lambda done: not done.code)
+
+        bind = "--mount", f"type=bind,src={mounted},dst=/x"
+        await s.create("web", "--no-resolve-image", "--update-monitor", "100ms", *bind)
+        await h1.run("swarmlet", "exec", "web", "sh", "-c", "echo hi > /x/file; chown 5 /x/file")
+        assert (served / "file").stat().st_uid == 5
+        run, script = ("swarmlet", "run", "--rm"), "cat /x/file; rm /x/file"
+        done = await h1.run(
+            *run, "-v", f"{mounted}:/x:ro", "busybox", "sh", "-c", script, check=False
+        )
+        assert (done.stdout, "Read-only" in done.stderr) == ("hi\n", True)
+
+        # A server that does not answer holds up only those who need it, and only so long.
+        await h1.run("sh", "-c", f"kill -STOP $(cat {base}/pid)")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(h1.run, *run, *bind, "busybox", "touch", "/x/late")
+            unread = "ss", "-Htn", "state", "established", "sport = 2222"
+            await eventually(
+                lambda: h1.run(*unread), until=lambda done: done.stdout.split()[0] != "0"
+            )
+            await h1.run(*run, "busybox", "true", within=20)
+            await h1.run("swarmlet", "diff", "web.1", within=20)
+            await h1.run("sh", "-c", f"kill -CONT $(cat {base}/pid)")
+        assert (served / "late").exists()
 
 
 async def test_a_read_only_task_writes_to_the_volumes_of_its_image() -> None:

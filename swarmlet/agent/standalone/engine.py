@@ -43,6 +43,7 @@ from swarmlet.agent.standalone.records import (
     VolumeRecord,
 )
 from swarmlet.agent.standalone.rootfs import Subject
+from swarmlet.agent.standalone.starting import check_sources
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
@@ -102,6 +103,7 @@ class Engine(Holdings):
         """
         image = await choose_image(self.images, config.image, platform)
         merged = merge(await with_images_found(self.images, config), image.config)
+        await check_sources(merged.mounts)
         # The last wait: from the checks on, no other call may come between.
         of_swarm = await self._find_in_swarm(merged)
         if len(self.table) >= CONTAINERS_MAX:

@@ -206,6 +206,8 @@ def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:
         with suppress(OSError):  # a file is in its way: a start says so
             make_folders(root, real_path(root, view.directory))
         for bind in view.binds:
+            if not os.path.exists(bind.source):  # asked here, in a thread: a server may be silent
+                continue
             with ExitStack() as stack:
                 try:
                     source = stack.enter_context(part_of(bind.source, bind.subpath))

@@ -7,7 +7,6 @@ folders and volumes, which the next one finds.
 from __future__ import annotations
 
 import logging
-import os
 import socket
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -369,10 +368,9 @@ class Starter:
         if state is not None:
             folder = self._runtime_folder / state.id
             binds[:0] = [Bind(str(folder / name), path) for name, path, _ in texts(state.spec)]
-        there = [bind for bind in binds if os.path.exists(bind.source)]
         # As at a start: shallow ones first, of two for one path the user's is on top.
-        there.sort(key=lambda bind: bind.target.count("/"))
-        return replace(disk, binds=tuple(there))
+        binds.sort(key=lambda bind: bind.target.count("/"))
+        return replace(disk, binds=tuple(binds))
 
     def _view_place(self, record: ContainerRecord) -> str:
         place = self.place(record) / VIEW_FOLDER
@@ -410,9 +408,7 @@ class Starter:
             if config.privileged:
                 raise Invalid("--privileged is over the host, which --userns private takes away")
         for point in record.config.mounts:
-            if point.kind is MountKind.BIND and not point.make_source:
-                check_source(point)
-            elif point.kind is MountKind.VOLUME:
+            if point.kind is MountKind.VOLUME:
                 try:
                     check_name(point.source)
                 except BadVolume as exc:
@@ -526,6 +522,14 @@ def _named(point: MountPoint, new_name: Callable[[], str]) -> MountPoint:
     if point.kind is MountKind.VOLUME and not point.source:
         return replace(point, source=new_name(), anonymous=True)
     return point
+
+
+async def check_sources(points: Iterable[MountPoint]) -> None:
+    """Refuse binds whose sources must be there and are not. Raises Invalid, BadVolume."""
+    binds = [point for point in points if point.kind is MountKind.BIND and not point.make_source]
+    await wait_for_servers([point.source for point in binds])
+    for point in binds:
+        await trio.to_thread.run_sync(check_source, point, abandon_on_cancel=True)
 
 
 def check_source(point: MountPoint) -> None:
