@@ -53,7 +53,7 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
         if "memory.swappiness" in probe().controls:  # cgroup v1
             cpu = stats["cpu_stats"]
             assert len(cpu["cpu_usage"]["percpu_usage"]) >= cpu["online_cpus"]
-            limits = (
+            asked = (
                 "--memory-swappiness",
                 "33",
                 "--cpu-rt-runtime",
@@ -61,7 +61,7 @@ async def test_a_containers_limits_change_while_it_runs() -> None:
                 "--oom-kill-disable",
             )
             show = "cat memory/memory.swappiness cpu/cpu.rt_runtime_us; head -1 */*.oom_control"
-            line = ("run", "--rm", "-w", "/sys/fs/cgroup", *limits, "busybox", "sh", "-c", show)
+            line = ("run", "--rm", "-w", "/sys/fs/cgroup", *asked, "busybox", "sh", "-c", show)
             assert (await b.out(*line)).split() == ["33", "20000", "oom_kill_disable", "1"]
         for options, words in (
             (["--limit-network-in", "10m"], "'10m' is not a bandwidth; write 500kbit, 10mbit"),
