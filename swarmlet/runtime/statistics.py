@@ -47,8 +47,8 @@ class CgroupStats:
     cpu_pressure: Pressure
     memory_pressure: Pressure
     io_pressure: Pressure
-    #: by processor; none outside a group of cpuacct, None on cgroup v2, which has no such figures
-    cpu_usages_ns: tuple[int, ...] | None = None
+    #: by processor; none outside a group of cpuacct, which cgroup v2 does not have
+    cpu_usages_ns: tuple[int, ...] = ()
 
     @property
     def memory_bytes(self) -> int:

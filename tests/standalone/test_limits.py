@@ -27,7 +27,7 @@ async def queue_of(host: Host, pid: str) -> str:
 
 async def test_a_containers_limits_change_while_it_runs() -> None:
     async with box("swarmlet") as b:
-        limits = ("--limit-network-in", "10mbit", "--limit-network-out", "2.5mbit")
+        limits = ("--limit-network-in", "10mbit", "--limit-network-out", "2.5mbit", "--cpus=1")
         await b.docker("run", "-d", "--name", "web", *limits, "busybox", "sleep", "1000")
         pid = await b.out("inspect", "-f", "{{.State.Pid}}", "web")
         host = (await b.inspect("web"))["HostConfig"]

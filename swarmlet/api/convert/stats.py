@@ -6,7 +6,7 @@ from typing import Any
 
 from swarmlet.docker.times import timestamp
 from swarmlet.quickclass import dataclass
-from swarmlet.runtime.statistics import CgroupStats, ContainerStats
+from swarmlet.runtime.statistics import ContainerStats
 
 MICROSECOND_NS = 1000
 
@@ -102,7 +102,7 @@ def _write_cpu(reading: Reading | None) -> dict[str, Any]:
     return {
         "cpu_usage": {
             "total_usage": group.cpu_usage_us * MICROSECOND_NS,
-            **_write_processors(group, reading.cpus),
+            **({"percpu_usage": list(group.cpu_usages_ns)} if group.cpu_usages_ns else {}),
             "usage_in_kernelmode": group.cpu_system_us * MICROSECOND_NS,
             "usage_in_usermode": group.cpu_user_us * MICROSECOND_NS,
         },
@@ -114,17 +114,6 @@ def _write_cpu(reading: Reading | None) -> dict[str, Any]:
             "throttled_time": group.throttled_us * MICROSECOND_NS,
         },
     }
-
-
-def _write_processors(group: CgroupStats, cpus: int) -> dict[str, list[int]]:
-    """Old clients count the processors by this list, so it has equal parts where nothing is known.
-
-    To know, each container would have to join cpuacct, and on most hosts the scheduler's group too.
-    """
-    if group.cpu_usages_ns is None:
-        return {}
-    equal = [group.cpu_usage_us * MICROSECOND_NS // cpus] * cpus
-    return {"percpu_usage": list(group.cpu_usages_ns) or equal}
 
 
 def _write_blkio(reading: Reading) -> dict[str, Any]:
