@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import fcntl
+import subprocess
+import sys
 
 import pytest
 
@@ -12,6 +14,15 @@ from swarmlet.runtime.oci.records import Store
 from tests.runtime.bundles import Bench, document
 
 pytestmark = pytest.mark.level4
+
+#: swarmlet-oci, for which a pause comes just after it has found the container running.
+OVERTAKEN = """
+from swarmlet.runtime.oci import command, creation
+def overtaken(maker, *_):
+    maker.freeze("web", frozen=True)
+creation.Maker._filter = overtaken
+command.main()
+"""
 
 
 def create(bench: Bench) -> Runtime:
@@ -50,3 +61,14 @@ def test_a_pause_waits_for_its_turn(bench, monkeypatch):
     delete_before(bench, monkeypatch, fcntl, "flock")
     with pytest.raises(NoSuchContainer):
         runtime.freeze("web", frozen=True)
+
+
+def test_an_exec_that_a_pause_overtakes_is_refused_and_leaves_no_process(bench):
+    runtime = create(bench)
+    runtime.start("web")
+    argv = [sys.executable, "-c", OVERTAKEN, "--root", str(bench.root), "exec", "web", "true"]
+    done = subprocess.run(argv, capture_output=True, text=True, timeout=30)
+    assert done.returncode == 255
+    assert "cannot exec in a container that is paused" in done.stderr
+    state = runtime.state("web")
+    assert (state["status"], runtime.processes("web")) == ("paused", [state["pid"]])

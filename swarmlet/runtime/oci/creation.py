@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import marshal
 import os
+import select
 import stat
 
 from swarmlet.fields.errors import SpecError
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
 #: Bytes of a config.json.
 CONFIG_BYTES_MAX = 16 << 20
 MARSHAL_VERSION = 4
+#: Milliseconds between two looks at whether a pause has frozen the process of an exec.
+LOOK_AGAIN_MS = 100
 
 
 @named_value
@@ -251,21 +254,37 @@ class Maker(Runtime):
             wishes=wishes,
             target=pidfd,
         )
-        for message in said:
-            match message:
-                case int() as master:
-                    give_master(master, wishes)
-                case dict() as failed:
-                    raise self._failure(record, failed, [*first, *launch])
         os.close(pidfd)
         try:
+            while True:
+                if not wishes.ignore_paused:
+                    self._wait_unless_paused(record, child.channel)
+                match next(said, None):
+                    case int() as master:
+                        give_master(master, wishes)
+                    case dict() as failed:
+                        raise self._failure(record, failed, [*first, *launch])
+                    case None:
+                        break
             write_pid(wishes.pid_file, child.pid)
-        except OSError:
+        except (OSError, RuntimeFailure):
             # The caller learns of a failure, and could not find the process to end it.
             syscalls.pidfd_send_signal(child.pidfd, signal.SIGKILL)
             os.waitpid(child.pid, 0)
             raise
         return child
+
+    def _wait_unless_paused(self, record: Record, channel: Channel) -> None:
+        """Wait for the next message of an exec's process, which a pause may freeze before.
+
+        A lock against pauses would let one exec that hangs keep them out for ever.
+        """
+        poll = select.poll()
+        poll.register(channel, select.POLLIN)
+        while not poll.poll(LOOK_AGAIN_MS):
+            # In this order: it may have executed its command just before the pause.
+            if self.store.status(record) == "paused" and not poll.poll(0):
+                raise RuntimeFailure(record.id, "cannot exec in a container that is paused")
 
 
 # Making a child.
