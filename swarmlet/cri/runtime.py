@@ -7,8 +7,8 @@ import logging
 import os
 import platform
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
@@ -31,6 +31,8 @@ from swarmlet.waiting import for_each
 
 #: The longest wait for a container that is to stop, beyond the time that it was given.
 STOP_SECONDS = 30.0
+#: How long a stop waits for a start that is under way.
+START_SECONDS = 2.0
 #: Of one pod's containers.
 STOPS_AT_ONCE = 16
 #: Of both streams of ExecSync; the rest is thrown away. A kubelet takes messages of 16 MiB.
@@ -123,6 +125,20 @@ class Runtime:
         """Held to add to a pod or to end it: an end would miss what is being made or started."""
         return self._turns.setdefault(pod, trio.Lock())
 
+    @asynccontextmanager
+    async def _last_turn_at(self, pod: str) -> AsyncIterator[None]:
+        """The turn to end a pod. A start that keeps it for long is ended."""
+        turn = self._turn_at(pod)
+        while True:
+            with trio.move_on_after(START_SECONDS):
+                await turn.acquire()
+                break
+            await self._stop_containers(pod)
+        try:
+            yield
+        finally:
+            turn.release()
+
     async def _post(self, path: str, document: Any = None, **query: Any) -> Any:
         """Wait for the answer even if the client gives up: the daemon goes on all the same."""
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -165,21 +181,23 @@ class Runtime:
 
     async def _stop_pod(self, request: Any) -> Any:
         pod = await self._find(request.pod_sandbox_id, SANDBOX)
-        async with self._turn_at(pod or request.pod_sandbox_id):
+        async with self._last_turn_at(pod or request.pod_sandbox_id):
             # Its containers outlive a pod that was removed by hand.
-            rows = await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id)
-            running = [
-                row["Id"] for row in rows if records.state_of(row["State"]) == Running.RUNNING
-            ]
-            # By force, as the interface says: they have had their time with StopContainer.
-            await for_each(running, lambda id_: self._stop_one(id_, 0), at_once=STOPS_AT_ONCE)
+            await self._stop_containers(pod or request.pod_sandbox_id)
             if pod:
                 await self._stop_one(pod, 0)
         return MESSAGES["StopPodSandboxResponse"]()
 
+    async def _stop_containers(self, pod: str) -> None:
+        rows = await self._rows(CONTAINER, pod=pod)
+        # One that is being started is still "created".
+        alive = [row["Id"] for row in rows if records.state_of(row["State"]) != Running.EXITED]
+        # By force, as the interface says: they have had their time with StopContainer.
+        await for_each(alive, lambda id_: self._stop_one(id_, 0), at_once=STOPS_AT_ONCE)
+
     async def _remove_pod(self, request: Any) -> Any:
         pod = await self._find(request.pod_sandbox_id, SANDBOX)
-        async with self._turn_at(pod or request.pod_sandbox_id):
+        async with self._last_turn_at(pod or request.pod_sandbox_id):
             for row in await self._rows(CONTAINER, pod=pod or request.pod_sandbox_id):
                 await self._remove_one(row["Id"])
             if pod:
@@ -250,10 +268,16 @@ class Runtime:
         return MESSAGES["StopContainerResponse"]()
 
     async def _stop_one(self, id_: str, seconds: int) -> None:
+        """The daemon's stop waits for a start under way: only a removal ends one that hangs."""
+        path, ask = f"/containers/{id_}", self._daemon.ask
         with suppress_missing():
-            await self._daemon.ask(
-                "POST", f"/containers/{id_}/stop", t=seconds, seconds=seconds + STOP_SECONDS
-            )
+            with trio.move_on_after(max(seconds, 0) + START_SECONDS):
+                await ask("POST", f"{path}/stop", t=seconds, seconds=seconds + STOP_SECONDS)
+                return
+            if (await ask("GET", f"{path}/json"))["State"]["Status"] == "created":
+                await ask("DELETE", path, force=True, v=True)
+            else:
+                await ask("POST", f"{path}/stop", t=0, seconds=STOP_SECONDS)
 
     async def _remove(self, request: Any) -> Any:
         if id_ := await self._find(request.container_id, CONTAINER):

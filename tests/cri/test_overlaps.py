@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
+import sys
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from swarmlet.api.asking import Daemon
+from swarmlet.api.client import ClientError
 from swarmlet.cri import commands, runtime
 from swarmlet.cri.logs import Logs
 from swarmlet.cri.messages import MESSAGES
 from swarmlet.cri.streaming import Offer, Streaming
 from swarmlet.grpc.connection import Status
 from tests.cri.test_runtime import POD
-from tests.lab import eventually
+from tests.lab import eventually, silent
 from tests.lab.host import enter
 from tests.standalone.box import box
 
@@ -28,7 +32,8 @@ class Node(Daemon):
     """The runtime service, and its client of the daemon."""
 
     def __init__(self, host, nursery, folder):
-        super().__init__(host)
+        super().__init__(f"unix://{host.socket}")
+        self.host = host
         self.streaming = Streaming(self)
         self.config = POD | {"log_directory": str(folder)}
         self._runtime = runtime.Runtime(self, Logs(self, nursery), self.streaming)
@@ -50,9 +55,9 @@ class Node(Daemon):
     async def pod(self):
         return (await self.call("RunPodSandbox", config=self.config)).pod_sandbox_id
 
-    async def container(self, pod):
-        config = {"metadata": {"name": "main"}, "image": {"image": "busybox"}, "log_path": "log"}
-        config |= {"command": ["sh", "-c", "echo hello; exec sleep 999"]}
+    async def container(self, pod, name="main", **more):
+        config = {"metadata": {"name": name}, "image": {"image": "busybox"}, "log_path": "log"}
+        config |= {"command": ["sh", "-c", "echo hello; exec sleep 999"], **more}
         fields = {"pod_sandbox_id": pod, "config": config, "sandbox_config": self.config}
         return (await self.call("CreateContainer", **fields)).container_id
 
@@ -67,7 +72,7 @@ async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(runtime, "find_lowest_oom_score", lambda: 1000)
     async with box() as b, trio.open_nursery() as nursery:
         monkeypatch.setattr(commands, "kill", partial(kill_in, b.host))
-        yield Node(f"unix://{b.host.socket}", nursery, tmp_path)
+        yield Node(b.host, nursery, tmp_path)
         nursery.cancel_scope.cancel()
 
 
@@ -75,6 +80,14 @@ def test_a_stranger_with_the_pid_of_a_probe_is_not_killed():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as stranger:
         commands.kill(stranger.pid, "c" * 64)
     assert stranger.returncode == 0
+
+
+async def test_a_probe_whose_exit_code_is_not_known_does_not_pass():
+    daemon = AsyncMock()
+    daemon.upgrade.return_value.receive_some.return_value = b""
+    daemon.ask.return_value = {"Id": "probe", "ExitCode": None, "Running": False}
+    with pytest.raises(ClientError, match="ended before the command did"):
+        await commands.run_command(daemon, commands.Command("main", ("true",)), AsyncMock())
 
 
 async def together(*calls) -> int:
@@ -125,3 +138,33 @@ async def test_calls_that_meet_keep_their_promises(node):
     remove = partial(node.call, "RemovePodSandbox", pod_sandbox_id=pod)
     await together(partial(node.container, pod), remove)
     assert await node.ask("GET", "/containers/json", all=True) == []
+
+
+@pytest.mark.skipif(not Path("/dev/fuse").exists(), reason="this kernel has no FUSE")
+async def test_a_stop_ends_a_start_that_waits_for_a_server(node, monkeypatch):
+    monkeypatch.setattr(runtime, "START_SECONDS", 0.2)
+    server = await node.host.popen(sys.executable, "-P", silent.__file__, "/mnt", "fuse.sshfs")
+    await eventually(node.host.outside("/mnt").is_mount, until=bool)
+    pod = await node.pod()
+    mounts = [{"host_path": "/mnt", "container_path": "/data"}]
+    first, second = [await node.container(pod, name, mounts=mounts) for name in "ab"]
+    server.send(signal.SIGSTOP)
+
+    async def start(id_):
+        with pytest.raises(ClientError):
+            await node.call("StartContainer", container_id=id_)
+
+    def waits():
+        return node.host.run("pgrep", "-f", "standalone.mounter", check=False)
+
+    for id_, stop in (
+        (first, partial(node.call, "RemoveContainer", container_id=first)),
+        (second, partial(node.call, "StopPodSandbox", pod_sandbox_id=pod)),
+    ):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(start, id_)
+            await eventually(waits, until=lambda done: done.stdout)
+            with trio.fail_after(20):
+                await stop()
+    rows = await node.ask("GET", "/containers/json", all=True)
+    assert {row["Id"]: row["State"] for row in rows} == {pod: "exited"}

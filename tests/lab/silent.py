@@ -1,8 +1,8 @@
 """A folder whose server does not answer, as of an NFS server that has gone away.
 
-`python -m tests.lab.silent FOLDER` mounts an empty file system there by FUSE. Whoever looks for the
-name `silence` in it waits in the kernel, where no signal reaches him, until this process ends. It
-prints a line for each of them: before it has read the question, a signal still ends the wait.
+`python -m tests.lab.silent FOLDER [TYPE]` mounts an empty file system there by FUSE. Whoever looks
+for the name `silence` in it waits in the kernel, out of reach of signals, until this process ends.
+It prints a line for each of them: before it has read the question, a signal still ends the wait.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ def answer(operation: int, words: bytes) -> tuple[int, bytes] | None:
     return errno.ENOSYS, b""
 
 
-def main() -> None:
+def main(folder: str, fstype: str = "fuse") -> None:
     device = os.open("/dev/fuse", os.O_RDWR)
     options = f"fd={device},rootmode=40000,user_id=0,group_id=0,allow_other"
-    linux.mount("silent", sys.argv[1], "fuse", 0, options)
+    linux.mount("silent", folder, fstype, 0, options)
     while True:
         question = os.read(device, QUESTION_BYTES)
         _, operation, number, *_ = QUESTION.unpack_from(question)
@@ -60,4 +60,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])
