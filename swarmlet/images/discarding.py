@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import trio
 
 from swarmlet.files.trees import remove_tree
-from swarmlet.images.blobs import Blobs
+from swarmlet.images.blobs import Blobs, holding
+from swarmlet.images.intake import Hold
 from swarmlet.images.layers import Layers
 from swarmlet.images.reference import Digest
 from swarmlet.waiting import run_long
 
 #: Blobs, and as many layers, that are set aside before other work has its turn: some milliseconds.
 AT_ONCE = 100
+
+#: discard() of one store, which takes the candidates.
+Discard = Callable[[Collection[Digest]], Awaitable[int]]
 
 
 async def discard(
@@ -53,3 +58,20 @@ async def discard(
     if files or folders:
         await run_long(remove)
     return freed
+
+
+@asynccontextmanager
+async def incoming(blobs: Blobs, drop: Discard) -> AsyncIterator[Hold]:
+    """Hold what comes; at the end throw away what came and became no part of an image."""
+    came: list[Digest] = []
+    try:
+        with holding(blobs) as hold_blob:
+
+            def hold(digest: Digest) -> bool:
+                came.append(digest)
+                return hold_blob(digest)
+
+            yield hold
+    finally:
+        with trio.CancelScope(shield=True):  # a few renames and unlinks
+            await drop(came)

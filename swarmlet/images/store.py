@@ -40,7 +40,7 @@ from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.builds import Builds
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal, read_new_name
 from swarmlet.images.config import ImageConfig
-from swarmlet.images.discarding import discard
+from swarmlet.images.discarding import discard, incoming
 from swarmlet.images.errors import ImageError, ImageInUse, ImageNotFound
 from swarmlet.images.intake import Hold, Intake
 from swarmlet.images.layers import Layers
@@ -107,6 +107,7 @@ class ImageStore:
         self._fetcher = Fetcher(self._blobs, self.workers)
         self.arrivals = self._fetcher.arrivals
         self._intake = Intake(self._blobs, self.workers, self._fetcher, self.platform, limits)
+        self._incoming = partial(incoming, self._blobs, self._discard)
         self._outlet = Outlet(self._blobs, self.workers)
         #: What this node's registry was given.
         self.shelf = Shelf(root, self._blobs, self.workers, self.changed)
@@ -559,22 +560,6 @@ class ImageStore:
     async def take_layer(self, file: Path, digest: Digest) -> None:
         """Take a whole layer that is on the disk for good. Hold it before."""
         await self.workers.run(partial(self._blobs.adopt, file, digest))
-
-    @asynccontextmanager
-    async def _incoming(self) -> AsyncIterator[Hold]:
-        """Hold what comes; at the end throw away what came and became no part of an image."""
-        came: list[Digest] = []
-        try:
-            with holding(self._blobs) as hold_blob:
-
-                def hold(digest: Digest) -> bool:
-                    came.append(digest)
-                    return hold_blob(digest)
-
-                yield hold
-        finally:
-            with trio.CancelScope(shield=True):  # a few renames and unlinks
-                await self._discard(came)
 
     # The catalog.
     async def _add(
