@@ -289,7 +289,7 @@ class Builder:
             if len(made) == 1:
                 return made[0]
             return await self._images.join(
-                made, request.names, request.index_annotations, by_hand=request.is_kept
+                made, request.names, request.index_annotations, request.is_kept, request.claim
             )
 
     async def usage(self) -> list[Usage]:

@@ -12,6 +12,7 @@ from swarmlet.agent.standalone.records import Limits
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.reference import Digest, Reference
+from swarmlet.images.results import Claim, no_claim
 from swarmlet.images.transfer import BlobSource
 from swarmlet.model import Ulimit
 from swarmlet.quickclass import dataclass
@@ -106,6 +107,7 @@ class BuildRequest:
         shown_as: What the user calls the Dockerfile, if not by that path.
         names: What the image shall be called.
         is_kept: Whether the user wants it in the store even without a name.
+        claim: Keeps the result for a caller that has yet to name or to send it.
         is_classic: For Docker's classic builder, an image that only changes the configuration of
             its base is new. For BuildKit it is as old as the base, and so the same on every node.
         staged: The token of a context of which the client sends what has changed (contexts.py).
@@ -131,6 +133,7 @@ class BuildRequest:
     shown_as: str = ""
     names: tuple[Reference, ...] = ()
     is_kept: bool = True
+    claim: Claim = no_claim
     is_classic: bool = False
     staged: str = ""
     remote: str = ""

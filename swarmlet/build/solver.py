@@ -49,6 +49,7 @@ from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import ImageConfig, encode_config
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor, Platform, plain_platform
+from swarmlet.images.results import no_claim
 from swarmlet.images.transfer import Turns
 
 if TYPE_CHECKING:
@@ -144,8 +145,9 @@ class Solver:
         is_result = len(self._request.platforms) < 2
         names = self._request.names if is_result else ()
         is_kept = is_result and self._request.is_kept
+        claim = self._request.claim if is_result else no_claim
         return await self._images.make(
-            config, snapshot.layers, names, extras, self._request.annotations, by_hand=is_kept
+            config, snapshot.layers, names, extras, self._request.annotations, is_kept, claim
         )
 
     @property

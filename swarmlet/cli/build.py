@@ -7,7 +7,8 @@ import json
 import os
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
@@ -232,14 +233,14 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
     document = _read_options(given)
     body = _find_context(app, context, dockerfile, document)
     line = json.dumps({key: value for key, value in document.items() if value}).encode() + b"\n"
-    events = _events(app, _body(line, body), keep=is_for_store(outputs))
-    built = _follow(events, given["quiet"], given["look"])
-    if given["question"]:
-        emit(json.dumps(built["answered"], indent=2) if as_json else built["text"].rstrip("\n"))
-        if built["status"]:
-            raise Failure("")
-        return
-    write_results(app, built, outputs, given)
+    with closing(_events(app, _body(line, body), outputs=outputs)) as events:
+        built = _follow(events, given["quiet"], given["look"])
+        if given["question"]:
+            emit(json.dumps(built["answered"], indent=2) if as_json else built["text"].rstrip("\n"))
+            if built["status"]:
+                raise Failure("")
+            return
+        write_results(app, built, outputs, given)
     if given["push"]:
         from swarmlet.cli.pulling import push
 
@@ -482,8 +483,12 @@ def _follow(events: Iterable[dict[str, Any]], quiet: bool, look: str) -> dict[st
     raise Failure(str(event["error"]))
 
 
-def _events(app: App, body: Iterable[bytes], *, keep: bool) -> Iterator[dict[str, Any]]:
-    rest, query = b"", {} if keep else {"keep": "0"}
+def _events(
+    app: App, body: Iterable[bytes], *, outputs: list[Output]
+) -> Generator[dict[str, Any], None, None]:
+    """The daemon holds the image for *outputs* until this is closed."""
+    rest, query = b"", {} if is_for_store(outputs) else {"keep": "0"}
+    query |= {"hold": "1"} if outputs else {}
     for piece in app.client.stream("POST", "/swarmlet/build", pieces=body, query=query):
         *lines, rest = (rest + piece).split(b"\n")
         yield from (json.loads(line) for line in lines)

@@ -44,9 +44,6 @@ def write_outputs(app: App, built: dict[str, Any], outputs: Sequence[Output]) ->
     """Raises Failure."""
     for output in outputs:
         _write_output(app, built, output)
-    is_wanted = built["names"] or built.get("kept") or is_for_store(outputs)
-    if not is_wanted and any(output.kind in ("tar", "local") for output in outputs):
-        _remove_nameless(app, built["digest"])  # another image may have its id
 
 
 def _write_output(app: App, built: dict[str, Any], output: Output) -> None:
@@ -67,12 +64,6 @@ def _write_output(app: App, built: dict[str, Any], output: Output) -> None:
         write_archive(output.target, ask)
     else:
         _unpack(ask(), output.target)
-
-
-def _remove_nameless(app: App, image: str) -> None:
-    """An image that was only made for its files need not stay, unless it has a name already."""
-    if not app.client.get(f"/images/{image}/json")["RepoTags"]:
-        app.client.delete(f"/images/{image}")
 
 
 def _unpack(pieces: Iterable[bytes], folder: str) -> None:

@@ -45,8 +45,8 @@ Pure: reference.py (names), document.py (strangers' JSON), manifest.py, config.p
 compression.py.
 Sync, in worker threads: files.py, blobs.py, following.py, placing.py, unpack.py, layers.py,
 records.py, archive.py.
-Trio: transfer.py, intake.py, outlet.py, unpacking.py, ledger.py, store.py, whole.py; registry.py
-and http.py, imported when a registry is needed.
+Trio: transfer.py, intake.py, outlet.py, unpacking.py, ledger.py, results.py, store.py, whole.py;
+registry.py and http.py, imported when a registry is needed.
 
 Where we differ
 ---------------

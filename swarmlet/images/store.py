@@ -51,6 +51,7 @@ from swarmlet.images.placing import Limits
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.records import missing_blobs
 from swarmlet.images.reference import Digest, Reference, parse_reference
+from swarmlet.images.results import Claim, Results, no_claim
 from swarmlet.images.shelf import Shelf
 from swarmlet.images.sizes import Sizes
 from swarmlet.images.summaries import DiskUsage, ImageSummary, Removal
@@ -118,6 +119,7 @@ class ImageStore:
         #: The images that containers have at this moment; none is removed. The daemon sets it.
         self.in_use: Callable[[], Collection[Digest]] = tuple
         self._ledger = Ledger(root, self._blobs, self.workers, self.changed, lambda: self.in_use())
+        self.results = Results(self._ledger, self._discard, lambda: self.in_use())
 
     # Life.
     async def open(self) -> None:
@@ -254,6 +256,7 @@ class ImageStore:
         extras: Mapping[str, str] | None = None,
         annotations: Mapping[str, str] | None = None,
         by_hand: bool = True,
+        claim: Claim = no_claim,
     ) -> ImageRecord:
         """Make an image of *layers* that are here, bottom first. Raises NoSpace, BadManifest.
 
@@ -262,6 +265,7 @@ class ImageStore:
         """
         async with self._incoming() as hold:
             image = await self._intake.make(config, layers, names, hold, extras, annotations)
+            claim(image.digest)
             (image,) = await self._add([image], by_hand=by_hand)
         return image
 
@@ -340,16 +344,15 @@ class ImageStore:
         names: Sequence[Reference],
         notes: Mapping[str, str],
         by_hand: bool = True,
+        claim: Claim = no_claim,
     ) -> ImageRecord:
         """Make one image of those for several platforms; *notes* are its annotations."""
         async with self._incoming() as hold:
             joined = await self._intake.join(images, names, hold, notes)
-            await self._add([joined], by_hand=by_hand)
-        async with self._ledger.changing:
-            unwanted = self.catalog.unwanted(self.in_use()) - self.catalog.kept()
-            gone = {image.digest for image in images} & unwanted
-            await self._ledger.commit(self.catalog.without(gone))
-        return self.find(joined.digest)
+            claim(joined.digest)
+            (joined,) = await self._add([joined], by_hand=by_hand)
+        await self.results.drop(image.digest for image in images)
+        return joined
 
     async def fetch_blob(self, blob: Descriptor, sources: Sequence[BlobSource]) -> None:
         """Bring one blob, unless it is here. Raises BlobNotFound, NoSpace."""
@@ -463,6 +466,7 @@ class ImageStore:
                 )
             else:
                 gone, deleted = plan_removal(meant, text, pins, running, users or {}, force=force)
+                deleted = self.results.put_off(deleted)
                 catalog = self.catalog.without_names(gone).without([one.digest for one in deleted])
                 await self._ledger.commit(catalog, removes=True)
         if parts:
@@ -483,7 +487,7 @@ class ImageStore:
         """
         async with self._ledger.changing:
             while True:
-                kept = {*pins, *self.in_use(), *self.builds.spared()}
+                kept = {*pins, *self.in_use(), *self.builds.spared(), *self.results.claimed()}
                 kept |= set() if by_hand else self.catalog.kept()
                 unwanted = self.catalog.unwanted(kept, tagged_too=tagged_too)
                 images = [image for image in self.catalog if image.digest in unwanted]

@@ -86,14 +86,15 @@ async def test_our_client_builds_and_gives_files_out(yard: tuple[Box, Path]) -> 
     assert read(folder, "id") == id_
     await b.swarmlet("build", "--target", "kitchen", "-o", f"{folder}.out", str(folder))
     assert read(folder, "out/out/menu") == "soup\n"
-    # Only made for its files: it does not stay.
+    # Only made for its files: it goes when the client has hung up.
+    dangling = partial(b.out, "images", "-q", "--filter", "dangling=true")
     assert len(json.loads((await b.swarmlet("image", "inspect", "shop:1")).stdout)) == 1
-    assert await b.out("images", "-q", "--filter", "dangling=true") == ""
+    await eventually(dangling, until=lambda ids: not ids)
     kitchen = ("build", "--target", "kitchen", str(folder))
     archive, files = ("-o", f"type=oci,dest={folder}.oci"), ("-o", f"{folder}.again")
     await b.swarmlet(*kitchen, *archive)
     await b.swarmlet(*kitchen, *files, *archive)  # nobody has asked to keep it
-    assert await b.out("images", "-q", "--filter", "dangling=true") == ""
+    await eventually(dangling, until=lambda ids: not ids)
     kept = (await b.swarmlet(*kitchen, "-q")).stdout.strip()
     await b.swarmlet(*kitchen, "-o", f"type=tar,dest={folder}.tar")
     await b.swarmlet("image", "rm", kept)

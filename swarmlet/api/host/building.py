@@ -36,6 +36,7 @@ from swarmlet.fields.jsontext import parse_json
 if TYPE_CHECKING:
     from swarmlet.build.events import Event
     from swarmlet.build.kit.control import Control
+    from swarmlet.build.request import BuildRequest
 
 #: Beside those of every prune.
 PRUNE_FILTERS = ("description", "id", "inuse", "parent", "private", "shared", "type", "unused-for")
@@ -87,7 +88,7 @@ def _build_classic(call: Call) -> Answer:
 
 
 async def build(call: Call) -> Answer:
-    """`swarmlet build`."""
+    """`swarmlet build`. With `hold` the image stays until the client hangs up, for its outputs."""
     from swarmlet.api.convert.build import read_build
     from swarmlet.build.events import write_event, write_failure
     from swarmlet.build.questions import Answered
@@ -96,8 +97,14 @@ async def build(call: Call) -> Answer:
     request = read_build(head, call.node.images.platform)
     # Not in the document, of which older daemons refuse what they do not know.
     request = replace(request, is_kept=call.request.query.flag("keep", default=True))
+    holds = call.request.query.flag("hold")
 
-    async def produce(send: Send) -> None:
+    async def produce_held(send: Send) -> None:
+        stays = request.is_kept or bool(request.names)
+        async with call.node.images.results.claiming(stays=stays) as claim:
+            await produce(send, replace(request, claim=claim))
+
+    async def produce(send: Send, request: BuildRequest = request) -> None:
         async def say(line: dict[str, Any]) -> None:
             await send(as_json(line) + b"\n")
 
@@ -119,8 +126,11 @@ async def build(call: Call) -> Answer:
             names = [name.familiar for name in request.names]
             built = {"id": image.id, "digest": image.digest, "names": names}
             await say({"built": {**built, "kept": bool(image.kept_at)}})
+            if holds:
+                await drain(call)  # only then is the client's end noticed
+                await trio.sleep_forever()
 
-    return Streamed(200, produce, JSON_STREAM, reads_body=True)
+    return Streamed(200, produce_held if holds else produce, JSON_STREAM, reads_body=True)
 
 
 async def send_output(call: Call) -> Answer:

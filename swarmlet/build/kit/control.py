@@ -38,6 +38,7 @@ from swarmlet.grpc.connection import Call, Code, Status
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest, Reference
+from swarmlet.images.results import Claim, no_claim
 from swarmlet.waiting import Bell
 
 if TYPE_CHECKING:
@@ -76,6 +77,7 @@ class Solving:
     entitlements: tuple[str, ...] = ()
     caches: tuple[CachePlace, ...] = ()  # to write
     exporters: Sequence[Exporter] = ()
+    claim: Claim = no_claim
     known: trio.Event = field(default_factory=trio.Event)  # Control.Solve has come
     returned: trio.Event = field(default_factory=trio.Event)
     images: dict[str, Digest] = field(default_factory=dict)
@@ -200,10 +202,6 @@ class Control:
         return self._solvings[ref]
 
     async def _solve(self, built: Built, call: Call) -> None:
-        with self._images.builds.sparing():
-            await self._see_through(built, call)
-
-    async def _see_through(self, built: Built, call: Call) -> None:
         request = control["SolveRequest"].FromString(await _message(call))
         solving = self._solving(request.Ref)
         solving.session, solving.entitlements = request.Session, tuple(request.Entitlements)
@@ -219,16 +217,18 @@ class Control:
             solving.failure = refusal
             solving.end()
             raise
-        solving.known.set()
         try:
-            if request.Frontend:
-                options = dict(request.FrontendAttrs)
-                solving.result = await self._build_image(solving, request.Frontend, options)
-            else:
-                await solving.returned.wait()
-            if solving.failure is not None:
-                raise solving.failure
-            await _reply(call, await self._deliver(solving, built))
+            async with self._images.results.claiming(stays=solving.stays) as solving.claim:
+                solving.known.set()
+                if request.Frontend:
+                    options = dict(request.FrontendAttrs)
+                    solving.result = await self._build_image(solving, request.Frontend, options)
+                else:
+                    await solving.returned.wait()
+                if solving.failure is not None:
+                    raise solving.failure
+                answer = await self._deliver(solving, built)
+            await _reply(call, answer)
         except Answered as found:
             said = {key: text.decode() for key, text in write_answer(found.answer).items()}
             await _reply(call, control["SolveResponse"](ExporterResponse=said))
@@ -247,7 +247,7 @@ class Control:
             BuildError, ImageError.
         """
         try:
-            with self._images.builds.sparing():
+            async with self._images.results.claiming(stays=solving.stays) as solving.claim:
                 solving.result = await self._build_from(solving, request, tar)
                 answer = await self._deliver(solving, built)
         except Status as status:
@@ -257,12 +257,8 @@ class Control:
     async def _deliver(self, solving: Solving, built: Built) -> Any:
         """Bring the result to all outputs; return the SolveResponse."""
         answer = await self._finish(solving, built)
-        try:
-            for exporter in solving.exporters if solving.result in solving.images else ():
-                answer.ExporterResponse.update(await self._export(solving, exporter))
-        finally:
-            if not solving.stays:
-                await self._forget(solving)
+        for exporter in solving.exporters if solving.result in solving.images else ():
+            answer.ExporterResponse.update(await self._export(solving, exporter))
         return answer
 
     async def _export(self, solving: Solving, exporter: Exporter) -> dict[str, str]:
@@ -305,14 +301,6 @@ class Control:
             raise Status(Code.UNKNOWN, f"failed to push {name}: {error}") from error
         solving.tell(steps.take(Noted(f"pushed {name}@{done.digest}")))
         return done.digest
-
-    async def _forget(self, solving: Solving) -> None:
-        """An image that was only made for its files need not stay, unless it is wanted besides."""
-        for digest in solving.images.values():
-            with suppress(ImageError):  # removed already, or in use by now
-                image = self._images.find(digest)
-                if not image.references and not image.kept_at:
-                    await self._images.remove(digest)
 
     async def _finish(self, solving: Solving, built: Built) -> Any:
         """Give the image its names, if it stays here; return what the client is told."""
@@ -409,6 +397,7 @@ class Control:
         request = replace(
             request,
             is_kept=solving.stays and not is_named,
+            claim=solving.claim,
             allowed=solving.entitlements,
             cache_to=solving.caches,
             annotations=annotations_of(solving.exporters, "manifest"),

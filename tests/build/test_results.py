@@ -1,0 +1,69 @@
+"""Equal builds make one image: it stays until each of them has delivered it."""
+
+from __future__ import annotations
+
+import subprocess
+import tarfile
+from functools import partial
+
+import pytest
+
+from swarmlet.build.kit.control import Solving
+from swarmlet.build.kit.exporters import read_exporter
+from swarmlet.build.request import BuildRequest
+from tests.build.yard import archive
+from tests.lab import eventually
+from tests.standalone.box import box
+
+DOCKERFILE = "FROM busybox\nCOPY Dockerfile /\n"
+
+
+async def solve(yard, *names):
+    """Without a name the image is not for the store."""
+
+    async def context():
+        yield archive({"Dockerfile": DOCKERFILE})
+
+    solving = Solving("r", exporters=[read_exporter(0, "moby", {"name": name}) for name in names])
+    return await yard.builder.kit.solve(solving, BuildRequest(), context(), lambda *_: None)
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize("other", ["build", "rmi"])
+async def test_a_result_stays_until_it_has_its_name(yard, monkeypatch, other):
+    if other == "rmi":
+        await solve(yard, "old")
+
+    async def overtaken(*words):
+        monkeypatch.undo()
+        await (yard.images.remove("old") if other == "rmi" else solve(yard))
+        await yard.images.tag(*words)
+
+    monkeypatch.setattr(yard.images, "tag", overtaken)
+    image = yard.images.resolve(await solve(yard, "new"))
+    assert list(image.references) == ["new:latest"]
+    assert await yard.files(image) == {"Dockerfile": DOCKERFILE}
+    await yard.images.remove("new")
+    await solve(yard)
+    assert len(yard.images.images()) == 1
+
+
+@pytest.mark.level5
+async def test_a_result_stays_until_its_last_output_is_written(tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/Dockerfile").write_text(DOCKERFILE)
+    build = ("build", str(tmp_path / "shop"))
+    async with box() as b:
+        outputs = ("-o", "-", "-o", f"type=tar,dest={tmp_path}/slow.tar")
+        slow = await b.host.popen("swarmlet", *build, *outputs, stdout=subprocess.PIPE)
+        assert slow.outer.stdout is not None
+        async with slow.outer.stdout as pipe:
+            await pipe.receive_some(1)  # the rest does not fit into the pipe
+            await b.swarmlet(*build, "-o", f"type=tar,dest={tmp_path}/quick.tar")
+            await b.docker("image", "prune", "--force")
+            while await pipe.receive_some():
+                pass
+        assert await slow.wait() == 0
+        with tarfile.open(tmp_path / "slow.tar") as tar:
+            assert "Dockerfile" in tar.getnames()
+        await eventually(partial(b.out, "images", "-q"), until=lambda ids: len(ids.split()) == 1)
