@@ -113,6 +113,8 @@ class Builder:
             try:
                 return await self._build(request, context, tell_in_turn, folder, begun)
             except BaseException as exc:
+                if request.staged:
+                    await _finally(partial(self.contexts.drop, request.staged))
                 # Stages that were cut off by the failure of another one say nothing new.
                 cause = leaf_of(exc)
                 if NoSpace in (type(cause), type(cause.__cause__)):
@@ -139,14 +141,20 @@ class Builder:
             self._put_away(folder, [])
             self._start_soon(self._clean)
 
-    def _make_folder(self) -> Path:
+    def _sweep(self) -> None:
+        """Put away what the builds of an earlier daemon have left."""
         runs = self._folder / "run"
         with self._sweeping:  # else one of two first builds sweeps the other's folder away
             if not self._is_clean and runs.is_dir():
-                for left in runs.iterdir():  # by a daemon before
+                for left in runs.iterdir():
                     self._put_away(left, [])
             self._is_clean = True
-        folder = runs / str(next(self._numbers))
+
+    def _make_folder(self) -> Path:
+        self._sweep()
+        # Now, since the build may fill the disk.
+        (self._folder / "old").mkdir(mode=0o700, parents=True, exist_ok=True)
+        folder = self._folder / "run" / str(next(self._numbers))
         for path in (folder, folder / "context", folder / "empty"):
             path.mkdir(mode=0o700, parents=True)
         for name in ("context", "empty"):  # COPY gives the modes of folders on
@@ -164,7 +172,7 @@ class Builder:
         """Remove what builds left. Some disks take a millisecond for each file."""
 
         def clean() -> None:
-            for left in (self._folder / "old").iterdir():
+            for left in self._folder.glob("old/*"):
                 remove_tree(left)
 
         try:
@@ -190,12 +198,7 @@ class Builder:
             else:
                 if staged:
                     await trio.to_thread.run_sync(self._take, staged, folder / "context")
-                try:
-                    await hands.receive(context, place)
-                except BaseException:
-                    if staged:
-                        await _finally(partial(self.contexts.drop, staged))
-                    raise
+                await hands.receive(context, place)
             words = (place, request.dockerfile, request.text)
             data = await hands.call(work.read_dockerfile, *words)
             if staged:
@@ -298,6 +301,8 @@ class Builder:
     async def prune(self, asked: Pruning | None = None) -> dict[str, int]:
         """Remove what earlier builds have left, all unless *asked*; return the bytes by kind."""
         asked = asked or Pruning()
+        await trio.to_thread.run_sync(self._sweep)
+        await self._clean()
         caches = await trio.to_thread.run_sync(_uses, self._caches.idle())
         steps = self._images.step_uses
         used = sum(size for _, size in (*steps, *caches.values()))
@@ -306,8 +311,6 @@ class Builder:
         now, free = time.time(), shutil.disk_usage(self._folder.parent).free
         age = asked.age_limit([(now - at, size) for at, size in meant], used, free)
         freed = dict.fromkeys(asked.kinds, 0)
-        if STEPS in asked.kinds:
-            freed[STEPS] = await self._images.forget_steps(older_than=age)
         if CACHES in asked.kinds:
             async with self._caches.making:  # else a command could get one that is half removed
                 idle = set(self._caches.idle())
@@ -319,6 +322,8 @@ class Builder:
                 freed[CACHES] = await trio.to_thread.run_sync(_remove, old)
         if CONTEXTS in asked.kinds and age <= 0:
             freed[CONTEXTS] = await trio.to_thread.run_sync(self.contexts.remove_all)
+        if STEPS in asked.kinds:  # last, since their list needs room on the disk
+            freed[STEPS] = await self._images.forget_steps(older_than=age)
         return freed
 
 

@@ -87,9 +87,10 @@ class Contexts:
 
     def take(self, token: str, target: Path) -> None:
         """Move the files to the empty folder *target*. Raises BuildError."""
-        if token not in self._keys:
-            raise BuildError("the files that were listed for this build are gone: build again")
-        (self._place(token) / "files").rename(target)
+        with self._changing:
+            if token not in self._keys:
+                raise BuildError("the files that were listed for this build are gone: build again")
+            (self._place(token) / "files").rename(target)
         target.chmod(0o755)
 
     def digests(self, token: str) -> str:
@@ -110,11 +111,11 @@ class Contexts:
             place.rename(kept)
 
     def drop(self, token: str) -> None:
-        """Forget what take() has given: not all of it came."""
+        """Forget what stage() has made, unless it was given back."""
         with self._changing:
-            self._keys.pop(token, None)
             self._large.discard(token)
-            remove_tree(self._place(token))
+            if self._keys.pop(token, None):
+                remove_tree(self._place(token))
 
     def remove_all(self) -> int:
         """Remove all that no build has, and return its bytes."""
@@ -123,10 +124,20 @@ class Contexts:
         freed = 0
         with self._changing:  # else a build could get one that is half removed
             for path in self._folder.iterdir():
-                if path.name.removeprefix(NEW) not in self._keys:
+                if not self._is_in_use(path):
                     freed += size_of(path)
-                    _remove_kept(path)
+                    self._remove(path)
         return freed
+
+    def _is_in_use(self, path: Path) -> bool:
+        """Whether a build has taken its files, or may still come for them."""
+        if path.name.removeprefix(NEW) not in self._keys:
+            return False
+        return path.stat().st_mtime >= time.time() - PATIENCE or not (path / "files").exists()
+
+    def _remove(self, path: Path) -> None:
+        self.drop(path.name.removeprefix(NEW))
+        _remove_kept(path)
 
     def _place(self, token: str) -> Path:
         return self._folder / f"{NEW}{token}"
@@ -134,14 +145,10 @@ class Contexts:
     def _forget_old(self) -> None:
         kept = []
         for path in self._folder.iterdir():
-            at = path.stat().st_mtime
-            token = path.name.removeprefix(NEW)
-            if token == path.name:
-                kept.append((at, path))
-            elif token not in self._keys or (
-                at < time.time() - PATIENCE and (path / "files").exists()
-            ):
-                self.drop(token)
+            if not path.name.startswith(NEW):
+                kept.append((path.stat().st_mtime, path))
+            elif not self._is_in_use(path):
+                self._remove(path)
         for _, path in sorted(kept, reverse=True)[KEPT_MAX - 1 :]:
             _remove_kept(path)
 

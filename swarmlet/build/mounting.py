@@ -117,8 +117,7 @@ class Caches:
         if stale := {name for name, is_anew in caches if is_anew}:
             async with self.making:
                 for path in self.idle():
-                    name = path.stem.partition("-")[0]
-                    if name in stale and not self._claims[name]:
+                    if _name_at(path) in stale and not self._claims[_name_at(path)]:
                         await trio.to_thread.run_sync(remove_tree, path)
         claims = Counter(name for name, _ in caches)
         self._claims += claims
@@ -164,7 +163,8 @@ class Caches:
         """Those that no build has now."""
         if not self._folder.is_dir():
             return []
-        return [path for path in self._folder.iterdir() if not self._users.get(path.stem)]
+        unused = (path for path in self._folder.iterdir() if not self._users.get(path.stem))
+        return [path for path in unused if not self._claims[_name_at(path)]]
 
 
 class Mounter:
@@ -299,6 +299,11 @@ class Mounter:
             except (OSError, OverflowError) as error:
                 raise BuildError(f"SSH agent {id_}: {error}") from None
         return socket
+
+
+def _name_at(folder: Path) -> str:
+    """Return the name of the cache that *folder* belongs to."""
+    return folder.stem.partition("-")[0]
 
 
 def _name_of(cache: Mount) -> str:

@@ -80,6 +80,8 @@ class Builds:
         self._blobs = blobs
         self._layers = layers
         self._steps: dict[str, Done] = {}
+        #: Layers of steps that were forgotten or done again, until they are off the disk.
+        self._loose: set[Digest] = set()
         self._drafts: dict[Digest, ImageRecord] = {}
         self._uses: Counter[Digest] = Counter()
         self._watches: dict[object, set[Digest]] = {}
@@ -135,6 +137,8 @@ class Builds:
         return done
 
     def remember(self, key: str, done: Done) -> None:
+        if (before := self._steps.get(key)) and before.layer and before.layer != done.layer:
+            self._loose.add(before.layer.digest)
         self._steps[key] = replace(done, used_at=time.time())
 
     def take_tree(self, tree: Path, chain: Digest, size: int, entries: int) -> None:
@@ -179,7 +183,7 @@ class Builds:
     def forget(
         self, *, older_than: float = AGE_MAX, besides: Collection[Digest] = ()
     ) -> set[Digest]:
-        """Forget steps that are old, too many or too large; return their blobs.
+        """Forget steps that are old, too many or too large; return the blobs that steps left.
 
         *besides* are blobs and chains that images have anyway, so that they cost nothing here.
         """
@@ -187,15 +191,16 @@ class Builds:
         room = disk.f_blocks * disk.f_frsize // SHARE
         now = time.time()
         kept: dict[str, Done] = {}
-        gone: set[Digest] = set()
         for key, done, size in self._costs(besides):
             room -= size
             if now - done.used_at < older_than and len(kept) < STEPS_MAX and room >= 0:
                 kept[key] = done
             elif done.layer:
-                gone.add(done.layer.digest)
+                self._loose.add(done.layer.digest)
         self._steps = dict(reversed(kept.items()))
-        return gone - self.blobs() if gone else gone
+        # One that a build holds cannot be discarded now, and is returned again the next time.
+        self._loose = {digest for digest in self._loose if self._blobs.size(digest) is not None}
+        return self._loose - self.blobs() if self._loose else set()
 
     def __len__(self) -> int:
         return len(self._steps)

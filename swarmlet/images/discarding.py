@@ -56,7 +56,8 @@ async def discard(
             remove_tree(folder)
 
     if files or folders:
-        await run_long(remove)
+        with trio.CancelScope(shield=True):  # only the next daemon would find them again
+            await run_long(remove)
     return freed
 
 

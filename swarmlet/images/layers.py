@@ -142,7 +142,7 @@ class Layers:
             raise
 
     def _take(self, work: Path, chain_id: Digest, size: int, entries: int) -> Layer:
-        """Give the layer in *work* its name."""
+        """Give the layer in *work* its name, unless a build or an unpacking was faster."""
         layer = Layer(chain_id, self._path(chain_id) / "fs", size, entries)
         document: dict[str, Any] = {
             "version": FORMAT,
@@ -153,10 +153,13 @@ class Layers:
         }
         (work / "layer.json").write_text(json.dumps(document))
         with self._lock:
-            os.rename(work, self._path(chain_id))
-            self._layers[chain_id] = layer
-            self._unsettled.add(chain_id)
-        return layer
+            if (first := self._layers.get(chain_id)) is None:
+                os.rename(work, self._path(chain_id))
+                self._layers[chain_id] = layer
+                self._unsettled.add(chain_id)
+                return layer
+        remove_tree(work)
+        return first
 
     @property
     def total_bytes(self) -> int:

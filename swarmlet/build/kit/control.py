@@ -39,6 +39,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.results import Claim, no_claim
+from swarmlet.runtime.failures import explained
 from swarmlet.waiting import Bell
 
 if TYPE_CHECKING:
@@ -145,7 +146,11 @@ class Control:
         answer = partial(self._solve, built) if is_solve else self._calls.get(call.path)
         if answer is None:
             raise Status(Code.UNIMPLEMENTED, f"{call.path} is not supported")
-        await answer(call)
+        try:
+            await answer(call)
+        except (ImageError, OSError) as error:  # such as a full disk, which is not a bug
+            text = explained(error) if isinstance(error, OSError) else str(error)
+            raise Status(Code.UNKNOWN, text) from error
 
     # About this builder.
 
