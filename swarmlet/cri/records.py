@@ -390,7 +390,7 @@ def read_container_status(found: Mapping[str, Any], image: Mapping[str, Any]) ->
     reason, code = "", state["ExitCode"] if exited else 0
     if exited:
         reason = "OOMKilled" if state["OOMKilled"] else "Error" if code else "Completed"
-    if exited and state["Status"] == "created":
+    if exited and not moment(state["StartedAt"]):  # also while it is being removed
         reason, code = "StartError", START_FAILED
     names, digests = image.get("RepoTags") or (), image.get("RepoDigests") or ()
     return MESSAGES["ContainerStatus"](

@@ -31,7 +31,7 @@ EXAMPLE = "unix:///run/swarmlet/cri.sock"
 CODES = {
     400: Code.INVALID_ARGUMENT,
     404: Code.NOT_FOUND,
-    409: Code.ALREADY_EXISTS,
+    409: Code.FAILED_PRECONDITION,
     501: Code.UNIMPLEMENTED,
     503: Code.UNAVAILABLE,
 }
@@ -65,9 +65,15 @@ class Service:
         except (SpecError, DecodeError) as exc:
             raise Status(Code.INVALID_ARGUMENT, str(exc)) from None
         except Refused as exc:
-            raise Status(CODES.get(exc.status, Code.UNKNOWN), str(exc)) from None
+            raise Status(code_of(exc), str(exc)) from None
         except ClientError as exc:
             raise Status(Code.UNAVAILABLE, str(exc)) from None
+
+
+def code_of(refusal: Refused) -> Code:
+    if refusal.status == 409 and "is already in use" in str(refusal):  # Docker's words for a name
+        return Code.ALREADY_EXISTS
+    return CODES.get(refusal.status, Code.UNKNOWN)
 
 
 def run(host: str, listen: str) -> None:

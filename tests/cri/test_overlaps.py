@@ -14,12 +14,13 @@ import pytest
 import trio
 
 from swarmlet.api.asking import Daemon
-from swarmlet.api.client import ClientError
-from swarmlet.cri import commands, runtime
+from swarmlet.api.client import ClientError, Refused
+from swarmlet.cri import commands, records, runtime
 from swarmlet.cri.logs import Logs
 from swarmlet.cri.messages import MESSAGES
+from swarmlet.cri.serving import code_of
 from swarmlet.cri.streaming import Offer, Streaming
-from swarmlet.grpc.connection import Status
+from swarmlet.grpc.connection import Code, Status
 from tests.cri.test_runtime import POD
 from tests.lab import eventually, silent
 from tests.lab.host import enter
@@ -124,6 +125,18 @@ async def test_calls_that_are_given_up_leave_nothing_half_done(node, tmp_path):
 async def test_calls_that_meet_keep_their_promises(node):
     pod = await node.pod()
     main = await node.container(pod)
+    found = await node.ask("GET", f"/containers/{main}/json")
+    found["State"]["Status"] = "removing"
+    assert records.read_container_status(found, {}).reason == "StartError", "it never ran"
+
+    for code, call in (
+        (Code.ALREADY_EXISTS, partial(node.container, pod)),
+        (Code.FAILED_PRECONDITION, partial(node.ask, "POST", f"/containers/{main}/kill")),
+    ):
+        with pytest.raises(Refused) as refusal:
+            await call()
+        assert code_of(refusal.value) == code
+
     start = partial(node.call, "StartContainer", container_id=main)
     assert await together(start, start) == 1
 
