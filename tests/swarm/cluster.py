@@ -33,6 +33,8 @@ class Swarm:
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
+        #: Else each new service would look for the default registry.
+        self.image_options: tuple[str, ...] = ("--no-resolve-image",)
 
     @property
     def hosts(self) -> list[Host]:
@@ -66,7 +68,7 @@ class Swarm:
     ) -> Completed:
         """Create a service and wait until it has converged."""
         words = ["swarmlet", "service", "create", "--name", name, *STOPS_SOON, *options]
-        words += ["busybox", *command]
+        words += [*self.image_options, "busybox", *command]
         return await (on or self.first).run(*words)
 
     async def tasks(self, service: str, *, on: Host | None = None) -> list[dict[str, Any]]:

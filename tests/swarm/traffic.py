@@ -70,6 +70,7 @@ async def traffic(s: Swarm) -> AsyncIterator[Excuses]:
 
     Afterwards no task has moved, and nothing was lost that is not excused.
     """
+    s.image_options = ()  # the first release refuses them
     await s.first.run("swarmlet", "network", "create", "--driver", "overlay", "shop")
     for services in (SERVERS, ASKERS):
         async with trio.open_nursery() as nursery:
