@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
+import pytest
 import trio
 import trio.testing
 
@@ -47,13 +48,18 @@ class Host:
     async def wait_wished(self, beyond: int) -> None:
         await self.bell.wait_beyond(beyond)
 
+    def poke(self) -> None:
+        self.bell.ring()
+
     async def wait_open(self) -> None:
         await self.bell.wait_beyond(0)
 
-    async def wait_endpoint(self, id_: str, mac: str) -> None:
-        assert (id_, mac) == (ENDPOINT, MAC)
+    async def wait_endpoint(self, id_: str, mac: str) -> EndpointView:
+        found = self.assignment.endpoints_by_hand[id_]
+        assert found.mac == mac
+        return found
 
-    def tell(self, *endpoints: str) -> None:
+    def tell(self, *endpoints: str, **changes: Any) -> None:
         view = EndpointView(
             task=TaskId(DB),
             service=ServiceId(""),
@@ -65,7 +71,7 @@ class Host:
             ready=True,
             names=("db", DB[:12]),
         )
-        items = {ItemKey(Kind.ENDPOINT, id_): pack(view) for id_ in endpoints}
+        items = {ItemKey(Kind.ENDPOINT, id_): pack(replace(view, **changes)) for id_ in endpoints}
         self.assignment = replace(load(1, 1, items), remembered=False)
         self.bell.ring()
 
@@ -78,8 +84,12 @@ class Host:
         self.asked.append(f"join {asked.asked_address} {' '.join(names)}")
         if self.refusals:
             raise self.refusals.pop()
-        self.tell(ENDPOINT)
-        return asked.asked_address, asked.asked_mac
+        known = self.assignment.endpoints_by_hand.get(ENDPOINT)
+        address = asked.asked_address or "10.128.0.9"
+        mac = known.mac if known else asked.asked_mac or MAC
+        ipv6 = known.address_ipv6 if known else asked.asked_ipv6
+        self.tell(ENDPOINT, names=tuple(names), address=address, mac=mac, address_ipv6=ipv6)
+        return address, mac
 
     async def leave_networks(self, endpoints: Collection[str]) -> None:
         self.asked.append(f"leave {' '.join(endpoints)}")
@@ -159,3 +169,49 @@ async def test_a_container_waits_until_its_host_knows_its_swarm_again(
         await trio.sleep(1)
         host.tell(ENDPOINT)  # from its disk: no manager need be in reach
     assert host.asked == []
+
+
+async def test_a_new_name_is_told_once_a_manager_answers(autojump_clock) -> None:
+    host = Host()
+    host.tell(ENDPOINT)
+    host.refusals = [Refused("no leader", 503)] * 2
+    overlays, table = on_shop(host, up=True)
+    with trio.move_on_after(60):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(overlays.run)
+            await trio.sleep(1)
+            table[DB].record = table[DB].record.changed(name="store")
+            await overlays.rename(table[DB].record)
+    assert host.assignment.endpoints_by_hand[ENDPOINT].names == ("store", DB[:12])
+    assert [asked.split()[0] for asked in host.asked] == ["join"] * 3
+
+
+@pytest.mark.parametrize("earlier", [{"address": "10.128.0.5"}, {"mac": "02:00:00:00:00:05"}])
+async def test_what_a_backup_has_of_an_earlier_run_is_put_right(autojump_clock, earlier) -> None:
+    host = Host()
+    host.tell(ENDPOINT, **earlier)
+    with trio.move_on_after(60):
+        await on_shop(host, up=True)[0].run()
+    told = host.assignment.endpoints_by_hand[ENDPOINT]
+    assert (told.address, told.mac, len(host.asked)) == ("10.128.0.9", MAC, 2)
+
+
+@pytest.mark.parametrize(
+    ("wish", "field", "value"),
+    [
+        ("asked_address", "address", "10.128.0.77"),
+        ("asked_mac", "mac", "02:00:00:00:00:77"),
+        ("asked_ipv6", "address_ipv6", "fd00::77"),
+    ],
+)
+async def test_an_address_that_is_not_given_back_yet_overrides_no_wish(wish, field, value) -> None:
+    host = Host()
+    host.tell(ENDPOINT)
+    overlays, table = on_shop(host, up=False)
+    record = table[DB].record
+    both = SwarmNetwork(subnet="10.128.0.0/24", subnet_ipv6="fd00::/64")
+    asked = Attachment(network=SHOP, name="shop", swarm=both, **{wish: value})
+    record = record.changed(config=replace(record.config, attachments=(asked,)))
+    for _ in range(2):
+        assert getattr((await overlays.join(record)).config.attachments[0], field) == value
+    assert len(host.asked) == 2  # the second time no manager is needed

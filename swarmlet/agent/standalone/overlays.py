@@ -103,10 +103,10 @@ class Overlays:
         owner = _owner(record.id)
         id_, names = endpoint_id(owner, asked.network), _dns_names(record, asked)
         known = self._told.get(id_)
-        if known is not None and known.names == names:
+        if known is not None and known.names == names and _grants(known, asked):
             return _with_address(asked, known)
         try:
-            _, mac = await self._swarm.join_network(owner, asked, names)
+            mac = await self._ask_for(owner, asked, names)
         except NoSuch:
             # It was removed while the container was stopped; another one may have its name.
             new = await self._swarm.find_network(asked.name)
@@ -114,8 +114,7 @@ class Overlays:
                 return None  # it was connected to that one meanwhile
             asked = replace(asked, network=new.network, swarm=new.swarm)
             id_ = endpoint_id(owner, asked.network)
-            _, mac = await self._swarm.join_network(owner, asked, names)
-        self._left.discard(id_)
+            mac = await self._ask_for(owner, asked, names)
         with trio.move_on_after(TOLD_PATIENCE):
             return _with_address(asked, await self._host.wait_endpoint(id_, mac))
         raise Refused(
@@ -124,12 +123,22 @@ class Overlays:
             503,
         )
 
+    async def _ask_for(self, owner: str, asked: Attachment, names: Collection[str]) -> str:
+        """Have the managers give what is *asked*, and return the MAC. Raises LocalError."""
+        id_ = endpoint_id(owner, asked.network)
+        if (known := self._told.get(id_)) is not None and not _grants(known, asked):
+            await self._swarm.leave_networks([id_])  # else they would let it keep that one
+        _, mac = await self._swarm.join_network(owner, asked, names)
+        self._left.discard(id_)
+        return mac
+
     async def rename(self, record: ContainerRecord) -> None:
-        """Have the container found by its new name. Where that fails, it is at its next start."""
+        """Have the container found by its new name. Where that fails, run() tries again."""
         try:
             await self.join(record)
         except LocalError as exc:
-            logger.warning("container keeps its old name on networks id=%s: %s", record.id, exc)
+            logger.warning("new name not on networks yet id=%s reason=%s", record.id, exc)
+            self._host.poke()
 
     async def leave(self, container: Container) -> None:
         """The container has ended, or left a network: give back what it does not need."""
@@ -167,9 +176,10 @@ class Overlays:
             await trio.sleep(min(REST_EACH * len(self._told), REST_MAX))
 
     def _lost_by(self, record: ContainerRecord) -> list[Attachment]:
-        """Networks that *record* has an address on, though no manager knows of it.
+        """Networks on which *record* has an address or a name that no manager knows of.
 
-        That is so after this host has joined its swarm again, or the swarm was restored.
+        That is so after this host has joined its swarm again, the swarm was restored, or the
+        container was renamed with no manager in reach.
         """
         joined = [a for a in record.config.attachments if a.swarm and a.address]
         is_told = self._host.node and not self._host.assignment.remembered
@@ -177,14 +187,15 @@ class Overlays:
             return []
         told, owner = self._host.assignment.endpoints_by_hand, _owner(record.id)
 
-        def is_known(id_: str) -> bool:
-            return id_ in self._left or (id_ in told and told[id_].node == self._host.node)
+        def is_known(has: Attachment) -> bool:
+            if (id_ := endpoint_id(owner, has.network)) in self._left:
+                return True
+            own, known = (self._host.node, has.address, has.mac), told.get(id_)
+            if known is None or (known.node, known.address, known.mac) != own:
+                return False
+            return known.names == _dns_names(record, has)
 
-        return [
-            a
-            for a in joined
-            if a.network not in self._gone and not is_known(endpoint_id(owner, a.network))
-        ]
+        return [a for a in joined if a.network not in self._gone and not is_known(a)]
 
     async def _get_back(self, record: ContainerRecord) -> bool:
         """Have the managers know of its addresses again; False if that is to be tried again."""
@@ -193,13 +204,13 @@ class Overlays:
             names = _dns_names(record, lost)
             asked = replace(lost, asked_address=lost.address, asked_mac=lost.mac)
             try:
-                _, mac = await self._swarm.join_network(owner, asked, names)
+                mac = await self._ask_for(owner, asked, names)
                 with trio.move_on_after(TOLD_PATIENCE):
                     await self._host.wait_endpoint(endpoint_id(owner, lost.network), mac)
             except NoSuch:
                 self._gone.add(lost.network)  # the container finds another one when it is restarted
             except LocalError as exc:
-                logger.warning("container is off its network id=%s reason=%s", record.id, exc)
+                logger.warning("managers not told of container id=%s reason=%s", record.id, exc)
                 return False
         return True
 
@@ -240,6 +251,15 @@ class Overlays:
 def _owner(id_: str) -> str:
     """The id of a container for the managers, who take none of a task: those name their own."""
     return id_ if FULL_ID.fullmatch(id_) else hashlib.sha256(id_.encode()).hexdigest()
+
+
+def _grants(told: EndpointView, asked: Attachment) -> bool:
+    """Whether it has the addresses that were chosen. It may be left over from an earlier wish."""
+    return (
+        asked.asked_address in ("", told.address)
+        and asked.asked_ipv6 in ("", told.address, told.address_ipv6)
+        and asked.asked_mac in ("", told.mac)
+    )
 
 
 def _with_address(asked: Attachment, told: EndpointView) -> Attachment:
