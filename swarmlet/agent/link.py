@@ -128,6 +128,7 @@ class Link:
         self._host_told = HostView()
         self._applied_told = 0
         self.connected = False
+        self.lost_at = -math.inf  # when the last session ended
         self._has_parted = False
         self.last_error = ""
         self._changed = Bell()
@@ -306,6 +307,7 @@ class Link:
             self._complain(f"manager {address}:{port}: {leaf_of(failures)}")
         finally:
             self._stream, self.connected = None, False
+            self.lost_at = trio.current_time()
             self._changed.ring()
             logger.info("session closed manager=%s reason=%s", stream.peer, self.last_error)
 

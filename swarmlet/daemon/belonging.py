@@ -72,6 +72,8 @@ logger = logging.getLogger(__name__)
 FOUND_PATIENCE = 120.0
 #: Seconds that join and a change of role wait for the first session; the node goes on trying.
 SESSION_PATIENCE = 15.0
+#: Seconds for which a worker stays active without a session: its calls wait for the next leader.
+BETWEEN_LEADERS = 5.0
 #: Seconds that join then waits for a manager's vote, which it gets when it has the log.
 VOTE_PATIENCE = 15.0
 #: Seconds that a leaving node waits for the role that the swarm wants of it.
@@ -229,7 +231,8 @@ class Belonging:
             return replace(of_host, state=state, error=self._error)
         fault = node.manager.fault if node.manager is not None else node.lock
         takes_part = node.manager is not None and not fault
-        is_excused = trio.current_time() < self._excused_until
+        now, lost_at = trio.current_time(), node.agent.link.lost_at
+        is_excused = now < max(self._excused_until, lost_at + BETWEEN_LEADERS)
         in_touch = node.agent.link.connected or takes_part or is_excused
         state = LocalState.ACTIVE if in_touch else LocalState.PENDING
         error = (

@@ -14,7 +14,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.daemon import belonging
-from swarmlet.daemon.belonging import SESSION_PATIENCE, Belonging
+from swarmlet.daemon.belonging import BETWEEN_LEADERS, SESSION_PATIENCE, Belonging
 from swarmlet.daemon.config import Settings
 
 
@@ -22,6 +22,7 @@ def node_without_session(**given: Any) -> Mock:
     node = Mock(manager=None, lock="", credentials=given["credentials"], managers=tuple)
     node.session = trio.Event()
     node.agent.link = Mock(connected=False, last_error="away", wait_connected=node.session.wait)
+    node.agent.link.lost_at = float("-inf")
 
     async def run(*, task_status: trio.TaskStatus[None], **_: object) -> None:
         task_status.started()
@@ -68,6 +69,18 @@ async def test_a_node_is_active_while_it_changes_its_role(
         if finds_managers:  # and loses them again
             host.node.session.set()
         await trio.sleep(1 if finds_managers else SESSION_PATIENCE)
+        assert state_of(host) == ("pending", "away")
+
+
+async def test_a_worker_is_active_between_two_leaders(
+    tmp_path, monkeypatch, autojump_clock
+) -> None:
+    async with changing_role(tmp_path, monkeypatch) as host:
+        await trio.sleep(2 * SESSION_PATIENCE)
+        host.node.agent.link.lost_at = trio.current_time()
+        await trio.sleep(BETWEEN_LEADERS - 1)
+        assert state_of(host) == ("active", "")
+        await trio.sleep(2)
         assert state_of(host) == ("pending", "away")
 
 
