@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
-from trio.testing import MockClock
+from trio.testing import MockClock, memory_stream_pair
 
 from swarmlet.api.backend import ELECTION_SECONDS
+from swarmlet.api.calls import proxy
 from swarmlet.api.calls.proxy import RETRY_SECONDS
-from tests.api.fake import H1, H2
+from swarmlet.manager.errors import Unavailable
+from tests.api.fake import H1, H2, H3
 from tests.api.serving import Api
+from tests.api.test_services import SPEC
+
+SHOP = {"Name": "shop", "Driver": "overlay", "Attachable": True}
 
 
 @pytest.mark.parametrize(
@@ -36,3 +42,40 @@ async def test_a_slow_election_is_waited_for_if_it_can_end(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(elect)
         assert (await api.call("GET", "/services", node=H2)).status == status
+
+
+@pytest.mark.parametrize(("asked", "has_majority"), [(H2, True), (H2, False), (H3, False)])
+async def test_the_networks_of_the_swarm_are_left_out_only_if_no_leader_is_to_come(
+    api: Api, monkeypatch: pytest.MonkeyPatch, asked, has_majority
+) -> None:
+    await api.call("POST", "/networks/create", SHOP)
+    node = api.fake.nodes[asked]
+    node.status = replace(node.status, has_majority=has_majority)
+    ways = Unavailable("no leader"), await node.dial_api(None)
+    monkeypatch.setattr(node, "dial_api", AsyncMock(side_effect=ways))
+    listed = (await api.call("GET", "/networks", node=asked)).text
+    assert (b"shop" in listed) is (has_majority or asked == H3)
+
+
+@pytest.mark.parametrize(
+    ("words", "wanted"),
+    [(("GET", "/networks"), b"shop"), (("POST", "/services/create", SPEC), b'"ID"')],
+)
+async def test_a_silent_leader_is_waited_for_only_until_there_is_another(
+    api: Api, monkeypatch: pytest.MonkeyPatch, words, wanted
+) -> None:
+    monkeypatch.setattr(proxy, "REPLACED_AFTER", 0)
+    await api.call("POST", "/networks/create", SHOP)
+    node = api.fake.nodes[H2]
+    node.status = replace(node.status, has_majority=True, leader=H3)
+    mine, silent = memory_stream_pair()
+    monkeypatch.setattr(node, "dial_api", AsyncMock(side_effect=(mine, await node.dial_api(None))))
+
+    async def elect() -> None:
+        await silent.receive_some()
+        node.status = replace(node.status, leader=H1)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(elect)
+        with trio.fail_after(proxy.ANSWER_SECONDS / 2):
+            assert wanted in (await api.call(*words, node=H2)).text

@@ -6,12 +6,14 @@ cannot be reached the client sees why, and whether the change that it asked for 
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 
 import trio
 
-from swarmlet.api.backend import ELECTION_SECONDS, LocalNode
+from swarmlet.api.backend import ELECTION_SECONDS, LocalNode, LocalState, LocalStatus
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -35,15 +37,19 @@ from swarmlet.api.calls.upstream import (
     fetch,
 )
 from swarmlet.manager.errors import ControlError, Unavailable, Unclear
-from swarmlet.model import NodeId
+from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.streams.splicing import splice
+
+T = TypeVar("T")
 
 #: How long a leader is waited for where no majority is known to elect one, and
 #: the pause between two tries.
 RETRY_SECONDS, RETRY_PAUSE = 5.0, 0.25
 #: What long lines add to an election: its timeout, its two rounds, and the first entry.
 ELECTION_ROUND_TRIPS = 12
+#: Seconds that a leader has for its answer even if it hands over meanwhile.
+REPLACED_AFTER = 1.0
 #: Leaders that may be lost while one request waits.
 BREAKS_MAX = 3
 #: The leader's time to answer: it waits for the managers to agree.
@@ -104,9 +110,8 @@ async def forward(
             await trio.sleep(RETRY_PAUSE)
             continue
         try:
-            head = await _ask(
-                request, node, upstream, _for_any_node(request, target), whom, patience
-            )
+            ask = partial(_ask, request, node, upstream, _for_any_node(request, target), patience)
+            head = await (_while_it_leads(node, ask) if to is None and repeatable else ask())
             is_late = trio.current_time() >= deadline
             # The node that was asked does not lead any more.
             if not repeatable or is_late or head.status not in (Unavailable.status, Unclear.status):
@@ -117,11 +122,13 @@ async def forward(
                 tries.unclear = f"the leader was lost: {UNCLEAR}"
         except _AnswerLost as lost:
             await upstream.aclose()
+            advice = "; try again in a moment" if _only_looks(request) else f": {UNCLEAR}"
+            text = f"{whom} went away before it answered ({lost}){advice}"
             breaks += 1
             if to is not None or not repeatable or breaks > BREAKS_MAX:
-                raise (Unavailable if _only_looks(request) else Unclear)(str(lost)) from lost
+                raise (Unavailable if _only_looks(request) else Unclear)(text) from lost
             if tries is not None:
-                tries.unclear = str(lost)
+                tries.unclear = text
             deadline = trio.current_time() + RETRY_SECONDS  # another one is being elected
         except BaseException:
             with trio.CancelScope(shield=True):
@@ -136,18 +143,55 @@ async def look_at_leader(
 ) -> tuple[int, Any]:
     """Return the leader's status and document for *target*, or 0 and None if it gives none in time.
 
-    *seconds* is the time that it has on a LAN.
+    *seconds* is the time that it has on a LAN. Within that an election is waited for: callers
+    take no answer for "there is no such thing".
     """
-    with (
-        suppress(ControlError, OSError, Broken),
-        trio.move_on_after(seconds + CALL_ROUND_TRIPS * node.round_trip(None)),
-    ):
-        return await fetch(await node.dial_api(None, looks=True), target, bytes_max=bytes_max)
+    with trio.move_on_after(seconds + CALL_ROUND_TRIPS * node.round_trip(None)):
+        while True:
+            with suppress(ControlError, OSError, Broken, _AnswerLost):
+                stream = await node.dial_api(None, looks=True)
+                ask = partial(fetch, stream, target, bytes_max=bytes_max)
+                status, document = await _while_it_leads(node, ask)
+                if status != Unavailable.status:
+                    return status, document
+            if not _expects_leader(node.status):
+                break
+            await trio.sleep(RETRY_PAUSE)
     return 0, None
 
 
+def _expects_leader(here: LocalStatus) -> bool:
+    return here.has_majority or (here.role is Role.WORKER and here.state is LocalState.ACTIVE)
+
+
+async def _while_it_leads(node: LocalNode, ask: Callable[[], Awaitable[T]]) -> T:
+    """Wait for the leader's answer. One that has lost its power or its cable never hangs up.
+
+    Raises _AnswerLost, and what *ask* does.
+    """
+    asked = node.status.leader
+    failure: Exception = _AnswerLost("another manager leads now")
+
+    async def watch() -> None:
+        await trio.sleep(REPLACED_AFTER)
+        while asked is not None:
+            if node.status.leader not in (asked, None):
+                nursery.cancel_scope.cancel()
+            await trio.sleep(RETRY_PAUSE)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        try:
+            return await ask()
+        except Exception as exc:
+            failure = exc  # raised outside, so that it is not in a group
+        finally:
+            nursery.cancel_scope.cancel()
+    raise failure
+
+
 class _AnswerLost(Exception):
-    """The connection ended before the answer came."""
+    """No answer will come on this connection."""
 
 
 def _only_looks(request: Request) -> bool:
@@ -163,12 +207,7 @@ def _for_any_node(request: Request, target: str | None) -> str:
 
 
 async def _ask(
-    request: Request,
-    node: LocalNode,
-    upstream: Upstream,
-    target: str,
-    whom: str,
-    patience: float,
+    request: Request, node: LocalNode, upstream: Upstream, target: str, patience: float
 ) -> Head:
     headers: Headers = (
         *end_to_end(tuple(request.headers.items())),
@@ -184,11 +223,7 @@ async def _ask(
                 upgrade=request.wants_upgrade,
             )
     except (Broken, trio.TooSlowError) as exc:
-        if _only_looks(request):
-            text = f"{whom} went away before it answered ({exc}); try again in a moment"
-        else:
-            text = f"{whom} went away before it answered ({exc}): {UNCLEAR}"
-        raise _AnswerLost(text) from exc
+        raise _AnswerLost(exc) from exc
 
 
 async def _relay(head: Head, upstream: Upstream, whom: str) -> Answer:

@@ -22,7 +22,8 @@ from swarmlet.api.containers.found import find_container
 from swarmlet.model import NodeId, Role
 
 #: The leader's time to say where a container is.
-LOOKUP_SECONDS = 5.0
+#: A new leader first has to hear from the node that has the container.
+LOOKUP_SECONDS = 10.0
 LOOKUP_BYTES_MAX = 64 * 1024
 _CONTAINER = re.compile(r"\A((?:/swarmlet)?/containers/)/?[^/]+")
 
