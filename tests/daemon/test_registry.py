@@ -1,0 +1,62 @@
+"""Tags that a host got while it was alone come along into its swarm, also over a bad line."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from swarmlet.api.calls.exchange import Request, Response
+from swarmlet.daemon import registry
+from swarmlet.images.manifest import OCI_MANIFEST
+from swarmlet.images.store import ImageStore
+from tests.images.making import make_image, stream, tar_of
+
+IMAGE = make_image(tar_of(("a", b"1")))
+ANOTHER = "sha256:" + "0" * 64
+
+
+class Leader:
+    """Does what it is asked, but the answer with the number *lost* does not arrive."""
+
+    def __init__(self, lost: int) -> None:
+        self.tags = {"shop:taken": ANOTHER}
+        self.lost = lost
+        self.calls = 0
+
+    async def respond(self, request: Request) -> Response:
+        self.calls += 1
+        if request.method == "PUT":
+            body = await request.body.json()
+            self.tags[f"shop:{body['Tag']}"] = body["Digest"]
+        if self.calls == self.lost:
+            return Response(503, b'{"message": "no leader"}')
+        tags = [{"Name": name, "Digest": digest} for name, digest in self.tags.items()]
+        return Response(200, json.dumps({"Tags": tags}).encode())
+
+
+@pytest.mark.parametrize("lost", [1, 2, 3])
+async def test_tags_come_along_whichever_answer_is_lost(
+    lost: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(registry, "TELL_PAUSE_MIN", 0.0)
+    store = ImageStore(tmp_path)
+    await store.open()
+    for digest, data in IMAGE.blobs.items():
+        await store.ingest(digest, len(data), stream(data))
+    for tag in ("1", "taken", "2"):
+        await store.shelf.put("shop", tag, IMAGE.manifest, OCI_MANIFEST)
+    leader, node = Leader(lost), Mock(cluster_id="one")
+    node.agent.link.wait_connected = trio.lowlevel.checkpoint
+    own = registry.NodeRegistry(5000, store, lambda: node, leader.respond, Mock())
+
+    await own.tell_swarm(node, trio.Event())
+    assert leader.tags == {"shop:1": IMAGE.digest, "shop:2": IMAGE.digest, "shop:taken": ANOTHER}
+
+    # Deleted on another node, they do not come back with this daemon's next start.
+    del leader.tags["shop:1"], leader.tags["shop:2"]
+    await own.tell_swarm(node, trio.Event())
+    assert leader.tags == {"shop:taken": ANOTHER}
