@@ -127,7 +127,7 @@ async def test_a_port_for_ipv6_keeps_its_socket(
     assert len({call.args[1] for call in broken.call_args_list}) == 1
 
 
-@pytest.mark.parametrize("side", ["volumes", "overlays", "amendments"])
+@pytest.mark.parametrize("side", ["volumes", "overlays", "amendments", "starter.unstored"])
 async def test_loops_beside_containers(
     autojump_clock: MockClock,
     side: str,
@@ -136,7 +136,8 @@ async def test_loops_beside_containers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     own = Mock(boundary=boundary, table={}, overlays=Mock(run=idle), amendments=Mock(run=idle))
-    getattr(own, side).run = broken
+    own.starter.unstored.run = idle
+    set_at(own, f"{side}.run", broken)
     monkeypatch.setattr(loops, "unmount_idle", broken if side == "volumes" else idle)
     await for_a_while(loops.Loops.run, Mock(_own=own, _follow_supervisor=idle))
     assert broken.call_count == 3

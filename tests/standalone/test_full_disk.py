@@ -32,8 +32,10 @@ async def test_containers_end_start_and_go_on_a_full_disk() -> None:
         await host.start_daemon()
         await host.wait_ready()
         await b.docker("run", "-d", "--name", "short", "busybox", "sleep", "1000")
+        policy = ("--restart", "unless-stopped")
+        await b.docker("run", "-d", "--name", "hog", *policy, "busybox", "sleep", "1000")
         running = set(host.main_pids())  # the next one comes and goes
-        assert len(running) == 2
+        assert len(running) == 3
         await b.docker("run", "-d", "--name", "again", "--restart", "always", "busybox", "cat")
         fill = f"dd if=/dev/zero of={host.state_dir}/ballast bs=4k 2>/dev/null; true"
         await host.run("sh", "-c", fill)
@@ -42,9 +44,17 @@ async def test_containers_end_start_and_go_on_a_full_disk() -> None:
         await b.docker("kill", "short", "before")
         await b.wait_state("short", "exited")
         await b.docker("rm", "-f", "short", "before", "again")
-        await eventually(lambda: b.names("-a"), until=lambda names: names == [])
+        await eventually(lambda: b.names("-a"), until=lambda names: names == ["hog"])
+        # What it is told meanwhile is stored once there is room.
+        for words in (("stop", "-t0", "hog"), ("rename", "hog", "culprit")):
+            await host.run("sh", "-c", fill)
+            await b.docker(*words)
         await host.run("rm", f"{host.state_dir}/ballast")
         await b.docker("run", "--rm", "busybox", "true")
+        stored = f"grep -l culprit {host.state_dir}/local/containers/*/record; true"
+        await eventually(lambda: host.run("sh", "-c", stored), until=lambda done: done.stdout)
+        await b.restart_daemon()
+        assert (await b.names("-a"), await b.names()) == (["culprit"], [])
 
 
 class Refused(Exception):

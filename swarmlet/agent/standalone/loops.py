@@ -111,6 +111,7 @@ class Loops:
             nursery.start_soon(keep_up, unmount_idle, own.volumes, own.supervisor, own.left)
             nursery.start_soon(keep_up, own.overlays.run)
             nursery.start_soon(keep_up, own.amendments.run)
+            nursery.start_soon(keep_up, own.starter.unstored.run)
             for container in list(self._own.table.values()):
                 nursery.start_soon(self._live, container)
             task_status.started()

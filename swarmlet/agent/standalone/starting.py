@@ -68,6 +68,7 @@ from swarmlet.agent.standalone.rootfs import (
 )
 from swarmlet.agent.standalone.savedlog import SavedLog
 from swarmlet.agent.standalone.table import Table
+from swarmlet.agent.standalone.unstored import Unstored
 from swarmlet.agent.standalone.volumefill import (
     fill_volume,
     refusing_to_be_filled,
@@ -129,6 +130,7 @@ class Starter:
         self._find_task = find_task
         self._program_of = program_of  # of a runtime by its name
         self._users_refused = users_refused  # why its containers have no users of their own
+        self.unstored = Unstored(table, self.write)
 
     def place(self, record: ContainerRecord) -> Path:
         return self._folder / record.id
@@ -438,12 +440,12 @@ class Starter:
         )
 
     async def store(self, record: ContainerRecord) -> None:
-        """Keep the record. A full disk is borne: until the next change is stored, another life of
-        the daemon would find the container as it was."""
+        """Keep the record: now, or when the disk has room for it."""
         try:
             await self.write(record)
         except OSError as exc:
             logger.warning("local container not stored id=%s reason=%s", record.id, exc)
+            self.unstored.add(record.id)
 
     async def write(self, record: ContainerRecord) -> None:
         """Raises OSError."""
