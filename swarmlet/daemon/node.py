@@ -40,7 +40,7 @@ from swarmlet.daemon.doors import Doors, open_doors
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.joining import open_journal
 from swarmlet.daemon.machine import machine_facts
-from swarmlet.daemon.raftlog import see_to_log
+from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
 from swarmlet.daemon.removal import give_up_if_removed
 from swarmlet.daemon.roots import RootFollower
 from swarmlet.identity import ClusterClock, Credentials, Reason, Vault
@@ -273,11 +273,13 @@ class Node:
                 await nursery.start(self._serve, doors)
             else:
                 nursery.start_soon(self._serve_when_possible)
-            folder = self._settings.state_dir
-            await see_to_log(folder, self._vault, self._credentials, self.managers())
+            has_room = await self._see_to_log()
             if self.manager is not None:
                 self.manager.founding = founding
-                await nursery.start(self.manager.run)
+                if has_room:
+                    await nursery.start(self.manager.run)
+                else:  # its tasks do not wait for that
+                    nursery.start_soon(run_once_there_is_room, self.manager, self._see_to_log)
                 nursery.start_soon(recheck_forever, self.manager.store, self.transport)
             await nursery.start(self.renewer.run)
             nursery.start_soon(self._roots.run)
@@ -286,6 +288,10 @@ class Node:
                 nursery.start_soon(self._boundary.keep_up, self._follow_address)
             task_status.started()
             await trio.sleep_forever()
+
+    async def _see_to_log(self) -> bool:
+        folder = self._settings.state_dir
+        return await see_to_log(folder, self._vault, self._credentials, self.managers())
 
     async def _serve(
         self, doors: Doors, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -13,27 +14,37 @@ from swarmlet.daemon.config import RAFT_FOLDER
 from swarmlet.identity import Credentials, Role, Vault
 from swarmlet.session import ManagerView
 
+if TYPE_CHECKING:
+    from swarmlet.daemon.manager import Manager
+
 logger = logging.getLogger(__name__)
+
+#: Seconds until a log that the disk had no room for is tried again.
+RETRY = 2.0
+
+NO_ROOM = "its disk is too full for a raft log: make room there, and it takes part by itself"
 
 
 async def see_to_log(
     state_dir: Path, vault: Vault, credentials: Credentials, managers: Iterable[ManagerView]
-) -> None:
+) -> bool:
     """Make the log that a node of its role needs to begin, and remove what it must not have.
 
     *managers* are those that this node was told of. One that they name with a server has taken part
     in Raft: if its log is gone, so are its votes, and that is for an operator to see.
+
+    Returns False if the disk has no room for the log.
     """
     folder = state_dir / RAFT_FOLDER
     if credentials.role is not Role.MANAGER:
         await trio.to_thread.run_sync(lambda: shutil.rmtree(folder, ignore_errors=True))
         await trio.to_thread.run_sync(vault.forget_log_keys)
-        return
+        return True
     servers: dict[str, int] = {m.node: m.raft_server for m in managers}
     if not servers or servers.get(credentials.node) or vault.locked:
-        return
+        return True
     # A worker loads nothing of Raft.
-    from raft.disk import DirectoryLocked
+    from raft.disk import NO_SPACE_ERRNOS, DirectoryLocked
     from raft.scan import LogDamaged
     from raft.walframes import WrongKey
     from swarmlet.daemon.founding import make_log
@@ -41,6 +52,19 @@ async def see_to_log(
     try:
         await make_log(vault, state_dir, credentials.cluster)
     except FileExistsError:
-        return  # it has one
+        pass  # it has one
     except (OSError, LogDamaged, WrongKey, DirectoryLocked) as exc:
+        if isinstance(exc, OSError) and exc.errno in NO_SPACE_ERRNOS:
+            return False
         logger.error("raft log not made folder=%s reason=%s", folder, exc)
+    return True
+
+
+async def run_once_there_is_room(manager: Manager, see: Callable[[], Awaitable[bool]]) -> None:
+    """Run a new *manager* whose log did not fit on the disk. *see* is see_to_log() for it."""
+    manager.fault = NO_ROOM
+    logger.error("manager does not take part reason=%s", NO_ROOM)
+    while not await see():  # noqa: ASYNC110 - nothing tells of room on a disk
+        await trio.sleep(RETRY)
+    manager.fault = ""
+    await manager.run()

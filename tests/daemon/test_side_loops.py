@@ -162,13 +162,10 @@ async def test_one_image_keeps_no_other_from_being_copied(
 
 
 async def test_following_the_address(
-    autojump_clock: MockClock,
-    broken: AsyncMock,
-    boundary: Boundary,
-    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
 ) -> None:
-    monkeypatch.setattr("swarmlet.daemon.node.see_to_log", AsyncMock())
     node = Mock(_boundary=boundary, manager=None, _serve_when_possible=idle, _follow_address=broken)
+    node._see_to_log = AsyncMock()
     node.renewer = node._roots = node.agent = node.calls = Mock(run=idle)
     await for_a_while(lambda: Node.run(node, must_listen=False))
     assert broken.call_count == 3

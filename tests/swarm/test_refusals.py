@@ -197,3 +197,16 @@ async def test_a_full_disk_stops_the_answers_and_room_brings_them_back() -> None
         await h1.run("rm", f"{h1.state_dir}/ballast")
         await eventually(create_until_refused, until=lambda d: d.code == 0, within=60)
         assert "before" in (await h1.run("swarmlet", "network", "ls")).stdout
+
+        # A worker is promoted that has room for its new certificate, but not for a log.
+        h2 = await s.lab.add_host()
+        disk = str(h2.state_dir)
+        await h2.run("sh", "-c", f"mkdir -p {disk} && mount -t tmpfs -o size=1m none {disk}")
+        await h2.start_daemon()
+        await h2.wait_ready()
+        await s.join(h2, "worker")
+        await h1.run("swarmlet", "node", "promote", "h2")
+        await eventually(lambda: h2.api("GET", "/info"), until=lambda a: b"make room" in a.body)
+        await h2.run("mount", "-o", "remount,size=64m", disk)
+        listing = ("swarmlet", "node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}")
+        await eventually(lambda: h1.run(*listing), until=lambda d: "h2 Reachable" in d.stdout)
