@@ -538,10 +538,10 @@ class Engine(Holdings):
             before = container.record
             record = self.networks.connected(before, network, asked, swarm, is_up=container.is_up)
             try:
-                await self._reconnect(container, record)
+                await self.reconnect(container, record)
             except NetworkFailed:
                 with suppress(NetworkFailed):
-                    await self._reconnect(container, before)
+                    await self.reconnect(container, before)
                 raise
         if container.stage is Stage.RUNNING:  # else it joins when it starts
             self.networks.tell("connect", network, record)
@@ -550,26 +550,10 @@ class Engine(Holdings):
         async with self.loops.hold(container):
             before = container.record
             record = self.networks.disconnected(before, network, is_up=container.is_up)
-            await self._reconnect(container, record)
+            await self.reconnect(container, record)
             await self.overlays.leave(container)
         if container.stage is Stage.RUNNING:
             self.networks.tell("disconnect", network, before)
-
-    async def _reconnect(self, container: Container, record: ContainerRecord) -> None:
-        before = self.addresses_of(container.record)
-        if container.is_up:
-            self.sandboxes.check_bridge(record)
-            joined = await self.overlays.join(record, only_new=True)
-            record = nets.attach(joined, self.networks.table, self.networks.others(record.id))
-            record = self.sandboxes.with_ports(record, container.record)
-        with self.sandboxes.taking_over(container, record):
-            container.record = record
-            await self.starter.store(container.record)
-            if container.is_up:
-                self.sandboxes.show()
-                if nets.has_sandbox(record):
-                    await self.network.wait_attached(record.id)
-                    await self.starter.follow_networks(container, before)
 
 
 def _endless(grace: float) -> float:

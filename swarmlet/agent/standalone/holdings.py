@@ -18,6 +18,7 @@ import trio
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid, name_in_use
@@ -166,6 +167,23 @@ class Holdings:
             is_bridge = a.network == DEFAULT_NETWORK
             found += self.bridge_address_of(record.id) if is_bridge else a.address, a.address_ipv6
         return tuple(dict.fromkeys(filter(None, found)))
+
+    async def reconnect(self, container: Container, record: ContainerRecord) -> None:
+        """Put it on the networks of *record*. The caller has the lock."""
+        before = self.addresses_of(container.record)
+        if container.is_up:
+            self.sandboxes.check_bridge(record)
+            joined = await self.overlays.join(record, only_new=True)
+            record = nets.attach(joined, self.networks.table, self.networks.others(record.id))
+            record = self.sandboxes.with_ports(record, container.record)
+        with self.sandboxes.taking_over(container, record):
+            container.record = record
+            await self.starter.store(container.record)
+            if container.is_up:
+                self.sandboxes.show()
+                if nets.has_sandbox(record):
+                    await self.network.wait_attached(record.id)
+                    await self.starter.follow_networks(container, before)
 
     @property
     def gateway(self) -> IPNetwork:
