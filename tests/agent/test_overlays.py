@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -118,7 +119,7 @@ async def test_what_nobody_needs_is_given_back(autojump_clock: trio.testing.Mock
     host.tell(ENDPOINT)
     overlays, _ = on_shop(host, up=False)
     with trio.move_on_after(60):
-        await overlays.run()
+        await overlays.run(AsyncMock())
     assert host.asked == [f"leave {ENDPOINT}"]
 
 
@@ -129,7 +130,7 @@ async def test_a_container_that_the_managers_forgot_gets_its_address_back(
     host.refusals = [Refused("no leader", 503)]
     overlays, _ = on_shop(host, up=True)
     with trio.move_on_after(60):
-        await overlays.run()
+        await overlays.run(AsyncMock())
     assert host.asked == [f"join 10.128.0.9 db {DB[:12]}"] * 2
 
 
@@ -140,11 +141,11 @@ async def test_a_task_keeps_its_address_and_gets_it_back_for_as_long_as_it_is_a_
     guests = [on_shop(host, up=True)[1][DB].record]
     overlays = Overlays(host, Table(), host, lambda: guests)
     with trio.move_on_after(60):
-        await overlays.run()
+        await overlays.run(AsyncMock())
     assert host.asked == [f"join 10.128.0.9 db {DB[:12]}"]
     guests.clear()
     with trio.move_on_after(60):
-        await overlays.run()
+        await overlays.run(AsyncMock())
     assert host.asked[1:] == [f"leave {ENDPOINT}"]
 
 
@@ -155,7 +156,7 @@ async def test_a_network_that_is_gone_is_asked_for_once(
     host.refusals = [NoSuch("network", "shop")]
     overlays, _ = on_shop(host, up=True)
     with trio.move_on_after(60):
-        await overlays.run()
+        await overlays.run(AsyncMock())
     assert len(host.asked) == 1
 
 
@@ -178,7 +179,7 @@ async def test_a_new_name_is_told_once_a_manager_answers(autojump_clock) -> None
     overlays, table = on_shop(host, up=True)
     with trio.move_on_after(60):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(overlays.run)
+            nursery.start_soon(overlays.run, AsyncMock())
             await trio.sleep(1)
             table[DB].record = table[DB].record.changed(name="store")
             await overlays.rename(table[DB].record)
@@ -191,7 +192,7 @@ async def test_what_a_backup_has_of_an_earlier_run_is_put_right(autojump_clock, 
     host = Host()
     host.tell(ENDPOINT, **earlier)
     with trio.move_on_after(60):
-        await on_shop(host, up=True)[0].run()
+        await on_shop(host, up=True)[0].run(AsyncMock())
     told = host.assignment.endpoints_by_hand[ENDPOINT]
     assert (told.address, told.mac, len(host.asked)) == ("10.128.0.9", MAC, 2)
 
@@ -215,3 +216,12 @@ async def test_an_address_that_is_not_given_back_yet_overrides_no_wish(wish, fie
     for _ in range(2):
         assert getattr((await overlays.join(record)).config.attachments[0], field) == value
     assert len(host.asked) == 2  # the second time no manager is needed
+
+
+async def test_a_renamed_container_starts_with_no_manager_in_reach() -> None:
+    host = Host()
+    host.tell(ENDPOINT)
+    host.refusals = [Refused("no leader", 503)]
+    overlays, table = on_shop(host, up=False)
+    joined = await overlays.join(table[DB].record.changed(name="store"))
+    assert joined.config.attachments[0].address == "10.128.0.9"

@@ -10,12 +10,15 @@ from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
 
+ON_SHOP = "--detach", "--network", "shop", "busybox", "sleep", "1000"
+
 
 async def test_a_backup_restores_the_swarm_on_a_host_with_another_address() -> None:
     async with swarm(2, 1) as s:
         h1, h2, h3 = s.hosts
         await s.create("web", "--replicas", "1", "--constraint", "node.hostname==h3")
         await h1.run("swarmlet", "secret", "create", "key", "-", stdin="a secret")
+        await h1.run("swarmlet", "network", "create", "-d", "overlay", "--attachable", "shop")
         command = "swarmlet backup -o - --passphrase-file -"
         saved = h1.folder / "home" / "saved"
         await h1.run("sh", "-c", f"echo pass | {command} > {saved}")
@@ -49,10 +52,19 @@ async def test_a_backup_restores_the_swarm_on_a_host_with_another_address() -> N
 
         # That one is lost, too, and the same backup is all there is.
         await new.run("swarmlet", "service", "scale", "web=2", within=90)
+        await s.load_busybox(h3)
+        await h3.run("docker", "run", "--name", "db", *ON_SHOP)
         await new.kill()
+        await h3.stop_daemon()
         last = await s.lab.add_host()
         await last.start_daemon()
         await last.wait_ready()
         await last.run(*restore, stdin="pass\n")
+        # The backup knows nothing of db, so its address is given away, and it gets another.
+        await s.load_busybox(last)
+        await last.run("docker", "run", "--name", "app", *ON_SHOP)
+        await h3.start_daemon()
+        await eventually(lambda: last.run("docker", "exec", "app", "ping", "-c1", "-W1", "db"))
+        await h3.run("docker", "rm", "-f", "db")
         await s.wait_running("web", 1, on=last)
         await eventually(h3.main_pids, until=lambda pids: len(pids) == 1)

@@ -15,14 +15,16 @@ from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
-from typing import Protocol
+from functools import partial
+from typing import Protocol, TypeAlias
 
 import trio
 
 from overlay.topology import is_name
-from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import LocalError, NoSuch, Refused
 from swarmlet.agent.standalone.lifecycle import Stage
@@ -43,6 +45,11 @@ LEAVE_PATIENCE = 2.0
 RETRY = 10.0
 #: Seconds of rest before run() looks at all addresses again, for each of them and at most.
 REST_EACH, REST_MAX = 0.002, 1.0
+#: The status with which the managers refuse an address.
+TAKEN = 400
+
+#: Puts a running container on the networks of a record.
+Reconnect: TypeAlias = Callable[[Container, ContainerRecord], Awaitable[None]]
 
 
 class Swarm(Protocol):
@@ -103,7 +110,9 @@ class Overlays:
         owner = _owner(record.id)
         id_, names = endpoint_id(owner, asked.network), _dns_names(record, asked)
         known = self._told.get(id_)
-        if known is not None and known.names == names and _grants(known, asked):
+        if known is not None and _grants(known, asked):
+            if known.names != names:
+                await self._tell_names(owner, _with_address(asked, known), names)
             return _with_address(asked, known)
         try:
             mac = await self._ask_for(owner, asked, names)
@@ -123,6 +132,14 @@ class Overlays:
             503,
         )
 
+    async def _tell_names(self, owner: str, has: Attachment, names: Collection[str]) -> None:
+        """Nothing fails for want of a manager here: run() tries again."""
+        try:
+            await self._ask_for(owner, _as_held(has), names)
+        except LocalError as exc:
+            logger.warning("new name not on network yet id=%s reason=%s", owner, exc)
+            self._host.poke()
+
     async def _ask_for(self, owner: str, asked: Attachment, names: Collection[str]) -> str:
         """Have the managers give what is *asked*, and return the MAC. Raises LocalError."""
         id_ = endpoint_id(owner, asked.network)
@@ -133,12 +150,10 @@ class Overlays:
         return mac
 
     async def rename(self, record: ContainerRecord) -> None:
-        """Have the container found by its new name. Where that fails, run() tries again."""
-        try:
-            await self.join(record)
-        except LocalError as exc:
-            logger.warning("new name not on networks yet id=%s reason=%s", record.id, exc)
-            self._host.poke()
+        """Have the container, which is up, found by its new name."""
+        for has in record.config.attachments:
+            if has.swarm and has.address:
+                await self._tell_names(_owner(record.id), has, _dns_names(record, has))
 
     async def leave(self, container: Container) -> None:
         """The container has ended, or left a network: give back what it does not need."""
@@ -153,7 +168,7 @@ class Overlays:
             with trio.move_on_after(LEAVE_PATIENCE):
                 await self._give_back(ids)
 
-    async def run(self) -> None:
+    async def run(self, reconnect: Reconnect) -> None:
         """Until cancelled: give back what could not be at once, and get back what was lost."""
         while True:
             wish = self._host.wished
@@ -167,7 +182,9 @@ class Overlays:
             for container in list(self._table.values()):
                 if container.is_up and self._lost_by(container.record):
                     async with container.lock:
-                        is_done &= not container.is_up or await self._get_back(container.record)
+                        if container.is_up:
+                            move = partial(reconnect, container)
+                            is_done &= await self._get_back(container.record, move)
             for guest in list(self._guests()):
                 is_done &= await self._get_back(guest)
             self._left &= self._host.assignment.endpoints_by_hand.keys()
@@ -197,20 +214,29 @@ class Overlays:
 
         return [a for a in joined if a.network not in self._gone and not is_known(a)]
 
-    async def _get_back(self, record: ContainerRecord) -> bool:
-        """Have the managers know of its addresses again; False if that is to be tried again."""
+    async def _get_back(
+        self,
+        record: ContainerRecord,
+        move: Callable[[ContainerRecord], Awaitable[None]] | None = None,
+    ) -> bool:
+        """Have the managers know of its addresses again; False if that is to be tried again.
+
+        Where they have given one away meanwhile, *move* gets the record without it.
+        """
         owner = _owner(record.id)
         for lost in self._lost_by(record):
-            names = _dns_names(record, lost)
-            asked = replace(lost, asked_address=lost.address, asked_mac=lost.mac)
+            id_, names = endpoint_id(owner, lost.network), _dns_names(record, lost)
             try:
-                mac = await self._ask_for(owner, asked, names)
+                mac = await self._ask_for(owner, _as_held(lost), names)
                 with trio.move_on_after(TOLD_PATIENCE):
-                    await self._host.wait_endpoint(endpoint_id(owner, lost.network), mac)
+                    await self._host.wait_endpoint(id_, mac)
             except NoSuch:
                 self._gone.add(lost.network)  # the container finds another one when it is restarted
             except LocalError as exc:
                 logger.warning("managers not told of container id=%s reason=%s", record.id, exc)
+                if move is not None and exc.status == TAKEN and id_ not in self._told:
+                    with suppress(LocalError, NetworkFailed):  # as one that was chosen with --ip
+                        await move(_without_address(record, lost))
                 return False
         return True
 
@@ -251,6 +277,17 @@ class Overlays:
 def _owner(id_: str) -> str:
     """The id of a container for the managers, who take none of a task: those name their own."""
     return id_ if FULL_ID.fullmatch(id_) else hashlib.sha256(id_.encode()).hexdigest()
+
+
+def _as_held(has: Attachment) -> Attachment:
+    """What to ask for, so that a running container need not change."""
+    return replace(has, asked_address=has.address, asked_mac=has.mac)
+
+
+def _without_address(record: ContainerRecord, lost: Attachment) -> ContainerRecord:
+    anew = replace(lost, address="", address_ipv6="", mac="")
+    attachments = tuple(anew if one is lost else one for one in record.config.attachments)
+    return record.changed(config=replace(record.config, attachments=attachments))
 
 
 def _grants(told: EndpointView, asked: Attachment) -> bool:
