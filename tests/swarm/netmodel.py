@@ -162,6 +162,10 @@ class World:
     def _within_reach(self) -> list[tuple[str, Container]]:
         return [(name, one) for name, one in self.containers.items() if one.host != self.away]
 
+    def _with_daemon(self) -> list[tuple[str, Container]]:
+        """For what needs no manager: a host without a cable does it, and tells them later."""
+        return list(self.containers.items()) if self._way_back == "heal" else self._within_reach()
+
     def _open_to_containers(self) -> list[str]:
         return [BRIDGE, *(name for name, one in self.networks.items() if one.attachable)]
 
@@ -179,7 +183,8 @@ class World:
                 "--opt=encrypted": self._maybe(0.25) and self.can_encrypt,
                 "--opt=multicast=true": self._maybe(0.2),
             }
-            chosen = (flag for flag, is_set in flags.items() if is_set)
+            chosen = [flag for flag, is_set in flags.items() if is_set]
+            chosen += _small_subnets(name, ipv6=made.ipv6) if self._maybe(0.4) else ()
             yield self._on_manager("network", "create", "-d", "overlay", *chosen, name)
 
     def _remove_network(self) -> Iterator[Step]:
@@ -309,7 +314,7 @@ class World:
             yield Step(host, ("start", name))
 
     def _remove_container(self) -> Iterator[Step]:
-        for name, container in self._one(self._within_reach()):
+        for name, container in self._one(self._with_daemon()):
             del self.containers[name]
             yield Step(container.host, ("rm", "--force", name))
 
@@ -322,7 +327,7 @@ class World:
                 yield Step(old.host, ("network", "connect", *named, network, name))
 
     def _disconnect(self) -> Iterator[Step]:
-        for name, container in self._one(self._within_reach()):
+        for name, container in self._one(self._with_daemon()):
             for network in self._one(container.networks):
                 yield self._leave(name, network)
 
@@ -332,13 +337,14 @@ class World:
         return Step(old.host, ("network", "disconnect", network, name))
 
     def _restart_container(self) -> Iterator[Step]:
-        for name, old in self._one(self._within_reach()):
+        able = (pair for pair in self._with_daemon() if pair[1].runs or pair[1].host != self.away)
+        for name, old in self._one(able):
             verb = self.rng.choice(("restart", "restart", "stop")) if old.runs else "start"
             self.containers[name] = replace(old, runs=verb != "stop")
             yield Step(old.host, (verb, name))
 
     def _rename(self) -> Iterator[Step]:
-        for name, container in self._one(self._within_reach()):
+        for name, container in self._one(self._with_daemon()):
             for new in self._one(_except(CONTAINERS, self.containers)):
                 self.containers[new] = self.containers.pop(name)
                 yield Step(container.host, ("rename", name, new))
@@ -401,6 +407,16 @@ def _except(names: Iterable[str], taken: Collection[str]) -> list[str]:
 
 def _without(networks: Joined, gone: str) -> Joined:
     return {name: alias for name, alias in networks.items() if name != gone}
+
+
+def _small_subnets(network: str, *, ipv6: bool) -> Iterator[str]:
+    """Members meet across subnets, and a later network of that name has the same addresses."""
+    number = NETWORKS.index(network)
+    for part in range(14):
+        yield f"--subnet=10.6{number}.{part}.0/29"
+        if ipv6:
+            yield f"--subnet=fd6{number}:{part}::/64"
+            yield f"--ip-range=fd6{number}:{part}::8/125"
 
 
 def _attachment(network: str, alias: str) -> str:
