@@ -19,6 +19,7 @@ from swarmlet.agent.logoptions import log_config, tag_words
 from swarmlet.agent.standalone.ports import expand_exposed, is_exposed
 from swarmlet.agent.standalone.records import (
     HOST_NETWORK,
+    MODE_ZERO,
     OF_CONTAINER,
     ContainerConfig,
     ContainerRecord,
@@ -348,10 +349,10 @@ def mount_of(point: MountPoint, volumes: str) -> runtime.Mount:
             type="tmpfs",
             readonly=point.read_only,
             size_bytes=point.size_bytes or None,
-            mode=point.mode or TMPFS_MODE,
+            mode=0 if MODE_ZERO in point.options else point.mode or TMPFS_MODE,
             propagation=propagation_of(point.propagation),
             options=options,
-            data=tuple(option for option in point.options if "=" in option),
+            data=tuple(word for word in point.options if "=" in word and word != MODE_ZERO),
             flags=tuple(option for option in point.options if option in TMPFS_FLAGS),
         )
     source = plain_path(point.source)  # as in --mount src=$PWD/../data

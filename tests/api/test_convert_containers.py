@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.agent.building import mount_of
 from swarmlet.agent.standalone.records import BY_MOUNT, ContainerRecord, MountKind, MountPoint
 from swarmlet.api.convert.containers import command_text, write_host_config
 from swarmlet.api.convert.create import discarded_of_host, read_create, read_exposed
@@ -36,6 +37,14 @@ def test_the_mode_of_a_mount_is_shown_as_it_was_given() -> None:
     for kind, source, shown in (("bind", "/a", ""), ("volume", "v", "z"), ("tmpfs", "", "")):
         asked = {"Type": kind, "Source": source, "Target": "/a", "ReadOnly": True}
         assert mode(read_mount(Fields(asked))) == shown
+
+
+@pytest.mark.parametrize(
+    ("text", "mode"), [("", 0o1777), ("mode=000", 0), ("mode=7,mode=0", 0), ("mode=0,mode=7", 7)]
+)
+def test_the_mode_of_a_tmpfs_may_be_zero(text: str, mode: int) -> None:
+    mount = mount_of(read_tmpfs("/tmp", text), "/volumes")
+    assert (mount.mode, mount.data) == (mode, ())
 
 
 def test_the_mode_of_a_tmpfs_may_begin_with_zeros() -> None:

@@ -52,6 +52,10 @@ class RestartPolicy:
     attempts_max: int = 0  # on-failure only; 0: without end
 
 
+#: The option of a tmpfs that has no permission bits at all.
+MODE_ZERO = "mode=0"
+
+
 class MountKind(enum.StrEnum):
     BIND = "bind"
     VOLUME = "volume"
@@ -78,7 +82,7 @@ class MountPoint:
     anonymous: bool = False  # goes with the container if that is removed with --volumes, or --rm
     labels: Mapping[str, str] = field(default_factory=dict)
     size_bytes: int = 0  # tmpfs
-    mode: int = 0  # tmpfs; 0: as usual
+    mode: int = 0  # tmpfs; 0: as usual, unless MODE_ZERO is among the options
     options: tuple[str, ...] = ()  # nosuid, nodev, noexec; of a tmpfs also uid=5 and the like
     recursive: bool = True
     volume_options: Mapping[str, str] = field(default_factory=dict)  # type, device, o, size

@@ -11,7 +11,14 @@ from dataclasses import replace
 from typing import Any
 
 from swarmlet.agent.errors import BadVolume
-from swarmlet.agent.standalone.records import BY_MOUNT, BY_OTHERS, BY_TMPFS, MountKind, MountPoint
+from swarmlet.agent.standalone.records import (
+    BY_MOUNT,
+    BY_OTHERS,
+    BY_TMPFS,
+    MODE_ZERO,
+    MountKind,
+    MountPoint,
+)
 from swarmlet.agent.volumeoptions import check_driver, read_options
 from swarmlet.docker.sizes import parse_size
 from swarmlet.fields.errors import SpecError
@@ -261,7 +268,8 @@ def _tmpfs_option(point: MountPoint, word: str, path: str) -> MountPoint:
         except ValueError as refused:
             raise SpecError(path, f"tmpfs option size: {refused}") from None
     if key == "mode" and re.fullmatch(r"0*[0-7]{1,4}", value):
-        return replace(point, mode=int(value, 8))
+        mode, others = int(value, 8), tuple(o for o in point.options if o != MODE_ZERO)
+        return replace(point, mode=mode, options=others if mode else (*others, MODE_ZERO))
     if word in ("ro", "rw"):
         return replace(point, read_only=word == "ro")
     if word in (*TMPFS_DEFAULTS, *TMPFS_FLAGS) or re.fullmatch(TMPFS_DATA, word):
