@@ -10,6 +10,7 @@ import contextlib
 import gzip
 import os
 import re
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import BinaryIO, ClassVar, cast
@@ -30,6 +31,10 @@ AHEAD_BYTES, AHEAD_BYTES_MIN = 6 << 20, 16 * 1024
 ENTRY_BYTES_MAX = (6 * 16 + 64 + 1) * 1024
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
 LOOKS_MAX = 100
+#: Files that all readers of a process hold open for later. A reader that finds no room opens each
+#: file when it gets there, and may be outrun by rotations.
+HELD_MAX = 256
+_room = threading.Semaphore(HELD_MAX)
 #: Of preadv2(2). A Python built for an old C library lacks the name, and may refuse the flag.
 RWF_NOWAIT = 8
 _ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
@@ -255,6 +260,8 @@ class Reader:
         self._last: _File | None = None
         self._end = 0
         self._is_last = False  # whether that is the file at hand
+        #: The files between that at hand and the last, oldest first; None if they are not held.
+        self._held: list[_File] | None = None
         self._rest = b""
         self._has_read = False
         self.is_cut = False  # the files up to its end were removed before it got there
@@ -280,6 +287,7 @@ class Reader:
         if tail is None and not since:
             self._take(self._open_chosen(self._choose_oldest) or newest)
             self._is_last = self._file is self._last
+            self._hold_rest()
             return
         missing = tail
         while True:
@@ -293,8 +301,41 @@ class Reader:
             self._take(older)
             end = older.size
         self._is_last = self._file is self._last
+        self._hold_rest()
         if since:
             self._file.seek_time(since, go_on)
+
+    def _hold_rest(self) -> None:
+        """Open the files up to the last one now, so that no rotation takes them away."""
+        if self._file is None or self._last is None or self._is_last:
+            return
+        for _ in range(LOOKS_MAX):
+            before = listing(*self._paths)
+            files = list(before)
+            last = self._place_of_last(files)
+            is_held = last >= 0 and self._hold(files[self._file.place_in(files) + 1 : last])
+            is_steady = listing(*self._paths) == before
+            if not (is_held and is_steady):
+                self._let_go()
+            if is_steady:
+                return
+
+    def _hold(self, paths: Sequence[str]) -> bool:
+        self._held = []
+        for path in paths:
+            if (file := self._open(path)) is None:
+                return False
+            if not _room.acquire(blocking=False):
+                file.stream.close()
+                return False
+            self._held.append(file)
+        return True
+
+    def _let_go(self) -> None:
+        for file in self._held or ():
+            file.stream.close()
+            _room.release()
+        self._held = None
 
     def read_some(self) -> list[bytes]:
         """Return the next whole lines, as several reads gave them; none when there are none yet."""
@@ -378,6 +419,7 @@ class Reader:
 
     def close(self) -> None:
         self._all.discard(self)
+        self._let_go()
         for file in (self._file, self._last):
             if file is not None:
                 file.stream.close()
@@ -398,8 +440,22 @@ class Reader:
                 file.stream.close()
             before = after
 
+    def _take_held(self) -> None:
+        if self._held:
+            self._take(self._held.pop(0))
+            _room.release()
+        else:
+            assert self._last is not None
+            self._last.stream.seek(0)
+            self._take(self._last)
+            self._held, self._is_last = None, True
+        self._rest = b""
+
     def _next_file(self) -> bool:
         """Step to the file after the one at hand, when that was rotated; False at the newest."""
+        if self._held is not None:
+            self._take_held()
+            return True
         file, is_last = self._file, False
         assert file is not None
 

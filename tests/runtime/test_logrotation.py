@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import os
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import FrameType
@@ -178,3 +179,21 @@ async def test_reading_stops_at_an_end_noted_earlier(
     pieces = [piece async for piece in read_logs(writer.log.path, end=end, whole=True)]
     found = [line for piece in pieces for _, _, lines in piece for line in lines]
     assert found == writer.written[first:6]
+
+
+@pytest.mark.parametrize("tail", [None, 15])
+def test_rotations_take_nothing_from_a_reader_that_has_room_for_its_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tail: int | None
+) -> None:
+    monkeypatch.setattr(logreader, "_room", threading.Semaphore(4), raising=False)
+    for name in ("first", "with the room given back"):
+        writer = Writer(tmp_path / name)
+        early, late = (Reader(writer.log.path, follow=False) for _ in range(2))
+        with contextlib.closing(early), contextlib.closing(late), contextlib.closing(writer.log):
+            writer.write(18)
+            early.start(tail)
+            late.start(tail)
+            writer.write(99)
+            assert read_on(early) == writer.written[:18][-(tail or 18) :]
+            read_on(late)
+            assert (early.is_cut, late.is_cut) == (False, True)
