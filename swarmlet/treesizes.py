@@ -11,11 +11,23 @@ from collections.abc import Iterable
 import trio
 
 from swarmlet.files.trees import usage_of
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.waiting import Together
 
 
 async def _measure(paths: set[str]) -> dict[str, tuple[int, int]]:
-    return await trio.to_thread.run_sync(lambda: {path: usage_of(path) for path in paths})
+    def measure() -> dict[str, tuple[int, int]]:
+        # What is mounted in a tree takes no room there, and its server may never answer.
+        mounted = {mount.target for mount in mounts_in(read_mountinfo())}
+        return {path: _own_usage(path, mounted) for path in paths}
+
+    return await trio.to_thread.run_sync(measure)
+
+
+def _own_usage(path: str, mounted: set[str]) -> tuple[int, int]:
+    folder, name = os.path.split(path)
+    real = os.path.join(os.path.realpath(folder), name)  # as the kernel's table has it
+    return (0, 0) if real in mounted else usage_of(real, mounted)
 
 
 _measuring = Together(_measure)

@@ -13,7 +13,7 @@ import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Container, Iterator
 
 
 FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -216,8 +216,8 @@ def size_of(place: str | os.PathLike[str]) -> int:
     return usage_of(place)[0]
 
 
-def usage_of(place: str | os.PathLike[str]) -> tuple[int, int]:
-    """Return size_of(*place*), and how many inodes are below it."""
+def usage_of(place: str | os.PathLike[str], but: Container[str] = ()) -> tuple[int, int]:
+    """Return size_of(*place*), and how many inodes are below it, *but* for these paths."""
     import contextlib  # with what it loads, a tenth of a call of `swarmlet-oci`, which only removes
 
     total, inodes, linked = 0, 0, set()
@@ -225,6 +225,8 @@ def usage_of(place: str | os.PathLike[str]) -> tuple[int, int]:
     while folders:
         with contextlib.suppress(OSError), os.scandir(folders.pop()) as entries:
             for entry in entries:
+                if entry.path in but:
+                    continue
                 try:
                     if entry.is_dir(follow_symlinks=False):
                         folders.append(entry.path)
