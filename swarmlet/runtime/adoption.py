@@ -17,22 +17,29 @@ import trio
 
 from swarmlet.runtime.client import Client
 from swarmlet.runtime.state import Status, read_exit, read_state
+from swarmlet.runtime.values import changed
 
 if TYPE_CHECKING:
     from swarmlet.runtime.table import ContainerTable, Record
 
 logger = logging.getLogger(__name__)
 
+#: Seconds that the processes of half made or half removed containers have to die, all together,
+#: and what each container has at least.
+DEATH_SECONDS, DEATH_SECONDS_MIN = 2.0, 0.05
+
 
 async def load(table: ContainerTable) -> None:
     """Read what earlier daemons left; folders without a whole state file are removed."""
     folder = table.state_dir / "containers"
+    deadline = trio.current_time() + DEATH_SECONDS
     for name in await trio.to_thread.run_sync(os.listdir, folder):
         with table.contained(name):
             state = await trio.to_thread.run_sync(read_state, str(folder / name))
             if state is None or state.id != name:
-                logger.warning("removed leftovers of a container id=%s", name)
-                await table.sweep(name)
+                if await _dies(table, name, deadline):  # else the next daemon tries
+                    logger.warning("removed leftovers of a container id=%s", name)
+                    await table.sweep(name)
             else:
                 table.add(state)
                 table.driver.put_below(name, state.spec.cgroup_parent)
@@ -43,13 +50,15 @@ async def adopt(table: ContainerTable, client: Client) -> None:
     answer = await client.request("list")
     items = {(i["id"], i["exec"]): i for i in answer.fields["items"]}
     known = {container_id: i for (container_id, exec_id), i in items.items() if not exec_id}
+    deadline = trio.current_time() + DEATH_SECONDS
     for container_id in [i for i in known if i not in table.records]:
         logger.warning("container unknown to this daemon removed id=%s", container_id)
         await client.request("forget", id=container_id)
-        await table.sweep(container_id)
+        if await _dies(table, container_id, deadline):
+            await table.sweep(container_id)
     for container_id, record in list(table.records.items()):
         with table.contained(container_id):
-            await _adopt_one(table, client, record, known.get(container_id))
+            await _adopt_one(table, client, record, known.get(container_id), deadline)
     for key in [key for key, end in table.execs.items() if end.facts and key not in items]:
         await _adopt_exec(table, client, key)
     if not table.records:
@@ -58,7 +67,11 @@ async def adopt(table: ContainerTable, client: Client) -> None:
 
 
 async def _adopt_one(
-    table: ContainerTable, client: Client, record: Record, facts: dict[str, Any] | None
+    table: ContainerTable,
+    client: Client,
+    record: Record,
+    facts: dict[str, Any] | None,
+    deadline: float,
 ) -> None:
     container_id, status = record.state.id, record.state.status
     if status is Status.REMOVING or (
@@ -68,12 +81,27 @@ async def _adopt_one(
             return  # an operation of this daemon is at it, and will clean up itself
         logger.warning("container half made or removed id=%s", container_id)
         await client.request("forget", id=container_id)
-        await table.sweep(container_id)
+        if await _dies(table, container_id, deadline):
+            await table.sweep(container_id)
+        else:  # the table removes it later
+            table.change(record, status=Status.REMOVING, spec=changed(record.state.spec, mounts=()))
     elif facts is not None:
         await table.take_facts(record, facts)
     elif status is not Status.EXITED:
         await _adopt_orphan(table, client, record)
     await _compare_freezer(table, record)
+
+
+async def _dies(table: ContainerTable, container_id: str, deadline: float) -> bool:
+    """Kill its processes; False if they outlive *deadline*. The daemon starts all the same."""
+    await trio.to_thread.run_sync(table.driver.kill, container_id)
+    deadline = max(deadline, trio.current_time() + DEATH_SECONDS_MIN)
+    while table.driver.processes(container_id):
+        if trio.current_time() >= deadline:
+            logger.warning("processes of a container do not die id=%s", container_id)
+            return False
+        await trio.sleep(0.01)
+    return True
 
 
 async def _compare_freezer(table: ContainerTable, record: Record) -> None:

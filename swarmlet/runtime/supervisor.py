@@ -60,7 +60,7 @@ from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
 from swarmlet.runtime.usage import read_stats
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
-from swarmlet.waiting import Together
+from swarmlet.waiting import Together, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -356,7 +356,7 @@ class Supervisor:
             freeze = partial(self.driver.freeze, container_id, frozen=after is Status.PAUSED)
             failure = None
             try:
-                await trio.to_thread.run_sync(freeze)
+                await run_long(freeze)  # it waits for processes that hang in the kernel
             except OSError as exc:
                 failure = exc
             if record.state.exit is not None:

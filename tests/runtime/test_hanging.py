@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.runtime import hostside, supervisor, table
+from swarmlet.runtime import adoption, hostside, supervisor, table
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.spec import Mount
 from swarmlet.runtime.syscalls import MNT_DETACH, umount
@@ -64,3 +64,28 @@ async def test_what_hangs_in_the_kernel_is_said_and_removed(
             server.kill()  # who waited for it gets an error, and dies
             await eventually(lambda: "hangs" in s.containers, until=lambda there: not there)
             assert not (lab.state_dir / "containers" / "hangs").exists()
+
+
+async def test_the_next_daemon_does_not_wait_for_what_hangs(
+    lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hostside, "EMPTY_TIMEOUT", 0.1)
+    monkeypatch.setattr(adoption, "DEATH_SECONDS", 0.1, raising=False)
+    folder = tmp_path / "served"
+    with served(folder) as server:
+        async with lab.supervisor() as s:
+            await eventually(folder.is_mount, until=bool)
+            mounts = (Mount(target="/d", type="volume", source=str(folder)),)
+            await s.create("hangs", lab.spec("cat", "/d/silence", mounts=mounts), start=True)
+            assert server.stdout is not None
+            with trio.fail_after(60):
+                await trio.lowlevel.wait_readable(server.stdout)
+            with pytest.raises(RuntimeFailure, match="do not die"):
+                await s.remove("hangs", force=True)
+        monkeypatch.setattr(hostside, "EMPTY_TIMEOUT", 30.0)
+        began = trio.current_time()
+        async with lab.supervisor():
+            assert trio.current_time() - began < 30
+    await eventually(lambda: s.driver.processes("hangs"), until=lambda pids: not pids)
+    async with lab.supervisor():
+        assert not (lab.state_dir / "containers" / "hangs").exists()
