@@ -18,10 +18,9 @@ from swarmlet.agent.standalone.mounting import (
     mount_volumes,
     remove_volume,
     sharing_refused,
-    touching,
-    wait_for_servers,
 )
 from swarmlet.agent.standalone.rootfs import Stored
+from swarmlet.agent.standalone.servers import threads_for, touch, wait_for_servers
 from swarmlet.agent.standalone.volumefill import (
     fill_volume,
     refusing_to_be_filled,
@@ -82,17 +81,18 @@ async def fill_volumes(
         OSError: the disk said no.
     """
     mounts = spec.mounts[: len(asked)]
+    binds = [mount.source for mount in mounts if mount.type == "bind"]
+    await touch(binds, partial(_check_sources, asked, mounts))
     names = await trio.to_thread.run_sync(_make, asked, mounts, volumes, task_of(user))
     is_mounted = await mount_volumes(volumes, names, user)
     fill = partial(_fill, asked, spec, volumes)
-    await run_stoppable(fill, touching if is_mounted else None)
+    paths = [str(Path(mount.source, mount.subpath)) for mount in mounts if mount.type == "volume"]
+    await wait_for_servers(volumes.without_mounted(paths))
+    await run_stoppable(fill, await threads_for(paths, mounted=is_mounted))
 
 
-def _make(
-    asked: Iterable[Mount], mounts: Iterable[runtime.Mount], volumes: Volumes, task: str
-) -> list[str]:
-    """Make the volumes among *mounts*, and return their names."""
-    names = []
+def _check_sources(asked: Iterable[Mount], mounts: Iterable[runtime.Mount]) -> None:
+    """Have the sources of the binds among *mounts* there, if they may be made."""
     for wish, mount in zip(asked, mounts, strict=True):
         if mount.type == "bind" and not Path(mount.source).exists():
             if not wish.make_source:
@@ -104,6 +104,14 @@ def _make(
             Path(mount.source).mkdir(parents=True, exist_ok=True)
         if refused := sharing_refused(mount.source, wish.propagation):
             raise UnusableTemplate(refused)
+
+
+def _make(
+    asked: Iterable[Mount], mounts: Iterable[runtime.Mount], volumes: Volumes, task: str
+) -> list[str]:
+    """Make the volumes among *mounts*, and return their names."""
+    names = []
+    for wish, mount in zip(asked, mounts, strict=True):
         if mount.type == "volume":
             name = Path(mount.source).parent.name
             volumes.create(
@@ -156,13 +164,26 @@ def _open_to(data: Path, access: str) -> None:
             data.chmod(mode)
 
 
-def users_refused_by(
-    asked: Iterable[Mount], mounts: Iterable[runtime.Mount], volumes: Volumes, host: Host
+async def users_refused_by(
+    asked: Iterable[Mount], mounts: Sequence[runtime.Mount], volumes: Volumes, host: Host
 ) -> str:
     """Return why users of its own could not write to what a container mounts; "" if they can.
 
-    Sync: call it in a worker thread.
+    Raises BadVolume.
     """
+    sources = await trio.to_thread.run_sync(_sources, asked, mounts, volumes)
+    paths = [source for source, fstype in sources if not fstype]
+    binds = {mount.source for mount in mounts}  # wait_for_binds() has asked for those
+    await wait_for_servers([path for path in paths if path not in binds])
+    refusals = (mount_refusal(host, source, fstype) for source, fstype in sources)
+    return await touch(paths, lambda: next(filter(None, refusals), ""))
+
+
+def _sources(
+    asked: Iterable[Mount], mounts: Iterable[runtime.Mount], volumes: Volumes
+) -> list[tuple[str, str]]:
+    """Return what is mounted, each with its type of file system; "" for a path of the host."""
+    found = []
     for wish, mount in zip(asked, mounts, strict=True):
         if mount.type == "tmpfs":
             continue
@@ -173,6 +194,5 @@ def users_refused_by(
             if own is None:
                 continue  # a folder, on the file system of the layers
             source, fstype = own.device, own.type
-        if refused := mount_refusal(host, source, fstype):
-            return refused
-    return ""
+        found.append((source, fstype))
+    return found

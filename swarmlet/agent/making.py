@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -21,9 +21,10 @@ from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import Phase
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.protocols import check_protocols
-from swarmlet.agent.standalone.devices import handed_to
+from swarmlet.agent.standalone.devices import device_paths, handed_to
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.records import ContainerConfig, MountKind
+from swarmlet.agent.standalone.servers import touch, wait_for_servers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.model import HOST_NETWORK, Desired, PortConfig
@@ -128,10 +129,10 @@ class Making:
         if host.users_refused or asked.userns or not wishes:
             return host
         mounts = containers.mounts_of(task, host)
-        look = partial(
-            filling.users_refused_by, wishes, mounts, self._volumes, self._supervisor.host
+        refused = await filling.users_refused_by(
+            wishes, mounts, self._volumes, self._supervisor.host
         )
-        return replace(host, users_refused=await trio.to_thread.run_sync(look))
+        return replace(host, users_refused=refused)
 
     async def in_turn(self, task: TaskAssignment, work: Callable[[], Awaitable[None]]) -> None:
         """Tasks that failed together come back together: no other start waits for them all."""
@@ -145,9 +146,12 @@ class Making:
         task = containers.with_volumes_of(task, image.config)
         config = containers.configure(task, image.config, host)
         if config.devices or config.privileged:
+            paths = device_paths(config)
+            await wait_for_servers(paths)
+            chooses = not all(request.is_node for request in config.devices)
             try:
-                async with self._choosing:
-                    handed = await trio.to_thread.run_sync(handed_to, config, self._taken())
+                async with self._choosing if chooses else nullcontext():
+                    handed = await touch(paths, partial(handed_to, config, self._taken()))
                     self._chosen[id_] = handed.own
             except Invalid as exc:
                 advice = "keep the service to nodes that have it with a constraint"

@@ -364,9 +364,9 @@ class Worker:
                 return  # interrupted: it is to stop
         image, container = entry.image, f"{task.id}.{entry.progress.attempt}"
         task = await self._making.fill_in(task)
-        host = await self._making.host_of(task, entry.netns)
 
         async def make() -> None:
+            host = await self._making.host_of(task, entry.netns)
             entry.config = await self._making.make(container, task, image, host)
             entry.container = container
 

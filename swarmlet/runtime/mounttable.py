@@ -63,18 +63,17 @@ def mounts_below(path: str, mountinfo: str) -> dict[str, str]:
 
 def file_system_of(path: str, mountinfo: str) -> str:
     """Return the type of the file system that *path* is on; "" if there is none."""
-    mount = _mount_of(path, mountinfo)
+    mount = mount_of(path, mounts_in(mountinfo))
     return mount.fstype if mount else ""
 
 
 def is_shared(path: str, mountinfo: str, *, or_slave: bool = False) -> bool:
     """Whether the mount that *path* is on is shared, *or_slave* of one that is."""
-    mount = _mount_of(path, mountinfo)
+    mount = mount_of(path, mounts_in(mountinfo))
     return mount is not None and mount.is_shared(or_slave=or_slave)
 
 
-def _mount_of(path: str, mountinfo: str) -> Line | None:
+def mount_of(path: str, mounts: list[Line]) -> Line | None:
     """The deepest mount above *path*, and of those the newest."""
-    mounts = reversed(mounts_in(mountinfo))
     above = [one for one in mounts if f"{path}/".startswith(f"{one.target.rstrip('/')}/")]
-    return max(above, key=lambda one: len(one.target), default=None)
+    return max(reversed(above), key=lambda one: len(one.target), default=None)

@@ -13,9 +13,10 @@ import trio
 import trio.testing
 
 from swarmlet.agent.errors import BadVolume
-from swarmlet.agent.standalone import mounter, mounting, volumemounts
+from swarmlet.agent.standalone import mounter, servers, volumemounts
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
-from swarmlet.agent.standalone.mounting import mount_volumes, remove_volume, wait_for_servers
+from swarmlet.agent.standalone.mounting import mount_volumes, remove_volume
+from swarmlet.agent.standalone.servers import wait_for_servers
 from swarmlet.agent.standalone.store import read_record
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
@@ -259,19 +260,22 @@ async def test_a_server_that_does_not_answer_holds_nobody_up(
 
 
 async def test_the_server_of_a_folder_is_asked_before_a_thread_is(
-    monkeypatch: pytest.MonkeyPatch, kernel: Kernel
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kernel: Kernel
 ) -> None:
-    types = {"/mnt/nas/data": "nfs4", "/srv": "ext4"}
-    monkeypatch.setattr(mounting, "file_system_of", lambda folder, _: types[folder])
-    await wait_for_servers(list(types))
-    assert kernel.calls == ["look /mnt/nas/data (nfs4)"]
+    mountinfo = "1 0 0:1 / /mnt/nas rw - nfs4 a:/ rw\n2 0 0:2 / /s3 rw - fuse.s3fs b rw\n"
+    monkeypatch.setattr(servers, "read_mountinfo", lambda: mountinfo)
+    (tmp_path / "link").symlink_to("/mnt/nas")
+    (tmp_path / "loop").symlink_to("loop")
+    served = ["/mnt/nas/data", "/srv/../mnt//nas", f"{tmp_path}/link/data"]
+    await wait_for_servers([*served, "/srv", "/s3", f"{tmp_path}/loop"])
+    assert kernel.calls == [f"look {path} (nfs4)" for path in served]
 
 
 async def test_those_with_one_folder_share_a_look_and_wait_for_no_other_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mountinfo = "1 0 0:1 / /dead rw - nfs4 a:/ rw\n2 0 0:2 / /my\\040nas rw - cifs //b/c rw\n"
-    monkeypatch.setattr(mounting, "read_mountinfo", lambda: mountinfo)
+    monkeypatch.setattr(servers, "read_mountinfo", lambda: mountinfo)
     volumes = Volumes(tmp_path)
     monkeypatch.setattr(volumes, "file_system", lambda _: read_options(TMPFS))
     monkeypatch.setattr(volumes, "is_mounted", lambda _: True)

@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import json
 import shutil
+import signal
+import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 import trio
 
-from tests.lab import Host, eventually
+from swarmlet.agent.standalone.archives import ARCHIVES_MAX
+from tests.lab import Host, eventually, silent
 from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
@@ -151,6 +155,59 @@ async def test_binds_on_a_network_file_system() -> None:
             await h1.run("swarmlet", "diff", "web.1", within=20)
             await h1.run("sh", "-c", f"kill -CONT $(cat {base}/pid)")
         assert (served / "late").exists()
+
+
+@pytest.mark.skipif(not Path("/dev/fuse").exists(), reason="this kernel has no FUSE")
+async def test_a_crowd_that_waits_for_a_silent_server_holds_up_nobody_else() -> None:
+    async with swarm(1, 0) as s:
+        h1, link = s.first, Path(s.lab.folder) / "link"
+        await h1.run("swarmlet", "volume", "create", "above")
+        folder = Path(json.loads((await h1.api("GET", "/volumes/above")).body)["Mountpoint"], "nas")
+        await trio.Path(folder).mkdir()
+        link.symlink_to(folder)
+        server = await h1.popen(
+            sys.executable, silent.__file__, str(folder), env={"PYTHONSAFEPATH": "1"}
+        )
+        await eventually(h1.outside(folder).is_mount, until=bool)
+        for name, options in (("user", ("-v", "above:/x")), ("other", ())):
+            await h1.run(
+                "swarmlet", "run", "-d", "--name", name, *options, "busybox", "sleep", "999"
+            )
+
+        async def ask(method: str, target: str, body: bytes = b"") -> None:
+            answer = await h1.api(method, target, body, within=20)
+            assert answer.status < 400, answer.body
+
+        async def give_up(method: str, target: str) -> None:
+            with suppress(OSError):
+                await h1.api(method, target, within=1)
+
+        hangs = f"{link}/silence"
+        device = {"PathOnHost": hangs, "PathInContainer": "/dev/d", "CgroupPermissions": "r"}
+        hosts = [{"Binds": [f"{hangs}:/x:rslave"]}, *[{"Devices": [device]}] * 41]
+        async with trio.open_nursery() as nursery:
+            for number, host in enumerate(hosts):
+                asked = {
+                    "Image": "busybox",
+                    "Cmd": ["true"],
+                    "HostConfig": {**host, "NetworkMode": "none"},
+                }
+                await ask("POST", f"/containers/create?name=c{number}", json.dumps(asked).encode())
+                nursery.start_soon(give_up, "POST", f"/containers/c{number}/start")
+            for _ in range(ARCHIVES_MAX):
+                nursery.start_soon(give_up, "GET", "/containers/user/archive?path=/x/nas/silence")
+        bind = "--no-resolve-image", "--mount", f"type=bind,src={hangs},dst=/x"
+        await s.create("crowd", "--detach", "--replicas", "41", *bind)
+        server.send(signal.SIGSTOP)  # from now on it lists no folder either
+
+        await ask("POST", "/containers/c0/stop")
+        await ask("GET", "/containers/other/archive?path=/etc/hosts")
+        await ask("GET", "/system/df")
+        await h1.run("swarmlet", "run", "--rm", "-v", "new:/x", "busybox", "true", within=20)
+        await h1.run("swarmlet", "rm", "-f", "c1", "user", within=20)
+        await h1.run("swarmlet", "service", "rm", "crowd", within=20)
+        await server.kill()
+        await h1.run("umount", "-l", str(folder))
 
 
 async def test_a_read_only_task_writes_to_the_volumes_of_its_image() -> None:

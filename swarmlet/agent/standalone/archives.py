@@ -13,6 +13,7 @@ import errno
 import json
 import os
 import stat
+import threading
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from functools import partial
@@ -22,6 +23,7 @@ from typing import TypeVar
 
 import trio
 
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.changes import Changed, changes_of
 from swarmlet.agent.standalone.errors import Conflict, Invalid, NoSuch
 from swarmlet.agent.standalone.rootfs import (
@@ -36,6 +38,7 @@ from swarmlet.agent.standalone.rootfs import (
     real_path,
     stat_in,
 )
+from swarmlet.agent.standalone.servers import Threads, has_server, servers_of, wait_for_servers
 from swarmlet.agent.standalone.tarin import extract, restore
 from swarmlet.agent.standalone.tarout import TarOut, Write, unread_in, volume_keeps_xattr
 from swarmlet.agent.standalone.users import find_user
@@ -44,6 +47,7 @@ from swarmlet.files.durable import sync_folder
 from swarmlet.files.heap import moving_files
 from swarmlet.images.files import open_pipe
 from swarmlet.quickclass import dataclass
+from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 
 T = TypeVar("T")
 
@@ -64,6 +68,7 @@ _GO_KINDS = (
 _GO_BITS = ((stat.S_ISUID, 1 << 23), (stat.S_ISGID, 1 << 22), (stat.S_ISVTX, 1 << 20))
 
 _limiter = trio.CapacityLimiter(ARCHIVES_MAX)
+_of_servers = Threads(ARCHIVES_MAX)
 _comparing = trio.CapacityLimiter(4)  # `diff` waits for no client: more threads are only slower
 
 Send = Callable[[bytes], Awaitable[None]]
@@ -150,10 +155,33 @@ def go_mode(mode: int) -> int:
     return found
 
 
+async def _threads_for(view: View) -> trio.CapacityLimiter:
+    """Return the threads that may look into *view*. Raises BadVolume: a server does not answer."""
+    if isinstance(view, Live):
+        try:
+            mountinfo = await trio.to_thread.run_sync(read_mountinfo, view.pid)
+        except OSError:
+            return _limiter  # it has just stopped, which the look will say
+        return _of_servers.of(filter(has_server, mounts_in(mountinfo))) or _limiter
+    if isinstance(view, Folder):
+        paths = [view.path]
+    else:
+        paths = [bind.source for bind in view.binds]
+        try:
+            await wait_for_servers(paths)
+        except BadVolume as exc:
+            if isinstance(exc.__cause__, TimeoutError):  # a bind that fails at once is left out
+                raise
+    return _of_servers.of((await servers_of(paths, below=True)).values()) or _limiter
+
+
 async def _in_view(subject: Subject, path: str, work: Callable[[int, View], PathStat]) -> PathStat:
     async def see(view: View) -> PathStat:
+        threads = await _threads_for(view)
         return await trio.to_thread.run_sync(
-            look, view, lambda root: work(root, view), limiter=_limiter
+            partial(look, view, lambda root: work(root, view)),
+            limiter=threads,
+            abandon_on_cancel=threads is not _limiter,
         )
 
     try:
@@ -232,6 +260,7 @@ async def send_volume(data: Path, send: Send) -> None:
 
 async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> None:
     """Have *work* write into a pipe in a thread, and send on what comes out of it."""
+    threads = await _threads_for(view)
     reader, writer = open_pipe(PIPE_BYTES)
     failures: list[Exception] = []
 
@@ -246,7 +275,7 @@ async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> N
             failures.append(exc)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_use_end, writer, write)
+        nursery.start_soon(_use_end, writer, write, threads, threads is not _limiter)
         # Closed when cancelled: then the thread's next write ends it.
         async with trio.lowlevel.FdStream(reader) as stream:
             while data := await stream.receive_some(PIPE_BYTES):
@@ -255,13 +284,28 @@ async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> N
         raise failures[0]
 
 
-async def _use_end(end: int, work: Callable[[], None]) -> None:
-    """Do *work* at this *end* of a pipe in a thread, and close it, also if no thread was free."""
+async def _use_end(
+    end: int, work: Callable[[], None], threads: trio.CapacityLimiter, may_leave: bool
+) -> None:
+    """Do *work* at this *end* of a pipe in a thread, and close it, also if no thread was free.
+
+    If it *may_leave* the thread behind, a cancellation does not wait for it.
+    """
+    owner = threading.Lock()  # whoever takes it closes the end
+
+    def use() -> None:
+        if owner.acquire(blocking=False):
+            try:
+                work()
+            finally:
+                os.close(end)
+
     try:
         with moving_files():
-            await trio.to_thread.run_sync(work, limiter=_limiter)
+            await trio.to_thread.run_sync(use, limiter=threads, abandon_on_cancel=may_leave)
     finally:
-        os.close(end)
+        if owner.acquire(blocking=False):
+            os.close(end)
 
 
 # In.
@@ -289,7 +333,7 @@ async def receive_path(
         extract(root, path, take, keep_kinds=keep_kinds, owner=owner, owners=view.owners)
 
     try:
-        await _receive(lambda take: look(view, partial(work, take), writes=True), receive)
+        await _receive(view, lambda take: look(view, partial(work, take), writes=True), receive)
     except ProcessLookupError as exc:
         raise Conflict("the container has just stopped: copy it again") from exc
     except OSError as exc:
@@ -316,14 +360,19 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
         move_in(data)
         sync_folder(data)
 
-    await _receive(work, receive)
+    await _receive(Folder(str(data)), work, receive)
     return devices
 
 
 async def _receive(
-    work: Callable[[Callable[[int], bytes]], None], receive: Callable[[], Awaitable[bytes]]
+    view: View,
+    work: Callable[[Callable[[int], bytes]], None],
+    receive: Callable[[], Awaitable[bytes]],
 ) -> None:
     """Have *work* read from a pipe in a thread, and put into it what *receive* gives."""
+    threads = await _threads_for(view)
+    # A layer at rest, or a volume that is restored, must have no other writer until this one ends.
+    may_leave = threads is not _limiter and isinstance(view, Live)
     reader, writer = open_pipe(PIPE_BYTES)
     failures: list[Exception] = []
 
@@ -334,7 +383,7 @@ async def _receive(
             failures.append(exc)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_use_end, reader, read)
+        nursery.start_soon(_use_end, reader, read, threads, may_leave)
         async with trio.lowlevel.FdStream(writer) as stream:
             while data := await receive():
                 try:

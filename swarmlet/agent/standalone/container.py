@@ -18,6 +18,9 @@ from swarmlet.runtime.spec import File
 from swarmlet.runtime.state import ContainerState
 from swarmlet.waiting import Bell
 
+#: Seconds that a stop waits for a start, before it ends that start.
+START_PATIENCE = 5.0
+
 
 class Phase(enum.StrEnum):
     """Docker's words for how a container is."""
@@ -102,6 +105,8 @@ class Container:
     #: Calls that work in its files, and whether it rests while they write: then it must not start.
     visitors: dict[trio.CancelScope, bool] = field(default_factory=dict)
     _work: trio.CancelScope | None = None  # of the lock's holder, if it may be cancelled
+    _preparation: trio.CancelScope | None = None
+    _stops: list[float] = field(default_factory=list)  # until when each that waits has patience
     _removers: int = 0
     _restarters: int = 0
     _returners: int = 0
@@ -222,6 +227,35 @@ class Container:
                 self._work = None
         if scope.cancelled_caught:
             raise NoSuch("container", self.name)
+
+    @contextmanager
+    def preparing(self) -> Iterator[None]:
+        """A part of a start that may wait for a server. A stop ends it, which raises Conflict."""
+        with trio.CancelScope() as scope:
+            self._preparation = scope
+            self._limit_preparation()
+            try:
+                yield
+            finally:
+                self._preparation = None
+        if scope.cancelled_caught:
+            raise Conflict(f"container {self.name} was stopped before its start was done")
+
+    @contextmanager
+    def stopping(self) -> Iterator[None]:
+        """Within the block a stop waits for the lock, which starts may have before it."""
+        deadline = trio.current_time() + START_PATIENCE
+        self._stops.append(deadline)
+        self._limit_preparation()
+        try:
+            yield
+        finally:
+            self._stops.remove(deadline)
+            self._limit_preparation()
+
+    def _limit_preparation(self) -> None:
+        if self._preparation is not None:
+            self._preparation.deadline = min(self._stops, default=float("inf"))
 
     @contextmanager
     def restarted(self) -> Iterator[None]:

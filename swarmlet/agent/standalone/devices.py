@@ -46,6 +46,12 @@ class Handed:
         return replace(config, env=env, groups=tuple(dict.fromkeys(groups)))
 
 
+def device_paths(config: ContainerConfig) -> list[str]:
+    """Return the paths of this host that *config* names as devices."""
+    nodes = [request.source for request in config.devices if request.is_node]
+    return [*nodes, *(limit.path for limit in config.limits.io)]
+
+
 def handed_to(config: ContainerConfig, taken: Collection[str] = ()) -> Handed:
     """*taken* are names of devices that other containers have for themselves. Raises Invalid."""
     if all(request.is_node for request in config.devices):

@@ -225,16 +225,17 @@ class Engine(Holdings):
 
     async def _let_rest(self, container: Container) -> bool:
         """From now on no restart is wanted; False if it rests."""
-        async with self.loops.hold(container):
-            if container.rests:
-                return False
-            container.record = container.record.changed(stopped=True)
-            container.stays_until = 0.0
-            if container.stage is Stage.WAITING:
-                await self.loops.rest(container)
-            else:
-                await self.starter.store(container.record)
-            return True
+        with container.stopping():
+            async with self.loops.hold(container):
+                if container.rests:
+                    return False
+                container.record = container.record.changed(stopped=True)
+                container.stays_until = 0.0
+                if container.stage is Stage.WAITING:
+                    await self.loops.rest(container)
+                else:
+                    await self.starter.store(container.record)
+                return True
 
     async def restart(
         self, container: Container, *, signal: str = "", grace: float | None = None

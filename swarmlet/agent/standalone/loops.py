@@ -35,7 +35,7 @@ from swarmlet.agent.standalone.lifecycle import (
     next_operation,
 )
 from swarmlet.agent.standalone.links import renamed
-from swarmlet.agent.standalone.mounting import needs_mounts, unmount_idle
+from swarmlet.agent.standalone.mounting import may_wait, unmount_idle
 from swarmlet.agent.standalone.records import (
     NO_NETWORK,
     ContainerConfig,
@@ -97,6 +97,8 @@ class Loops:
         for id_, damage in damaged.items():
             await self._stand_in(id_, damage)
         for state in list(self._own.supervisor.containers.values()):
+            if state.status is Status.REMOVING:
+                continue  # it hangs, and the supervisor removes it when it can
             if MARK in state.spec.annotations and state.id not in self._own.table:
                 logger.warning("container without a record removed id=%s", state.id)
                 await self._own.remove_from_runtime(state.id)
@@ -269,14 +271,16 @@ class Loops:
     async def _make(self, container: Container, points: tuple[MountPoint, ...]) -> None:
         record = container.record = await self._own.with_awaited(container.record)
         layers = await self._own.starter.layers(record.image)
-        await self._own.starter.prepare(record, layers)
+        with container.preparing():
+            await self._own.starter.prepare(record, layers)
         await self._own.sandboxes.connect(container)
         record = container.record
         before = record.ended.at if record.ended is not None else record.ended_before
         container.record = record.changed(wanted=True, ended=None, ended_before=before)
         container.error = container.fault = ""
         await self._own.starter.store(container.record)
-        spec = await self._own.starter.spec(container.record, layers, points)
+        with container.preparing():
+            spec = await self._own.starter.spec(container.record, layers, points)
         if container.files or container.variables:
             process = changed(spec.process, env=(*spec.process.env, *container.variables))
             spec = changed(spec, files=container.files, process=process)
@@ -286,12 +290,14 @@ class Loops:
             await self._own.supervisor.remove(container.id, force=True)
         if log.exists():
             await trio.to_thread.run_sync(log.restore)
-        await self._own.supervisor.create(container.id, spec)
+        with container.preparing():
+            await self._own.supervisor.create(container.id, spec)
         if log.exists():
             await trio.to_thread.run_sync(log.drop)
         stays = record.config.auto_remove and not container.attachers
         await self._serve_attachers(container)
-        await self._own.supervisor.start(container.id)
+        with container.preparing():
+            await self._own.supervisor.start(container.id)
         container.stays_until = trio.current_time() + SHORTEST_STAY if stays else 0.0
         state = container.state
         assert state is not None, "only who has the lock removes it"
@@ -502,8 +508,8 @@ class Loops:
                 return
         await container.wait_until(lambda: not any(container.visitors.values()))
         # One that may wait for a server holds up no other start.
-        may_wait = await needs_mounts(self._own.volumes, container.record)
-        turn = trio.Semaphore(1) if may_wait else self._starts
+        is_apart = await may_wait(self._own.volumes, container.record)
+        turn = trio.Semaphore(1) if is_apart else self._starts
         with suppress(NoSuch):
             async with turn, self.hold(container, at_rest=True):
                 if self._next(container) is not Operation.START:

@@ -15,7 +15,6 @@ from collections.abc import (
     Collection,
     Iterable,
     Iterator,
-    Sequence,
 )
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -26,10 +25,12 @@ import trio
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import volumemounts
+from swarmlet.agent.standalone.devices import device_paths
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
+from swarmlet.agent.standalone.servers import follow, servers_of
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.runtime.mounttable import file_system_of, is_shared, read_mountinfo
+from swarmlet.runtime.mounttable import is_shared, mounts_in, read_mountinfo
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.stillness import standing_still
 from swarmlet.runtime.supervisor import Supervisor
@@ -37,11 +38,6 @@ from swarmlet.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 
-#: File systems with a server. A thread that asks for a file there may never come back.
-OF_SERVERS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.sshfs", "fuse.glusterfs")
-#: Threads that look into what is mounted: a server may go away before they are done.
-TOUCHING_MAX = 20
-touching = trio.CapacityLimiter(TOUCHING_MAX)
 #: Two backups of one volume, or two copies out of one container, are two users.
 _visits = count(1)
 
@@ -70,24 +66,6 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
         # Outside the turn, so that its users share a look. It stays mounted: *user* holds it.
         await volumemounts.look(volumemounts.named(name, source), volumes.data(name))
     return found
-
-
-async def wait_for_servers(folders: Sequence[str]) -> None:
-    """Return once each server that one of the host's *folders* is mounted from has answered.
-
-    Raises BadVolume.
-    """
-    if not folders:
-        return
-    for folder, fstype in (await trio.to_thread.run_sync(_served, folders)).items():
-        await volumemounts.look(f"{folder} ({fstype})", Path(folder))
-
-
-def _served(folders: Iterable[str]) -> dict[str, str]:
-    """Return those of *folders* that are on a server, each with its type of file system."""
-    mounted = read_mountinfo()
-    types = {folder: file_system_of(folder, mounted) for folder in folders}
-    return {folder: fstype for folder, fstype in types.items() if fstype in OF_SERVERS}
 
 
 async def remove_volume(
@@ -142,7 +120,7 @@ async def _unmount(volumes: Volumes, name: str) -> None:
 async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> None:
     """Unmount volumes after their last user, for ever; *left* rings when one may have gone."""
 
-    async def follow() -> None:
+    async def watch() -> None:
         async with supervisor.subscribe() as changes:
             async for _ in changes:
                 left.ring()
@@ -158,7 +136,7 @@ async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> 
                 logger.warning("volume not unmounted name=%s reason=%s", name, exc)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(follow)
+        nursery.start_soon(watch)
         while True:
             rung = left.rung
             # Few hosts have such volumes: without one the containers need not be searched.
@@ -191,13 +169,23 @@ def awaits_image(volumes: Volumes, record: ContainerRecord, name: str) -> bool:
     return not record.started_at or source.type == "tmpfs"
 
 
-async def needs_mounts(volumes: Volumes, record: ContainerRecord) -> bool:
-    """Whether a volume of the container's is more than a folder."""
+def host_paths(volumes: Volumes, points: Iterable[MountPoint]) -> list[str]:
+    """Return where the binds and volumes among *points* are on this host."""
+    return [
+        p.source if p.kind is MountKind.BIND else str(volumes.data(p.source) / p.subpath)
+        for p in points
+        if p.kind in (MountKind.BIND, MountKind.VOLUME)
+    ]
+
+
+async def may_wait(volumes: Volumes, record: ContainerRecord) -> bool:
+    """Whether the container's start needs a server, or a volume that is more than a folder."""
     for name in volumes_of(record):
         with suppress(BadVolume):  # the start will say so
             if await trio.to_thread.run_sync(volumes.file_system, name):
                 return True
-    return False
+    config = record.config
+    return bool(await servers_of([*host_paths(volumes, config.mounts), *device_paths(config)]))
 
 
 @asynccontextmanager
@@ -253,7 +241,7 @@ def propagation_notices(points: Iterable[MountPoint]) -> list[str]:
         f"path {point.source} is not on a shared or slave mount, so what the host mounts there "
         "later does not reach the container; make it one with `mount --make-rshared`"
         for point in slaves
-        if not is_shared(os.path.realpath(point.source), mountinfo, or_slave=True)
+        if not is_shared(follow(point.source, mounts_in(mountinfo))[0], mountinfo, or_slave=True)
     ]
 
 

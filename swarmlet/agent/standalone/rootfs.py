@@ -18,6 +18,7 @@ import errno
 import os
 import shutil
 import stat
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -136,10 +137,21 @@ def look(view: View, work: Callable[[int], T], *, writes: bool = False) -> T:
 
 def _run_alone(work: Callable[[], T]) -> T:
     """Run *work* in a thread that ends with it, and what namespaces it has made with the thread."""
-    from concurrent.futures import ThreadPoolExecutor  # many builds do without it
+    from concurrent.futures import Future  # many builds do without it
 
-    with ThreadPoolExecutor(1) as own:
-        return own.submit(work).result()
+    done = Future[T]()
+
+    def run() -> None:
+        try:
+            done.set_result(work())
+        except BaseException as exc:
+            done.set_exception(exc)
+
+    # Not an executor's: Python waits for those at its exit, and this one may wait for a server.
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    thread.join()
+    return done.result()
 
 
 def _look_live(view: Live, work: Callable[[int], T]) -> T:

@@ -24,7 +24,7 @@ from swarmlet.agent.hostfiles import HostFiles, edit, own_lines, read_host_files
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.cpus import check_cpus
-from swarmlet.agent.standalone.devices import handed_to, io_limits
+from swarmlet.agent.standalone.devices import device_paths, handed_to, io_limits
 from swarmlet.agent.standalone.errors import (
     Conflict,
     Invalid,
@@ -37,12 +37,11 @@ from swarmlet.agent.standalone.links import Linked, find_linked, links_of, varia
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
 from swarmlet.agent.standalone.mounting import (
     awaits_image,
+    host_paths,
     mount_volumes,
     sharing_refused,
     takes_image,
-    touching,
     volumes_of,
-    wait_for_servers,
 )
 from swarmlet.agent.standalone.netfiles import network_beside, with_files_of
 from swarmlet.agent.standalone.networks import has_sandbox
@@ -67,6 +66,7 @@ from swarmlet.agent.standalone.rootfs import (
     Subject,
 )
 from swarmlet.agent.standalone.savedlog import SavedLog
+from swarmlet.agent.standalone.servers import threads_for, touch, wait_for_servers
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.unstored import Unstored
 from swarmlet.agent.standalone.volumefill import (
@@ -159,13 +159,14 @@ class Starter:
         """
         if may_be_needed() and record.config.userns != "private":
             await trio.to_thread.run_sync(make_whole, self._disk(record, layers))
+        await wait_for_servers(device_paths(record.config))
         if record.config.mounts:
             await trio.to_thread.run_sync(self.make_volumes, record)
             is_mounted = await mount_volumes(self._volumes, volumes_of(record), record.id)
-            binds = [p.source for p in record.config.mounts if p.kind is MountKind.BIND]
-            await wait_for_servers(binds)
+            paths = host_paths(self._volumes, record.config.mounts)
+            await wait_for_servers(self._volumes.without_mounted(paths))
             work = partial(self._prepare, record, layers)
-            await run_stoppable(work, touching if is_mounted else None)
+            await run_stoppable(work, await threads_for(paths, mounted=is_mounted))
 
     async def fill_volumes(self, record: ContainerRecord, *, mounted: bool = False) -> bool:
         """Fill its empty volumes from the image: the plain ones, or those that are *mounted* now.
@@ -180,7 +181,9 @@ class Starter:
                 if (source is not None) == mounted:
                     layers = await self.layers(record.image)
                     work = partial(self._fill_volume, record, point, layers)
-                    await run_stoppable(work, touching if mounted else None)
+                    paths = host_paths(self._volumes, [point])
+                    await wait_for_servers(self._volumes.without_mounted(paths))
+                    await run_stoppable(work, await threads_for(paths, mounted=mounted))
                 left.remove(point)
         return not left
 
@@ -240,8 +243,9 @@ class Starter:
             env=(*(v for link in links for v in variables(record, link)), *record.config.env),
         )
         record = record.changed(config=config)
-        handed, limits, host = await trio.to_thread.run_sync(
-            lambda: (handed_to(record.config), io_limits(record.config.limits), read_host_files())
+        handed, limits, host = await touch(
+            device_paths(config),
+            lambda: (handed_to(record.config), io_limits(record.config.limits), read_host_files()),
         )
         config = handed.added_to(config)
         record = record.changed(config=config)
@@ -531,7 +535,7 @@ async def check_sources(points: Iterable[MountPoint]) -> None:
     binds = [point for point in points if point.kind is MountKind.BIND and not point.make_source]
     await wait_for_servers([point.source for point in binds])
     for point in binds:
-        await trio.to_thread.run_sync(check_source, point, abandon_on_cancel=True)
+        await touch([point.source], partial(check_source, point))
 
 
 def check_source(point: MountPoint) -> None:

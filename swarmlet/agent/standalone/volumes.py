@@ -17,7 +17,7 @@ import re
 import threading
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -197,6 +197,11 @@ class Volumes:
 
     def is_mounted(self, name: str) -> bool:
         return name in self._mounted
+
+    def without_mounted(self, paths: Iterable[str]) -> list[str]:
+        """Return *paths* but for the mounted volumes, whose servers `mount_volumes` asks."""
+        places = {str(self.data(name)) for name in self._mounted}
+        return [path for path in paths if path not in places]
 
     def note_mounts(self) -> None:
         """Look at what is mounted."""

@@ -12,6 +12,7 @@ from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import at_rest, volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
+from swarmlet.agent.standalone.servers import touch
 from swarmlet.agent.standalone.volumefill import is_empty, settle
 from swarmlet.agent.volumeoptions import DRIVER, check_driver
 from swarmlet.api.backend import LocalNode
@@ -161,8 +162,8 @@ async def receive_volume(call: Call) -> Answer:
         await engine.create_volume(name, labels={}, options={})
     try:
         async with volume_in_place(engine.volumes, name, f"restore of {name}") as folder:
-            await trio.to_thread.run_sync(settle, folder)
-            if not await trio.to_thread.run_sync(is_empty, folder):
+            await touch([str(folder)], partial(settle, folder))
+            if not await touch([str(folder)], partial(is_empty, folder)):
                 raise ApiError(
                     409,
                     f"volume {name} holds files already: remove it with `swarmlet volume rm`, or "

@@ -1,0 +1,118 @@
+"""Paths of this host that lead to a file server, which may not answer.
+
+A thread that asks for a file there may never come back. So each server has threads of its own,
+and a caller that is cancelled leaves its thread behind. Finding a path's server asks no server.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TypeVar
+from weakref import WeakValueDictionary
+
+import trio
+
+from swarmlet.agent.standalone import volumemounts
+from swarmlet.runtime.mounttable import Line, mount_of, mounts_in, read_mountinfo
+from swarmlet.runtime.subpath import LINKS_MAX
+
+T = TypeVar("T")
+
+#: File systems that must list a folder in time before it is used.
+PROBED = ("nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.sshfs", "fuse.glusterfs")
+#: Others with a server, of any subtype. A healthy one may need minutes for a list, as of a bucket.
+UNPROBED = ("fuse", "fuseblk", "virtiofs", "9p", "afs", "lustre", "autofs")
+#: Threads that prepare mounts on one server.
+TOUCHING_MAX = 20
+
+
+def has_server(mount: Line) -> bool:
+    return mount.fstype in PROBED or mount.fstype.partition(".")[0] in UNPROBED
+
+
+def follow(path: str, mounts: list[Line]) -> tuple[str, Line | None]:
+    """Return where *path* leads, and the last mount of a server on the way. Sync.
+
+    Links that are on a server are not followed.
+    """
+    reached, left, links, served = "/", path.split("/")[::-1], 0, None
+    while left:
+        step, target = os.path.normpath(os.path.join(reached, left.pop())), ""
+        if (mount := mount_of(step, mounts)) and has_server(mount):
+            served = mount
+        elif served is None:
+            with suppress(OSError, ValueError):
+                target = os.readlink(step)
+        if target and links < LINKS_MAX:
+            links += 1
+            left += reversed(target.split("/"))
+            step = "/" if target.startswith("/") else reached
+        reached = step
+    return reached, served
+
+
+async def servers_of(paths: Sequence[str], *, below: bool = False) -> dict[str, Line]:
+    """Return the mounts of servers that *paths* lead to, by path; also those *below* them."""
+
+    def find() -> dict[str, Line]:
+        mounts, found = mounts_in(read_mountinfo()), {}
+        served = list(filter(has_server, mounts))
+        for path in paths if served else ():
+            real, mount = follow(path, mounts)
+            if mount is not None:
+                found[path] = mount
+            if below:
+                found |= {
+                    one.target: one for one in served if Path(one.target).is_relative_to(real)
+                }
+        return found
+
+    return await trio.to_thread.run_sync(find) if paths else {}
+
+
+async def wait_for_servers(paths: Sequence[str]) -> None:
+    """Return once each server that one of the host's *paths* is mounted from has answered.
+
+    Raises BadVolume.
+    """
+    for path, mount in (await servers_of(paths)).items():
+        if mount.fstype in PROBED:
+            await volumemounts.look(f"{path} ({mount.fstype})", Path(path))
+
+
+class Threads:
+    """*count* threads for each set of servers: work that needs two uses up those of neither."""
+
+    def __init__(self, count: int) -> None:
+        self._count = count
+        self._pools = WeakValueDictionary[frozenset[str], trio.CapacityLimiter]()
+
+    def of(self, served: Iterable[Line]) -> trio.CapacityLimiter | None:
+        """None without a server."""
+        if devices := frozenset(mount.device for mount in served):
+            return self._pools.setdefault(devices, trio.CapacityLimiter(self._count))
+        return None
+
+
+_touching = Threads(TOUCHING_MAX)
+_of_other_mounts = trio.CapacityLimiter(TOUCHING_MAX)
+
+
+async def threads_for(
+    paths: Sequence[str], *, mounted: bool = False
+) -> trio.CapacityLimiter | None:
+    """Return the threads for work at *paths*; None if any will do.
+
+    A *mounted* volume among them may be of a server whose type is not known here.
+    """
+    own = _touching.of((await servers_of(paths)).values())
+    return own or (_of_other_mounts if mounted else None)
+
+
+async def touch(paths: Sequence[str], work: Callable[[], T]) -> T:
+    """Run the short *work*, which looks at *paths*, in a thread."""
+    own = await threads_for(paths)
+    return await trio.to_thread.run_sync(work, limiter=own, abandon_on_cancel=own is not None)
