@@ -26,7 +26,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet.files": set(),
     "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"},
     "swarmlet.waiting": set(),
-    "swarmlet.treesizes": {"swarmlet.files", "swarmlet.runtime.mounttable", "swarmlet.waiting"},
+    "swarmlet.treesizes": {"swarmlet.files", "swarmlet.runtime", "swarmlet.waiting"},
     "swarmlet.streams": {"swarmlet.waiting"},
     "swarmlet.swim": set(),
     "swarmlet.runtime": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.plainjson"}
