@@ -184,7 +184,8 @@ async def test_a_crowd_that_waits_for_a_silent_server_holds_up_nobody_else() -> 
 
         hangs = f"{link}/silence"
         device = {"PathOnHost": hangs, "PathInContainer": "/dev/d", "CgroupPermissions": "r"}
-        hosts = [{"Binds": [f"{hangs}:/x:rslave"]}, *[{"Devices": [device]}] * 41]
+        hosts: list[dict[str, object]] = [{"Binds": [f"{hangs}:/x:rslave"]}]
+        hosts += [{"Devices": [device]} for _ in range(41)]
         async with trio.open_nursery() as nursery:
             for number, host in enumerate(hosts):
                 asked = {
