@@ -69,7 +69,7 @@ class Runtime:
         self.ends: dict[str, trio.Event] = {}
         self.starts: list[str] = []
 
-    def tell(self, container: str, action: str) -> None:
+    def tell(self, container: str, action: str, **more: str) -> None:
         """No events are listened to."""
 
     def users_refused(self, runtime: str) -> str:
