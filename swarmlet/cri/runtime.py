@@ -31,7 +31,7 @@ from swarmlet.waiting import for_each
 
 #: The longest wait for a container that is to stop, beyond the time that it was given.
 STOP_SECONDS = 30.0
-#: How long a stop waits for a start that is under way.
+#: How long the end of a pod waits for its turn, before it stops the containers that hold it up.
 START_SECONDS = 2.0
 #: Of one pod's containers.
 STOPS_AT_ONCE = 16
@@ -268,16 +268,10 @@ class Runtime:
         return MESSAGES["StopContainerResponse"]()
 
     async def _stop_one(self, id_: str, seconds: int) -> None:
-        """The daemon's stop waits for a start under way: only a removal ends one that hangs."""
-        path, ask = f"/containers/{id_}", self._daemon.ask
         with suppress_missing():
-            with trio.move_on_after(max(seconds, 0) + START_SECONDS):
-                await ask("POST", f"{path}/stop", t=seconds, seconds=seconds + STOP_SECONDS)
-                return
-            if (await ask("GET", f"{path}/json"))["State"]["Status"] == "created":
-                await ask("DELETE", path, force=True, v=True)
-            else:
-                await ask("POST", f"{path}/stop", t=0, seconds=STOP_SECONDS)
+            await self._daemon.ask(
+                "POST", f"/containers/{id_}/stop", t=seconds, seconds=seconds + STOP_SECONDS
+            )
 
     async def _remove(self, request: Any) -> Any:
         if id_ := await self._find(request.container_id, CONTAINER):

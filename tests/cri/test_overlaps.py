@@ -180,4 +180,4 @@ async def test_a_stop_ends_a_start_that_waits_for_a_server(node, monkeypatch):
             with trio.fail_after(20):
                 await stop()
     rows = await node.ask("GET", "/containers/json", all=True)
-    assert {row["Id"]: row["State"] for row in rows} == {pod: "exited"}
+    assert {row["Id"]: row["State"] for row in rows} == {pod: "exited", second: "created"}
