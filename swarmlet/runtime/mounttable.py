@@ -55,21 +55,34 @@ def mounts_in(mountinfo: str) -> list[Line]:
     return [Line(text) for text in mountinfo.split("\n") if text]
 
 
+def mounts_around(path: str, mountinfo: str) -> list[Line]:
+    """As mounts_in(), but of namespaces only those that may be at or below *path*; for "" none.
+
+    A host has one for each container, which every start would else take apart.
+    """
+    for escape, meant in reversed(ESCAPES):
+        path = path.replace(meant, escape)
+    mark = f" {path.rstrip('/')}" if path else "\n"
+    lines = filter(None, mountinfo.split("\n"))
+    return [Line(text) for text in lines if " - nsfs " not in text or mark in text]
+
+
 def mounts_below(path: str, mountinfo: str) -> dict[str, str]:
     """Return the type of each file system that is mounted below *path*, by its place."""
     below = f"{path.rstrip('/')}/"
-    return {one.target: one.fstype for one in mounts_in(mountinfo) if one.target.startswith(below)}
+    mounts = mounts_around(path, mountinfo)
+    return {one.target: one.fstype for one in mounts if one.target.startswith(below)}
 
 
 def file_system_of(path: str, mountinfo: str) -> str:
     """Return the type of the file system that *path* is on; "" if there is none."""
-    mount = mount_of(path, mounts_in(mountinfo))
+    mount = mount_of(path, mounts_around(path, mountinfo))
     return mount.fstype if mount else ""
 
 
 def is_shared(path: str, mountinfo: str, *, or_slave: bool = False) -> bool:
     """Whether the mount that *path* is on is shared, *or_slave* of one that is."""
-    mount = mount_of(path, mounts_in(mountinfo))
+    mount = mount_of(path, mounts_around(path, mountinfo))
     return mount is not None and mount.is_shared(or_slave=or_slave)
 
 

@@ -33,3 +33,12 @@ def test_the_file_system_is_the_one_mounted_last_and_deepest() -> None:
     )
     assert file_system_of("/var/lib", mounts) == "btrfs"
     assert file_system_of("/etc", mounts) == "ext4"
+
+
+def test_only_the_namespaces_below_a_path_are_read() -> None:
+    table = "1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 0:4 net:[7] /a\\040b/web rw - nsfs nsfs rw\n"
+    for path in ("/", "/a b", "/a b/"):
+        assert mounts_below(path, table)["/a b/web"] == "nsfs"
+    assert file_system_of("/a b/web", table) == "nsfs"
+    for path in ("", "/srv"):
+        assert [one.target for one in mounttable.mounts_around(path, table)] == ["/"]

@@ -16,8 +16,9 @@ from weakref import WeakValueDictionary
 import trio
 
 from swarmlet.agent.standalone import volumemounts
-from swarmlet.runtime.mounttable import Line, mount_of, mounts_in, read_mountinfo
+from swarmlet.runtime.mounttable import Line, mount_of, mounts_around, read_mountinfo
 from swarmlet.runtime.subpath import LINKS_MAX
+from swarmlet.waiting import Together
 
 T = TypeVar("T")
 
@@ -54,13 +55,22 @@ def follow(path: str, mounts: list[Line]) -> tuple[str, Line | None]:
     return reached, served
 
 
+async def _read_mounts(_: object) -> dict[None, list[Line]]:
+    return {None: await trio.to_thread.run_sync(lambda: mounts_around("", read_mountinfo()))}
+
+
+#: Containers that start together share a look: the kernel's table grows with their number.
+_mounts = Together[None, list[Line]](_read_mounts)
+
+
 async def servers_of(paths: Sequence[str], *, below: bool = False) -> dict[str, Line]:
     """Return the mounts of servers that *paths* lead to, by path; also those *below* them."""
+    mounts = (await _mounts.ask(()))[None] if paths else []
+    served = list(filter(has_server, mounts))
 
     def find() -> dict[str, Line]:
-        mounts, found = mounts_in(read_mountinfo()), {}
-        served = list(filter(has_server, mounts))
-        for path in paths if served else ():
+        found = {}
+        for path in paths:
             real, mount = follow(path, mounts)
             if mount is not None:
                 found[path] = mount
@@ -70,7 +80,7 @@ async def servers_of(paths: Sequence[str], *, below: bool = False) -> dict[str, 
                 }
         return found
 
-    return await trio.to_thread.run_sync(find) if paths else {}
+    return await trio.to_thread.run_sync(find) if served else {}
 
 
 async def wait_for_servers(paths: Sequence[str]) -> None:
