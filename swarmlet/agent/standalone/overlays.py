@@ -133,7 +133,7 @@ class Overlays:
         )
 
     async def _tell_names(self, owner: str, has: Attachment, names: Collection[str]) -> None:
-        """Nothing fails for want of a manager here: run() tries again."""
+        """If no manager answers, run() tries again."""
         try:
             await self._ask_for(owner, _as_held(has), names)
         except LocalError as exc:
@@ -285,8 +285,8 @@ def _as_held(has: Attachment) -> Attachment:
 
 
 def _without_address(record: ContainerRecord, lost: Attachment) -> ContainerRecord:
-    anew = replace(lost, address="", address_ipv6="", mac="")
-    attachments = tuple(anew if one is lost else one for one in record.config.attachments)
+    bare = replace(lost, address="", address_ipv6="", mac="")
+    attachments = tuple(bare if one is lost else one for one in record.config.attachments)
     return record.changed(config=replace(record.config, attachments=attachments))
 
 
