@@ -31,12 +31,12 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.facts import usable_facts
-from swarmlet.model.networkchecks import check_network_spec
 from swarmlet.model.specs import EndpointSpec
 from swarmlet.model.validation import (
     MTU_OPTION,
     NAME_CHARACTERS_MAX,
     check_cluster,
+    check_network_spec,
     check_service,
 )
 from swarmlet.session import ItemKey, Kind, NodeView

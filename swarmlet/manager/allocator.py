@@ -25,9 +25,11 @@ from typing import TypeAlias
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import packed, parse_address, parse_subnet
 from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.ports import PORT_CHOICE as PORT_CHOICE  # here in the first release
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.rows import is_away
 from swarmlet.manager.subnets import choose_subnet
+from swarmlet.manager.subnets import refuse_on_ingress as refuse_on_ingress  # likewise
 from swarmlet.model import (
     Cluster,
     Endpoint,

@@ -29,6 +29,7 @@ from swarmlet.model.specs import (
     Healthcheck,
     Mount,
     MountType,
+    NetworkSpec,
     NodeSpec,
     PortConfig,
     Protocol,
@@ -473,6 +474,13 @@ def check_node(spec: NodeSpec) -> None:
     if spec.name:
         check_name(spec.name, "name", "node")
     check_labels(spec.labels, "labels")
+
+
+def check_network_spec(spec: NetworkSpec) -> None:
+    """Where the first release had it. Raises SpecError."""
+    from swarmlet.model import networkchecks  # which builds on this module
+
+    networkchecks.check_network_spec(spec)
 
 
 def read_mtu(text: str, path: str) -> int:
