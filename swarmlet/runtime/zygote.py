@@ -386,6 +386,10 @@ class Zygote:
     def _reap(self) -> None:
         with contextlib.suppress(BlockingIOError):
             os.read(self._wake, 4096)
+        if not self.poller.contain(self._reap_next):
+            self._reap_next()  # the signal is used up, and no other may come
+
+    def _reap_next(self) -> None:
         # The last output of one takes up to 12 ms: requests are answered before the next.
         if self._reap_one():
             os.write(self._waker, b"\0")
