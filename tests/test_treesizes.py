@@ -10,7 +10,7 @@ from swarmlet.files.trees import usage_of
 
 async def test_those_who_ask_together_share_a_look(tmp_path, monkeypatch):
     looks, answers = [], []
-    monkeypatch.setattr(treesizes, "usage_of", lambda path: looks.append(path) or usage_of(path))
+    monkeypatch.setattr(treesizes, "usage_of", lambda path, _: looks.append(path) or usage_of(path))
     (tmp_path / "file").write_bytes(bytes(7))
 
     async def ask():

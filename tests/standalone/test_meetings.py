@@ -163,7 +163,7 @@ async def meet(engine: Engine, config: ContainerConfig, acts: list[Act], moment:
 
 
 def test_every_operation_is_tried() -> None:
-    assert set(ACTS) == operations()
+    assert set(ACTS) == operations() - {"reconnect"}  # a part of others, under their lock
 
 
 @pytest.mark.parametrize("kind", KINDS)
