@@ -30,7 +30,7 @@ BOUNDARY = (
     "Loops._live",
     "Loops._follow_supervisor",
     "Boundary.explain",
-    "ContainerTable._contained",
+    "ContainerTable.contained",
     "_words",
     "start_failure",
     "doubles:ask",
