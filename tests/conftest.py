@@ -113,3 +113,16 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("level4") or item.get_closest_marker("level5"):
             item.add_marker(pytest.mark.skip(reason="needs root: the real kernel is the subject"))
+
+
+@pytest.fixture
+def first_release(tmp_path: Path) -> Path:
+    """A folder with the packages of the first release."""
+    from tests.lab import LabError  # slow to load, and few runs need it
+    from tests.lab.release import RELEASED, export
+
+    try:
+        export(RELEASED, tmp_path)
+    except LabError as error:
+        pytest.skip(f"without the history there is no release: {error}")
+    return tmp_path

@@ -22,6 +22,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet.boundary": {"swarmlet.files"},
     "swarmlet.codec": set(),
     "swarmlet.docker": {"swarmlet.fields", "swarmlet.files"},
+    "swarmlet.doctor": {"swarmlet.setup"},
     "swarmlet.fields": set(),
     "swarmlet.files": set(),
     "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"},

@@ -61,13 +61,16 @@ class TrustBundle:
             version=self.version + 1,
         )
 
-    def without_root(self, root: bytes) -> TrustBundle:
-        """Return the bundle in which *root* is retired: its nodes may come back and renew."""
+    def without_root(self, root: bytes, *, compromised: bool = False) -> TrustBundle:
+        """Return the bundle in which *root* is retired: its nodes may come back and renew.
+
+        A *compromised* root is dropped instead, with the crosses that it signed.
+        """
         roots = tuple(other for other in self.roots if other != root)
         assert root in self.roots
         assert roots, "a bundle needs a root"
-        retired = (*self.retired, root)
-        gone = retired[:-RETIRED_MAX]
+        retired = self.retired if compromised else (*self.retired, root)
+        gone = (root,) if compromised else retired[:-RETIRED_MAX]
         return TrustBundle(
             roots=roots,
             crosses=tuple(cross for cross in self.crosses if not _signed_by(cross, gone)),

@@ -114,6 +114,7 @@ def test_retiring_keeps_the_way_back_and_a_compromise_does_not() -> None:
     assert retired.retired == (R1.certificate,)
     assert retired.crosses == (CROSS2,)
     burnt = both.newest_alone()
+    assert both.without_root(R1.certificate, compromised=True) == burnt
     assert (burnt.roots, burnt.retired, burnt.crosses) == ((R2.certificate,), (), ())
 
 
