@@ -84,6 +84,37 @@ async def wait_any(waits: Iterable[Callable[[], Awaitable[object]]]) -> None:
             nursery.start_soon(wait, one)
 
 
+async def run_unless(
+    work: Callable[[], Awaitable[T]],
+    is_pointless: Callable[[], bool],
+    *,
+    every: float,
+    after: float = 0.0,
+) -> T:
+    """Return what *work* does, or cancel it and raise Stopped once it *is_pointless*.
+
+    That is checked *every* so many seconds, but not in the first *after*.
+    """
+    failure: Exception = Stopped()
+
+    async def watch() -> None:
+        await trio.sleep(max(after, every))
+        while True:
+            if is_pointless():
+                nursery.cancel_scope.cancel()
+            await trio.sleep(every)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        try:
+            return await work()
+        except Exception as exc:
+            failure = exc  # raised outside, so that it is not in a group
+        finally:
+            nursery.cancel_scope.cancel()
+    raise failure
+
+
 async def for_each(
     items: Iterable[T], work: Callable[[T], Awaitable[object]], *, at_once: int
 ) -> None:

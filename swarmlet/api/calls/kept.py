@@ -25,7 +25,7 @@ from swarmlet.quickclass import dataclass
 from swarmlet.streams.tcpinfo import has_arrived, round_trip
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.errors import BROKEN
-from swarmlet.waiting import Bell, wait_any
+from swarmlet.waiting import Bell, Stopped, run_unless, wait_any
 
 #: In all, and to one node: a leader holds those of all its workers.
 KEPT_MAX, KEPT_PER_NODE_MAX = 16, 2
@@ -111,33 +111,29 @@ class Kept:
 
     async def _make(self, node: NodeId | None) -> _Connection:
         """Connect; a leader that has lost its power is waited for only until there is another."""
-        outcomes: list[_Connection | Unavailable] = []
+        made: list[_Connection] = []
 
         async def connect(way: Way) -> None:
-            try:
-                stream = await self._connect(way)
-                outcomes.append(_Connection(way, stream, trio.current_time(), trio.current_time()))
-            except Unavailable as exc:
-                outcomes.append(exc)
+            stream = await self._connect(way)
+            made.append(_Connection(way, stream, trio.current_time(), trio.current_time()))
 
         try:
-            while not outcomes:
+            while not made:
                 way = self._find(node)
-                await wait_any([partial(connect, way), partial(self._wait_other, node, way)])
+                has_other = partial(self._has_other, node, way)
+                with suppress(Stopped):
+                    await run_unless(partial(connect, way), has_other, every=LOOK_SECONDS)
         except BaseException:
-            if outcomes and isinstance(outcomes[0], _Connection):
-                outcomes[0].close()
+            if made:  # cancelled at the last moment
+                made[0].close()
             raise
-        if isinstance(outcomes[0], Unavailable):
-            raise outcomes[0]
-        return outcomes[0]
+        return made[0]
 
-    async def _wait_other(self, node: NodeId | None, way: Way) -> None:
-        while True:
-            await trio.sleep(LOOK_SECONDS)
-            with suppress(Unavailable):
-                if self._find(node) != way:
-                    return
+    def _has_other(self, node: NodeId | None, way: Way) -> bool:
+        try:
+            return self._find(node) != way
+        except Unavailable:
+            return False
 
     def _take(self, way: Way) -> _Connection | None:
         def is_useless(one: _Connection) -> bool:

@@ -40,6 +40,7 @@ from swarmlet.manager.errors import ControlError, Unavailable, Unclear
 from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.streams.splicing import splice
+from swarmlet.waiting import Stopped, run_unless
 
 T = TypeVar("T")
 
@@ -170,24 +171,14 @@ async def _while_it_leads(node: LocalNode, ask: Callable[[], Awaitable[T]]) -> T
     Raises _AnswerLost, and what *ask* does.
     """
     asked = node.status.leader
-    failure: Exception = _AnswerLost("another manager leads now")
 
-    async def watch() -> None:
-        await trio.sleep(REPLACED_AFTER)
-        while asked is not None:
-            if node.status.leader not in (asked, None):
-                nursery.cancel_scope.cancel()
-            await trio.sleep(RETRY_PAUSE)
+    def is_replaced() -> bool:
+        return asked is not None and node.status.leader not in (asked, None)
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch)
-        try:
-            return await ask()
-        except Exception as exc:
-            failure = exc  # raised outside, so that it is not in a group
-        finally:
-            nursery.cancel_scope.cancel()
-    raise failure
+    try:
+        return await run_unless(ask, is_replaced, every=RETRY_PAUSE, after=REPLACED_AFTER)
+    except Stopped:
+        raise _AnswerLost("another manager leads now") from None
 
 
 class _AnswerLost(Exception):
