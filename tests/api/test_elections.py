@@ -79,3 +79,10 @@ async def test_a_silent_leader_is_waited_for_only_until_there_is_another(
         nursery.start_soon(elect)
         with trio.fail_after(proxy.ANSWER_SECONDS / 2):
             assert wanted in (await api.call(*words, node=H2)).text
+
+
+@pytest.mark.parametrize("target", ["/_ping", "/version"], ids=["not JSON", "too long"])
+async def test_an_unusable_answer_is_not_asked_for_again(api: Api, target: str) -> None:
+    node = api.fake.nodes[H3]
+    assert await proxy.look_at_leader(node, target, seconds=5, bytes_max=10) == (0, None)
+    assert len(api.fake.dialled) == 1

@@ -7,7 +7,6 @@ cannot be reached the client sees why, and whether the change that it asked for 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -32,6 +31,7 @@ from swarmlet.api.calls.upstream import (
     FORWARDED,
     Broken,
     Head,
+    Unusable,
     Upstream,
     end_to_end,
     fetch,
@@ -142,19 +142,23 @@ async def forward(
 async def look_at_leader(
     node: LocalNode, target: str, *, seconds: float, bytes_max: int
 ) -> tuple[int, Any]:
-    """Return the leader's status and document for *target*, or 0 and None if it gives none in time.
+    """GET *target* from the leader. Return status and JSON, or (0, None) without a usable answer.
 
-    *seconds* is the time that it has on a LAN. Within that an election is waited for: callers
-    take no answer for "there is no such thing".
+    It waits up to *seconds*, and longer on slow lines. During an election it keeps trying, because
+    callers treat a missing answer as "not found".
     """
     with trio.move_on_after(seconds + CALL_ROUND_TRIPS * node.round_trip(None)):
         while True:
-            with suppress(ControlError, OSError, Broken, _AnswerLost):
+            try:
                 stream = await node.dial_api(None, looks=True)
                 ask = partial(fetch, stream, target, bytes_max=bytes_max)
                 status, document = await _while_it_leads(node, ask)
                 if status != Unavailable.status:
                     return status, document
+            except Unusable:
+                break
+            except (ControlError, OSError, Broken, _AnswerLost):
+                pass
             if not _expects_leader(node.status):
                 break
             await trio.sleep(RETRY_PAUSE)

@@ -49,6 +49,10 @@ class Unanswered(Broken):
     """That was before the head of an answer had come."""
 
 
+class Unusable(Broken):
+    """An answer came, but is too long or not JSON: asking again would bring the same."""
+
+
 @dataclass(frozen=True, slots=True)
 class Head:
     status: int
@@ -186,7 +190,7 @@ async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tupl
     """Ask for *target*, and return the status and the document that came; closes *stream*.
 
     Raises:
-        Broken: no JSON came, or more than *bytes_max* of it.
+        Broken: no whole answer came. Unusable, if it is not JSON or longer than *bytes_max*.
     """
     upstream = Upstream(stream)
     try:
@@ -195,13 +199,13 @@ async def fetch(stream: trio.abc.Stream, target: str, *, bytes_max: int) -> tupl
         while chunk := await upstream.receive():
             text += chunk
             if len(text) > bytes_max:
-                raise Broken(f"more than {bytes_max} bytes")
+                raise Unusable(f"more than {bytes_max} bytes")
     finally:
         await upstream.aclose()
     try:
         return head.status, parse_json(bytes(text))
     except ValueError as exc:
-        raise Broken(f"not JSON: {exc}") from exc
+        raise Unusable(f"not JSON: {exc}") from exc
 
 
 def end_to_end(headers: Headers) -> Headers:
