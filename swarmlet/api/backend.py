@@ -330,6 +330,18 @@ class LocalNode(Protocol):
         """While no manager can lead: this manager's own copy of the state, and why none can."""
         ...
 
+    @property
+    def own_view(self) -> View | None:
+        """A manager's own copy of the state, without what nodes report to the leader."""
+        ...
+
+    async def catch_up(self) -> bool:
+        """Wait until own_view has all that was committed, or until no manager can lead.
+
+        False if neither happens in time, or this node has no copy.
+        """
+        ...
+
     async def init(self, request: InitRequest) -> NodeId: ...
 
     async def join(self, request: JoinRequest) -> NodeId: ...

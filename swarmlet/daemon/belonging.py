@@ -57,7 +57,7 @@ from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
 from swarmlet.model import ClusterId, NodeId, Role, TaskId
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.state import SCHEMA
-from swarmlet.waiting import wait_any
+from swarmlet.waiting import Stopped, run_unless, wait_any
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
@@ -86,6 +86,8 @@ ROLE_ROUND_TRIPS = 24
 Preparation = Callable[[], Awaitable[tuple[Membership, Credentials, "Founding | None"]]]
 #: Seconds in which a starting node hears of the others: until then it reports none as away.
 HEARING_SECONDS = 5.0
+#: Seconds between two checks for a lost majority, while a leader is waited for.
+QUORUM_LOOK = 0.25
 #: How long a planned restart of the daemon is said to take.
 BACK_IN = 30.0
 
@@ -283,6 +285,18 @@ class Belonging:
         from swarmlet.manager.view import remember
 
         return remember(node.manager.store.state, node.gossip.alive(), time.time()), reason
+
+    async def catch_up(self) -> bool:
+        manager = self.node.manager if self.node is not None else None
+        if manager is None or manager.view is None:
+            return False
+        from swarmlet.store import NotLeader
+
+        try:
+            await run_unless(manager.wait_current, lambda: bool(self.last_known), every=QUORUM_LOOK)
+        except (NotLeader, Stopped):
+            return self.last_known is not None
+        return True
 
     @property
     def recovery(self) -> NodeRecovery:

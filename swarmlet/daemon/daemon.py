@@ -220,6 +220,13 @@ class Daemon:
     def last_known(self) -> tuple[View, str] | None:
         return self._belonging.last_known if self._belonging is not None else None
 
+    @property
+    def own_view(self) -> View | None:
+        return self.node.manager.view if self.node is not None and self.node.manager else None
+
+    async def catch_up(self) -> bool:
+        return self._belonging is not None and await self._belonging.catch_up()
+
     @cached_property
     def builder(self) -> Builder:
         from swarmlet.build.builder import Builder  # most hosts build nothing

@@ -49,6 +49,7 @@ from swarmlet.manager.membership import (
 )
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.rebirth import forget_keys, is_reborn, rebirth, without_retired
+from swarmlet.manager.view import View
 from swarmlet.model import (
     Cluster,
     ClusterId,
@@ -254,6 +255,12 @@ class Manager:
             await self.replica.read_index(timeout=CATCH_UP_PATIENCE)
         except ReadTimedOut as exc:
             raise StoreNotLeader(str(exc), None) from exc
+
+    @property
+    def view(self) -> View | None:
+        """The state here, whoever leads; None if there is none, or this manager takes no part."""
+        state = self.store.state
+        return View(state=state, now=time.time()) if self._started and state.cluster else None
 
     async def has_leader(self) -> bool:
         """Whether one leads; in doubt, yes. The status misses a majority that was lost just now."""

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 PREFIX = "com.docker.swarm."
 #: In the details of a line: the companion that wrote it.
 CONTAINER = "swarmlet.container"
-#: The leader's warnings among the lines of a task, each with a place for its node.
+#: The manager's warnings among the lines of a task, each with a place for its node.
 WAITING, NOT_WHOLE = "warning: waiting for the log on {}", "warning: the log on {} is not whole"
 #: And its warning about a service with more tasks than it reads at once.
 LEFT_OUT = "warning: only the newest {} of {} tasks are shown"

@@ -243,6 +243,13 @@ class FakeNode:
     def last_known(self) -> tuple[View, str] | None:
         return (self._fake.cluster.view, self.status.error) if self.status.error else None
 
+    @property
+    def own_view(self) -> View | None:
+        return View(state=self._fake.cluster.state) if self.status.role is Role.MANAGER else None
+
+    async def catch_up(self) -> bool:
+        return self.own_view is not None
+
     async def backup(self, phrase: str) -> tuple[bytes, str]:
         raise Unavailable("the fake has no backup")
 

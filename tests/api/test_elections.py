@@ -13,8 +13,10 @@ from swarmlet.api.backend import ELECTION_SECONDS
 from swarmlet.api.calls import proxy
 from swarmlet.api.calls.proxy import RETRY_SECONDS
 from swarmlet.manager.errors import Unavailable
-from tests.api.fake import H1, H2, H3
+from swarmlet.model import NodeId
+from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
+from tests.api.test_logs import follow, lines_until, write
 from tests.api.test_services import SPEC
 
 SHOP = {"Name": "shop", "Driver": "overlay", "Attachable": True}
@@ -86,3 +88,26 @@ async def test_an_unusable_answer_is_not_asked_for_again(api: Api, target: str) 
     node = api.fake.nodes[H3]
     assert await proxy.look_at_leader(node, target, seconds=5, bytes_max=10) == (0, None)
     assert len(api.fake.dialled) == 1
+
+
+@pytest.mark.parametrize("asked", [H1, H2])
+async def test_a_followed_log_outlives_the_leader(api: Api, asked: NodeId) -> None:
+    await api.call("POST", "/services/create", {**SPEC, "Mode": {"Replicated": {"Replicas": 3}}})
+    api.fake.run_containers()
+    write(api, H3, "before", at=NOW)
+    upstream = await follow(api, "", asked)
+    assert await lines_until(upstream, "before") == ["before"]
+    api.fake.nodes[H1].status = replace(api.fake.nodes[H1].status, is_leader=False)
+    for stream in list(api.fake.dialled):
+        await stream.aclose()
+    write(api, H3, "after", at=NOW + 1)
+    assert await lines_until(upstream, "after") == ["after"]
+    await upstream.aclose()
+
+
+async def test_logs_that_a_manager_does_not_know_come_from_the_leader(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(type(api.fake.nodes[H2]), "own_view", api.fake.cluster.view)
+    await api.call("POST", "/services/create", SPEC)
+    assert (await api.call("GET", "/services/web/logs?stdout=1", node=H2)).status == 200

@@ -220,8 +220,8 @@ async def test_following_shows_what_comes_and_tasks_that_are_new(web: Api) -> No
     await upstream.aclose()
 
 
-async def follow(api: Api, query: str) -> Upstream:
-    upstream = Upstream(api.connect())
+async def follow(api: Api, query: str, node: NodeId = H1) -> Upstream:
+    upstream = Upstream(api.connect(node))
     await upstream.request("GET", f"/services/web/logs?{ALL}&follow=1&{query}")
     return upstream
 
@@ -392,7 +392,7 @@ async def test_following_goes_on_with_a_task_that_is_started_again(web: Api) -> 
     await upstream.aclose()
 
 
-async def test_a_follower_reads_logs_through_the_leader_and_a_worker_does_not(web: Api) -> None:
+async def test_any_manager_reads_logs_and_a_worker_does_not(web: Api) -> None:
     write(web, H3, "hello", at=NOW)
     reply = await web.call("GET", f"/services/web/logs?{ALL}", node=H2)
     assert lines(reply.text) == ["hello"]
@@ -525,13 +525,16 @@ async def test_merge_that_follows_waits_for_a_source_that_it_has_held_up(
             assert merged == [b"%d" % number]
 
 
-async def test_task_that_was_just_started_again_shows_its_last_words(web: Api) -> None:
+@pytest.mark.parametrize("asked", [H1, H2])
+async def test_task_that_was_just_started_again_shows_its_last_words(
+    web: Api, asked: NodeId
+) -> None:
     task = next(t for t in web.fake.cluster.state.tasks.values() if t.node == H2)
     seen = web.fake.cluster.observations[task.id]
     web.fake.cluster.observations[task.id] = dataclasses.replace(
         seen, attempt=1, exit_code=3, error="task: non-zero exit (3)", log_tail=("oops",)
     )
-    reply = await web.call("GET", f"/services/web/logs?{ALL}")
+    reply = await web.call("GET", f"/services/web/logs?{ALL}", node=asked)
     assert lines(reply.text) == [
         "oops",
         "note: the container is gone; these were its last lines. It ended with exit code 3: "

@@ -70,6 +70,19 @@ class Call:
 Handler: TypeAlias = Callable[[Call], Awaitable[Answer]]
 
 
+class OnAnyManager:
+    """A handler that the asked manager runs itself, so that its stream outlives the leader.
+
+    The call goes to the leader only if this manager cannot catch up, or *handler* raises NotFound.
+    """
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+
+    async def __call__(self, call: Call) -> Answer:
+        return await self._handler(call)
+
+
 @dataclass(frozen=True, slots=True)
 class Route:
     method: str

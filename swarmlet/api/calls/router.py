@@ -17,6 +17,7 @@ import logging
 import re
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import unquote
@@ -27,7 +28,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone.errors import LocalError, Taken
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import ENDS, Call, Handler, Route
+from swarmlet.api.calls.call import ENDS, Call, Handler, OnAnyManager, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -61,7 +62,7 @@ from swarmlet.images.errors import (
     RegistryDenied,
     RegistryUnavailable,
 )
-from swarmlet.manager.errors import ControlError, SpecError, Unavailable, Unclear
+from swarmlet.manager.errors import ControlError, NotFound, SpecError, Unavailable, Unclear
 from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, explained
 from swarmlet.waiting import leaf_of
 
@@ -222,7 +223,9 @@ async def answer_as(call: Call, right: Right, handler: Handler) -> Answer:
                 # It led until now. The next leader knows whether the change was made.
                 tries.unclear = str(exc) if isinstance(exc, Unclear) else ""
         case Forward():
-            pass
+            if isinstance(handler, OnAnyManager) and await node.catch_up():
+                with suppress(NotFound):
+                    return await handler(call)
     return await _ask_leader(call, handler, tries)
 
 

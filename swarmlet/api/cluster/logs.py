@@ -1,4 +1,4 @@
-"""Logs of a service: the leader asks every node that had a task of it and merges by time.
+"""Logs of a service: the asked manager reads them from the tasks' nodes and merges by time.
 
 One source a task: the supervisor here, or that of its node (nodelogs.py). Each holds a bounded
 piece, and a node has a time limit, so one that is away never holds up the rest: it is named on
@@ -19,10 +19,11 @@ from operator import itemgetter
 
 import trio
 
-from swarmlet.api.calls.call import Call, Route
+from swarmlet.api.calls.call import Call, OnAnyManager, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Query, Send, Streamed
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Broken
+from swarmlet.api.cluster.lastwords import LastWords
 from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.cluster.nodelogs import NodeLogs
@@ -88,6 +89,13 @@ NEW_TASKS_SECONDS = 1.0
 NO_CONTAINER = "its node has no container of the task"
 
 
+def _view(call: Call) -> View:
+    """The newest that this manager knows: it may begin or cease to lead during the call."""
+    if (control := call.node.control) is not None:
+        return control.view
+    return call.node.own_view or call.view
+
+
 def _note(text: str, at: str = "") -> Entries:
     """Return a line of our own for standard error."""
     return "stderr", at or timestamp(time.time()), [f"{text}\n".encode()]
@@ -146,7 +154,7 @@ class _Runs:
 
 
 class ServiceLogs:
-    """One call for logs, on the leader."""
+    """One call for logs."""
 
     _nodes: NodeLogs  # while it produces
 
@@ -157,6 +165,7 @@ class ServiceLogs:
         self._merge = Merge(patience=ORDER_SECONDS if options.follow else float("inf"))
         self._asked: set[TaskId] = set()
         self._crowds: Counter[NodeId] = Counter()  # of the tasks that are asked for at once
+        self._last_words = LastWords(call.node)
         self._terminal = False
         self._began = time.time()
         self._places = _parse_places(call.request.query)
@@ -167,7 +176,7 @@ class ServiceLogs:
         if self._service is not None:
             templates: list[TaskTemplate | None] = [self._service.spec.task]
         else:
-            templates = [self._call.view.state.template_of(task) for task in tasks]
+            templates = [_view(self._call).state.template_of(task) for task in tasks]
         self._terminal = any(t.container.tty for t in templates if t is not None)
         return self._terminal
 
@@ -216,7 +225,7 @@ class ServiceLogs:
 
     def _chosen(self, task: Task) -> list[str]:
         """The containers of *task* that are asked for; "" is its own."""
-        names = names_of(self._call.view.state, task)
+        names = names_of(_view(self._call).state, task)
         return [own for own, said in names.items() if self._options.container in (None, "", said)]
 
     async def _watch_for_tasks(self, nursery: trio.Nursery) -> None:
@@ -224,7 +233,7 @@ class ServiceLogs:
         assert self._service is not None
         while True:
             await trio.sleep(NEW_TASKS_SECONDS)
-            tasks = tasks_of(self._call.view, self._service)
+            tasks = tasks_of(_view(self._call), self._service)
             self._asked.intersection_update([task.id for task in tasks])
             for task in tasks:
                 if task.id not in self._asked and len(self._merge) < SOURCES_MAX:
@@ -317,7 +326,7 @@ class ServiceLogs:
 
     async def _warn(self, source: Source, text: str, problem: str, at: str = "") -> None:
         """*text* has a place for the name of the task's node."""
-        node = self._call.view.state.nodes.get(source.task.node)
+        node = _view(self._call).state.nodes.get(source.task.node)
         if node is None:
             problem = "the node was removed from the swarm"
         where = _described(node, source.task)
@@ -330,7 +339,7 @@ class ServiceLogs:
 
     def _may_come(self, task: Task) -> bool:
         """Whether a follower waits for the container that is not there."""
-        current = self._call.view.state.tasks.get(task.id)
+        current = _view(self._call).state.tasks.get(task.id)
         return self._options.follow and current is not None and current.outcome is None
 
     async def _recall(self, source: Source, options: LogOptions) -> None:
@@ -338,13 +347,15 @@ class ServiceLogs:
 
         Also of one that was just started again on its node, and had no time to say a word.
         """
-        view = self._call.view
+        view = _view(self._call)
         task = view.state.tasks.get(source.task.id)
         if task is None or source.id != task.id:
             return
-        kept_of = view.status_of(task)
+        kept_of, names = view.status_of(task), names_of(view.state, task)
+        # Nodes that can run companions also keep the containers that have ended.
+        if task.outcome is None and len(names) == 1 and self._call.node.control is None:
+            kept_of = await self._last_words.find(task) or kept_of
         # A task that failed by one of its init containers has the last lines of that one.
-        names = names_of(view.state, task)
         speaker = next((n for n in names if kept_of.error.startswith(f"container {n}: ")), "")
         if source.name != speaker:
             return
@@ -418,18 +429,19 @@ def _described(node: Node | None, task: Task) -> str:
 
 
 async def service_logs(call: Call) -> Answer:
-    service = find_service(call.view.state, call.params["id"])
-    return _answer(call, service, tasks_of(call.view, service))
+    service = find_service(_view(call).state, call.params["id"])
+    return _answer(call, service, tasks_of(_view(call), service))
 
 
 async def logs_of_task(call: Call) -> Answer:
-    row = find_row(call.view, call.params["id"])
+    # Only the leader knows the ids of a task's earlier containers: NotFound hands those to it.
+    row = find_row(_view(call), call.params["id"])
     return _answer(call, None, [row.task] if row.task.node else [], of=row.source)
 
 
 def _answer(call: Call, service: Service | None, tasks: list[Task], *, of: str = "") -> Answer:
     options = parse_log_options(call.request.query)
-    known = {name for task in tasks for name in names_of(call.view.state, task).values()}
+    known = {name for task in tasks for name in names_of(_view(call).state, task).values()}
     if options.container and tasks and options.container not in known:
         there = ", ".join(sorted(known))
         raise ApiError(404, f"no container is called {options.container!r}; there are {there}")
@@ -445,6 +457,6 @@ def _answer(call: Call, service: Service | None, tasks: list[Task], *, of: str =
 
 ROUTES = (
     # What tasks write is as secret as their environment.
-    Route("GET", "/services/{id}/logs", service_logs, Right.MANAGE),
-    Route("GET", "/tasks/{id}/logs", logs_of_task, Right.MANAGE),
+    Route("GET", "/services/{id}/logs", OnAnyManager(service_logs), Right.MANAGE),
+    Route("GET", "/tasks/{id}/logs", OnAnyManager(logs_of_task), Right.MANAGE),
 )

@@ -1,4 +1,4 @@
-"""The leader's way to the logs of tasks on other nodes: one stream a node for all of them.
+"""A manager's way to the logs of tasks on other nodes: one stream a node for all of them.
 
 api/containers/logbundle.py has the words. A node of a release without them is asked for each task
 on a stream of its own.

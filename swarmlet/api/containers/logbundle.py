@@ -1,9 +1,9 @@
-"""The logs of many tasks on one stream, from their node to the leader: the words, and the node.
+"""The logs of many tasks on one stream, from their node to the manager: the words, and the node.
 
-A stream for each would cost a handshake, and buffers that nobody can make smaller. Here the leader
+A stream for each would cost a handshake, and buffers that nobody can make smaller. Here the manager
 numbers the logs that it asks for, and says of each how much it has taken. The node sends no more of
-a log while WINDOW_BYTES of it are not taken, so the leader can always read on, and a log that waits
-in its merge holds up no other. The leader's side is api/cluster/nodelogs.py.
+a log while WINDOW_BYTES of it are not taken, so a manager can always read on, and a log that waits
+in its merge holds up no other. The manager's side is api/cluster/nodelogs.py.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ ReadTask: TypeAlias = Callable[[str, LogOptions], AsyncGenerator[bytes, None]]
 class Kind(IntEnum):
     """Of a message. One that is not known is passed over."""
 
-    # From the leader.
+    # From the manager.
     OPEN = 1  # the id of a task, "?", and the query
     TAKEN = 2  # how many bytes, big endian
     CLOSE = 3
@@ -50,7 +50,7 @@ class Kind(IntEnum):
     DATA = 4
     END = 5  # nothing at the log's proper end, else why not
     ABSENT = 6  # an end, too: there is no container of the task
-    BEAT = 7  # to a leader that has a time limit: the node is at work
+    BEAT = 7  # to a manager that has a time limit: the node is at work
 
 
 def end_by(exc: Exception, request: Request) -> tuple[Kind, str]:
@@ -119,7 +119,7 @@ class BundledLogs:
         self._open: dict[int, _Sending] = {}
 
     async def serve(self, stream: trio.abc.Stream) -> None:
-        """Return when the leader has closed *stream*. Raises ApiError."""
+        """Return when the manager has closed *stream*. Raises ApiError."""
         opened = count(1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._bundle.write_to, stream)

@@ -33,7 +33,7 @@ class LogOptions:
     details: bool = False
     joined: bool = False  # lines may share a frame; Docker's libraries take a frame for a line
     container: str | None = None  # of a task's, by name; "" all, None: the client knows of one
-    piece_bytes: int = READ_BYTES  # of the file at once: the leader holds a piece of each task
+    piece_bytes: int = READ_BYTES  # of the file at once: the manager holds a piece of each task
 
     @property
     def since_time(self) -> datetime | None:
@@ -137,7 +137,7 @@ def make_writer(
 def write_runs(
     options: LogOptions, entries: Iterable[Entries], details: Mapping[str, str]
 ) -> bytes:
-    """As write_entries(), for the leader: lines that were written at once share frame and head."""
+    """As write_entries(), for a manager: lines that were written at once share frame and head."""
     after_time = b" " + write_details(details) if options.details else b" "
     frames = []
     for stream, time_text, lines in entries:

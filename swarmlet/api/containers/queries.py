@@ -260,7 +260,7 @@ async def task_logs(call: Call) -> Answer:
 
 
 async def bundled_logs(call: Call) -> Answer:
-    """What the leader asks of a node: the logs of many tasks on one stream."""
+    """What a manager asks of a node: the logs of many tasks on one stream."""
     from swarmlet.api.containers.logbundle import BundledLogs  # a host alone has no use for it
 
     return Upgraded(BundledLogs(call.request, partial(read_task, call.node)).serve)
