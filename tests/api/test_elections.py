@@ -47,7 +47,7 @@ async def test_a_slow_election_is_waited_for_if_it_can_end(
 
 
 @pytest.mark.parametrize(("asked", "has_majority"), [(H2, True), (H2, False), (H3, False)])
-async def test_the_networks_of_the_swarm_are_left_out_only_if_no_leader_is_to_come(
+async def test_the_networks_of_the_swarm_are_listed_from_memory_only_if_no_leader_is_to_come(
     api: Api, monkeypatch: pytest.MonkeyPatch, asked, has_majority
 ) -> None:
     await api.call("POST", "/networks/create", SHOP)
@@ -55,8 +55,9 @@ async def test_the_networks_of_the_swarm_are_left_out_only_if_no_leader_is_to_co
     node.status = replace(node.status, has_majority=has_majority)
     ways = Unavailable("no leader"), await node.dial_api(None)
     monkeypatch.setattr(node, "dial_api", AsyncMock(side_effect=ways))
-    listed = (await api.call("GET", "/networks", node=asked)).text
-    assert (b"shop" in listed) is (has_majority or asked == H3)
+    listed = await api.call("GET", "/networks", node=asked)
+    assert b"shop" in listed.text
+    assert ("warning" not in listed.headers) is (has_majority or asked == H3)
 
 
 @pytest.mark.parametrize(

@@ -114,9 +114,9 @@ async def test_info_answers_also_without_a_leader(api: Api) -> None:
     api.fake.unreachable.add(H1)
     swarm = (await api.call("GET", "/info", node=H2)).json["Swarm"]
     assert swarm["ControlAvailable"] is True
-    assert "Nodes" not in swarm
+    assert swarm["Nodes"] == 3
     swarm = (await api.call("GET", "/info", node=H3)).json["Swarm"]
-    assert swarm["LocalNodeState"] == "active"
+    assert (swarm["LocalNodeState"], swarm["Cluster"]) == ("active", {"ID": "c" * 25})
 
 
 async def test_no_leader_is_a_503_that_says_so(api: Api) -> None:

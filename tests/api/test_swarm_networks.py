@@ -25,11 +25,11 @@ async def test_a_long_list_of_the_leader_is_not_left_out(api: Api, monkeypatch) 
     assert "warning" not in reply.headers
 
 
-async def test_a_list_without_the_swarms_networks_says_so(api: Api) -> None:
+async def test_a_list_that_is_not_the_leaders_says_so(api: Api) -> None:
     api.fake.unreachable.add(H1)
     reply = await api.call("GET", "/networks", node=H3)
     assert [row["Name"] for row in reply.json] == ["bridge", "host", "none"]
-    assert "networks are left out" in reply.headers["warning"]
+    assert "networks that this node knows" in reply.headers["warning"]
 
 
 @pytest.mark.parametrize("node", [H1, H3])

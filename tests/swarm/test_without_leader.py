@@ -39,3 +39,13 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
         backup = "echo a long passphrase | swarmlet backup --passphrase-file - -o /dev/null"
         saved = await h1.run("sh", "-c", backup)
         assert "may be old: no manager leads" in saved.stderr
+
+        state = partial(h4.run, "swarmlet", "info", "--format", "{{.Swarm.LocalNodeState}}")
+        await eventually(state, until=lambda done: done.stdout == "pending\n")
+        for host in (h1, h4):
+            words = "network", "ls", "--filter", "scope=swarm", "--format", "{{.Name}} {{.Driver}}"
+            said = await host.run("swarmlet", *words)
+            assert said.stdout == "ingress overlay\n"
+            assert "networks that this node knows" in said.stderr
+            twin = await host.run("docker", "network", "create", "ingress", check=False)
+            assert "already exists" in twin.stderr

@@ -11,6 +11,7 @@ from swarmlet.api.calls.call import Call
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
+    Query,
     json_response,
 )
 from swarmlet.api.calls.filters import (
@@ -43,13 +44,16 @@ from swarmlet.numerals import SHORT_ID
 
 
 async def list_networks(call: Call) -> Answer:
-    filters = parse_filters(call.request.query, FILTERS)
-    view = call.view
+    return json_response(rows_of(call.view, call.request.query))
+
+
+def rows_of(view: View, query: Query) -> list[dict[str, Any]]:
+    filters = parse_filters(query, FILTERS)
     used = _used_networks(view) if "dangling" in filters else frozenset()
     networks = [n for n in _networks(view) if _matches(n, filters, used)]
     networks.sort(key=lambda network: network.spec.name)
-    asked = call.request.query.flag("asked")
-    return json_response([_write(n, view) | (write_asked(n) if asked else {}) for n in networks])
+    asked = query.flag("asked")
+    return [_write(n, view) | (write_asked(n) if asked else {}) for n in networks]
 
 
 def _networks(view: View) -> Iterator[Network]:

@@ -32,6 +32,7 @@ from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ends_of, ipv6_beside, length_of, size_in
 from swarmlet.model.validation import MTU_OPTION, SWARM_DRIVERS, VXLAN_OPTION, read_mtu
 from swarmlet.quickclass import dataclass
+from swarmlet.session import NetworkView
 
 IPV6_MTU_MIN = 1280  # RFC 8200
 COUNT_MAX = 2**64 - 1  # of addresses: clients read it as a uint64
@@ -229,6 +230,30 @@ def write_network(network: Network) -> dict[str, Any]:
         "Containers": None,
         "Options": {**spec.options, **_write_vni(network)},
         "Labels": dict(spec.labels),
+    }
+
+
+def write_assigned(network: NetworkView) -> dict[str, Any]:
+    """The same from what a worker is told: no labels, options or age, nor if it is attachable."""
+    others = [subnet for subnet in (network.subnet_ipv6, *network.more_subnets) if subnet]
+    first = {"Subnet": network.subnet} | ({"Gateway": network.gateway} if network.gateway else {})
+    configs = [first, *({"Subnet": subnet} for subnet in others)]
+    return {
+        "Name": network.name,
+        "Id": network.id,
+        "Created": timestamp(0),
+        "Scope": "swarm",
+        "Driver": network.lan.driver if network.lan else "overlay",
+        "EnableIPv4": ":" not in network.subnet,
+        "EnableIPv6": ":" in f"{network.subnet}{network.subnet_ipv6}",
+        "IPAM": {"Driver": "default", "Options": None, "Config": configs},
+        "Internal": network.internal,
+        "Ingress": network.ingress,
+        "ConfigFrom": {"Network": network.lan.config if network.lan else ""},
+        "ConfigOnly": False,
+        "Containers": None,
+        "Options": {},
+        "Labels": {},
     }
 
 

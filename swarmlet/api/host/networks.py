@@ -47,6 +47,7 @@ from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint
 from swarmlet.api.convert.network import (
     with_warnings,
+    write_assigned,
     write_status,
 )
 from swarmlet.api.convert.standalone_network import (
@@ -65,6 +66,7 @@ from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import Conflicting, NotFound
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
+from swarmlet.session import Kind, NetworkView
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 VALUES = {"type": "builtin|custom"}
@@ -72,7 +74,7 @@ VALUES = {"type": "builtin|custom"}
 LEADER_SECONDS = 5.0
 #: Each network may have hundreds of KB of labels.
 LEADER_BYTES_MAX = 256 << 20
-LEFT_OUT = "the swarm's networks are left out: the leader's list of them did not arrive"
+ONLY_KNOWN = "the leader's list did not arrive: these are the networks that this node knows"
 
 
 async def list_networks(call: Call) -> Answer:
@@ -84,14 +86,14 @@ async def list_networks(call: Call) -> Answer:
     check_values(filters, VALUES)
     await _look_around(call.node)
     rows = [row for row in _local_rows(call.node) if _row_matches(row, filters, call.node)]
-    of_cluster = await _rows_of_cluster(call) if call.node.status.state is LocalState.ACTIVE else []
-    rows += of_cluster or ()
+    of_cluster = await _ask_cluster(call)
+    rows += _known_rows(call) if of_cluster is None else of_cluster
     # Matched here for both halves: no worker's pattern may keep the leader busy.
     rows = with_pattern(filters, "name", rows, lambda row: (row["Name"],))
     rows = with_pattern(filters, "id", rows, lambda row: (row["Id"],))
     rows.sort(key=lambda row: str(row["Name"]))
     answer = json_response(rows)
-    return with_warning(answer, LEFT_OUT) if of_cluster is None else answer
+    return with_warning(answer, ONLY_KNOWN) if of_cluster is None else answer
 
 
 async def _look_around(node: LocalNode) -> None:
@@ -101,16 +103,31 @@ async def _look_around(node: LocalNode) -> None:
         node.control.see_own_host(host)
 
 
-async def _rows_of_cluster(call: Call) -> list[dict[str, Any]] | None:
+async def _rows_of_cluster(call: Call) -> list[dict[str, Any]]:
+    rows = await _ask_cluster(call)
+    return _known_rows(call) if rows is None else rows
+
+
+def _known_rows(call: Call) -> list[dict[str, Any]]:
+    """The swarm's networks without a leader: a manager knows all, a worker those that it is on."""
+    if (view := call.node.own_view) is not None:
+        from swarmlet.api.cluster import networks as swarm
+
+        return swarm.rows_of(view, call.request.query)
+    filters = parse_filters(call.request.query, FILTERS)
+    assigned = call.node.standalone.network.assignment.all(Kind.NETWORK, NetworkView)
+    return [row for row in map(write_assigned, assigned) if _row_matches(row, filters, call.node)]
+
+
+async def _ask_cluster(call: Call) -> list[dict[str, Any]] | None:
     """The swarm's networks; None when no leader can be asked just now."""
-    node = call.node
+    node, here = call.node, call.node.status
+    if here.state is not LocalState.ACTIVE:
+        return None if here.in_swarm else []
     if node.control is not None:
         from swarmlet.api.cluster import networks as swarm
 
-        answer = await swarm.list_networks(call)
-        assert isinstance(answer, Response)
-        found: list[dict[str, Any]] = json.loads(answer.body)
-        return found
+        return swarm.rows_of(call.view, call.request.query)
     _, _, query = call.request.target.partition("?")
     status, document = await look_at_leader(
         node, f"/networks?{query}", seconds=LEADER_SECONDS, bytes_max=LEADER_BYTES_MAX
@@ -132,12 +149,13 @@ def _local_rows(node: LocalNode) -> list[dict[str, Any]]:
 
 def _row_matches(row: Mapping[str, Any], filters: Filters, node: LocalNode) -> bool:
     if "dangling" in filters:
-        unused = row["Name"] not in BUILT_IN and not node.standalone.networks.users(row["Id"])
+        may_dangle = row["Scope"] == "local" and row["Name"] not in BUILT_IN
+        unused = may_dangle and not node.standalone.networks.users(row["Id"])
         if unused is not wants_true(filters, "dangling"):
             return False
     return (
         matches_exactly(filters, "driver", row["Driver"])
-        and matches_exactly(filters, "scope", "local")
+        and matches_exactly(filters, "scope", row["Scope"])
         and matches_exactly(filters, "type", "builtin" if row["Name"] in BUILT_IN else "custom")
         and matches_labels(filters, "label", row["Labels"])
     )
@@ -249,8 +267,7 @@ async def create_network(call: Call) -> Answer:
         from swarmlet.api.cluster import networks as swarm
 
         return await answer_as(call, Right.MANAGE, swarm.CREATE)
-    if call.node.status.state is LocalState.ACTIVE:
-        _refuse_taken(asked.name, await _rows_of_cluster(call) or ())
+    _refuse_taken(asked.name, await _rows_of_cluster(call))
     network = await call.node.standalone.networks.create(
         asked.name,
         ipv4=asked.ipv4,
@@ -326,7 +343,7 @@ async def disconnect_network(call: Call) -> Answer:
         await _disconnect(call.node, found, network)
     except NoSuch as exc:
         # Of the swarm's networks the host knows only those that the container is on.
-        if exc.kind == "network" and _is_among(network, await _rows_of_cluster(call) or ()):
+        if exc.kind == "network" and _is_among(network, await _rows_of_cluster(call)):
             raise not_connected(found.name, network, is_up=found.is_up) from None
         raise
     return Response(200)

@@ -17,7 +17,7 @@ from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.networks import POOLS
 from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
 from swarmlet.agent.vendordevices import read_registry
-from swarmlet.api.backend import Event, LocalNode, LocalState, LocalStatus
+from swarmlet.api.backend import Event, LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
     Answer,
@@ -43,7 +43,6 @@ from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.docker.times import timestamp
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY
-from swarmlet.manager.errors import ControlError
 from swarmlet.model import ARCHITECTURES, Role
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 
@@ -287,28 +286,21 @@ async def _swarm_info(node: LocalNode) -> dict[str, Any]:
         ]
         or None,
     }
-    if here.state is LocalState.ACTIVE:
-        document |= await _summary(node, here)
+    if document["ControlAvailable"]:
+        document |= await _summary(node)
+    elif here.role is Role.WORKER and here.cluster_id:
+        document["Cluster"] = {"ID": here.cluster_id}  # Docker tells a worker nothing; 0.1.0 did
     return document
 
 
-async def _summary(node: LocalNode, here: LocalStatus) -> dict[str, Any]:
-    """The leader's counts; nothing when it cannot be reached in time."""
-    control = node.control
-    if control is not None:
-        from swarmlet.api.cluster.swarm import cluster_summary  # with a swarm
+async def _summary(node: LocalNode) -> dict[str, Any]:
+    """The leader's counts; this manager's own when that cannot be reached in time."""
+    if node.control is None and (asked := await _ask_leader(node)) is not None:
+        return asked
+    from swarmlet.api.cluster.swarm import cluster_summary  # with a swarm
 
-        try:
-            summary = cluster_summary(control.view)
-        except ControlError:
-            return {}
-    elif (asked := await _ask_leader(node)) is not None:
-        summary = asked
-    else:
-        return {}
-    if here.role is not Role.MANAGER:  # Docker tells a worker nothing; 0.1.0 told it the id
-        return {"Cluster": {"ID": summary["Cluster"]["ID"]}}
-    return summary
+    view = node.own_view
+    return cluster_summary(view) if view is not None else {}
 
 
 async def _ask_leader(node: LocalNode) -> dict[str, Any] | None:
