@@ -97,6 +97,7 @@ class LocalStatus:
     is_leader: bool = False
     leader: NodeId | None = None
     has_majority: bool = False  # a manager that misses no majority: one leads, or soon will
+    index: int = 0  # of the managers' log: the newest that this node knows to be committed
     managers: tuple[ManagerAddress, ...] = ()
     address: str = ""  # where other nodes reach this one
     error: str = ""
@@ -196,10 +197,11 @@ class Control(Protocol):
         """This control for the one change that *request* asks for; "" for reads."""
         ...
 
-    def find_made(self, *, repeated: bool) -> str | None:
+    def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         """Return what an earlier try of the request made: an id, a token; None if none did.
 
         *repeated*: there was one whose outcome is unknown. Raises Unclear if it may be forgotten.
+        *after*: an index of the log that was committed before the first try; 0 if none is known.
         """
         ...
 

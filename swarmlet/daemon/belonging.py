@@ -252,6 +252,7 @@ class Belonging:
             is_leader=self.control is not None,
             leader=node.leader,
             has_majority=takes_part and not error,
+            index=node.manager.store.state.index if node.manager else node.agent.assignment.index,
             managers=tuple(
                 ManagerAddress(
                     node=m.node, address=m.address, port=m.port, name=node.name_of(m.node)

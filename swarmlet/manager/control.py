@@ -131,9 +131,9 @@ class Control:
         asked.warnings = []
         return asked
 
-    def find_made(self, *, repeated: bool) -> str | None:
+    def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         """What an earlier try of the request made; see Writer."""
-        return self._writer.find_made(repeated=repeated)
+        return self._writer.find_made(repeated=repeated, after=after)
 
     def see_own_host(self, host: HostView) -> None:
         """Know what this leader's host has now, before addresses are given: a card may be new."""

@@ -43,10 +43,11 @@ class Writer:
         self._leadership = leadership
         self._request = request
 
-    def find_made(self, *, repeated: bool) -> str | None:
+    def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         """Return what an earlier try of the request made, None if there was none.
 
         *repeated*: one was sent, and its outcome is not known.
+        *after*: an index of the log that was committed before the first try; 0 if none is known.
 
         Raises:
             Unclear: so many requests came since that it may have been forgotten.
@@ -56,8 +57,9 @@ class Writer:
             made: str = found.made
             return made
         if repeated and len(requests) >= REQUESTS_MAX:
-            oldest = min(request.created_at for request in requests.values())
-            if oldest > self._leadership.now() - REQUEST_LIFE:
+            # Requests are forgotten in the order of the log: all after this one are still here.
+            oldest = min(requests.values(), key=lambda request: request.version)
+            if oldest.version > after and oldest.created_at > self._leadership.now() - REQUEST_LIFE:
                 raise Unclear("the change may have been made or not; look before you repeat it")
         return None
 

@@ -70,7 +70,7 @@ class Asked:
     def __init__(self, cluster: FakeCluster, request: str) -> None:
         self._cluster, self._request = cluster, request
 
-    def find_made(self, *, repeated: bool) -> str | None:
+    def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         found = self._cluster.state.find(Table.REQUEST, self._request)
         return found.made if found is not None else None
 
@@ -167,7 +167,7 @@ class FakeCluster:
     def asked_by(self, request: str) -> Any:
         return Asked(self, request) if request else self
 
-    def find_made(self, *, repeated: bool) -> str | None:
+    def find_made(self, *, repeated: bool, after: int = 0) -> str | None:
         return None  # no request is named
 
     async def hear_nodes(self, until: Callable[[], object]) -> None:

@@ -12,9 +12,10 @@ from trio.testing import MockClock, memory_stream_pair
 from swarmlet.api.backend import ELECTION_SECONDS
 from swarmlet.api.calls import proxy
 from swarmlet.api.calls.proxy import RETRY_SECONDS
-from swarmlet.manager.errors import Unavailable
+from swarmlet.manager.errors import Unavailable, Unclear
 from swarmlet.model import NodeId
 from tests.api.fake import H1, H2, H3, NOW
+from tests.api.fakecluster import Asked
 from tests.api.serving import Api
 from tests.api.test_logs import follow, lines_until, write
 from tests.api.test_services import SPEC
@@ -112,3 +113,21 @@ async def test_logs_that_a_manager_does_not_know_come_from_the_leader(
     monkeypatch.setattr(type(api.fake.nodes[H2]), "own_view", api.fake.cluster.view)
     await api.call("POST", "/services/create", SPEC)
     assert (await api.call("GET", "/services/web/logs?stdout=1", node=H2)).status == 200
+
+
+async def test_only_an_idempotent_change_is_made_if_its_first_try_may_be_forgotten(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    find_made = Asked.find_made
+
+    def forgetful(self: Asked, *, repeated: bool, after: int = 0) -> str | None:
+        if repeated and after < 7:
+            raise Unclear("forgotten")
+        return find_made(self, repeated=repeated)
+
+    monkeypatch.setattr(Asked, "find_made", forgetful)
+    again = ("Swarmlet-Repeated", "1")
+    for after, status in (("6", 504), ("x", 504), ("7", 201)):
+        headers = again, ("Swarmlet-After", after)
+        assert (await api.call("POST", "/networks/create", SHOP, headers=headers)).status == status
+    assert (await api.call("DELETE", "/swarmlet/endpoints?id=a", headers=(again,))).status < 300

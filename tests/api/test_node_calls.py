@@ -150,18 +150,18 @@ async def test_a_leader_that_is_replaced_in_the_middle_of_a_change_asks_the_next
     node, tries = api.fake.nodes[H2], []
 
     async def change(call: Call) -> None:
-        tries.append(call.request.headers.get("swarmlet-repeated"))
+        tries.append([call.request.headers.get(f"swarmlet-{n}") for n in ("repeated", "after")])
         if node.status.is_leader:
-            node.status = dataclasses.replace(node.status, is_leader=False)
+            node.status = dataclasses.replace(node.status, is_leader=False, index=8)
             raise Unclear("no answer in time")
         await call.control.create_token(Role.WORKER, ttl=1, uses=1, labels={})
 
     route = Route("POST", "/t/change", Once(change, 201, lambda made: made), Right.MANAGE)
     api.fake.more_routes = (route,)
-    node.status = dataclasses.replace(node.status, is_leader=True)
+    node.status = dataclasses.replace(node.status, is_leader=True, index=7)
     reply = await api.call("POST", "/t/change", node=H2)
     assert (reply.status, reply.json) == (201, "SWL1-digest-worker-1-1-")
-    assert tries == [None, "1"]
+    assert tries == [[None, None], ["1", "7"]]
 
 
 async def test_a_change_of_which_no_leader_can_tell_is_left_open(

@@ -95,6 +95,11 @@ async def test_requests_are_remembered_up_to_a_number_and_for_a_time() -> None:
     with pytest.raises(Unclear):
         Writer(leadership, "r9").find_made(repeated=True)
     assert Writer(leadership, "r9").find_made(repeated=False) is None
+    # One that was first sent after the oldest that is remembered cannot have been forgotten.
+    oldest = requests["r10"].version
+    assert Writer(leadership, "new").find_made(repeated=True, after=oldest) is None
+    with pytest.raises(Unclear):
+        Writer(leadership, "r9").find_made(repeated=True, after=oldest - 2)
 
     world.now += REQUEST_LIFE + 1
     assert Writer(leadership, "other").find_made(repeated=True) is None

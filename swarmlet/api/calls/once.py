@@ -6,6 +6,7 @@ was made, and then gives the first answer again.
 
     swarmlet-request: ID    the same for all tries
     swarmlet-repeated: 1    the outcome of an earlier try is unknown
+    swarmlet-after: INDEX   with that: no try can be in the log up to this index
 """
 
 from __future__ import annotations
@@ -26,8 +27,10 @@ from swarmlet.api.calls.exchange import (
     json_response,
 )
 from swarmlet.manager.errors import ControlError, SpecError
+from swarmlet.numerals import is_number
 
 REPEATED_HEADER: Final = "swarmlet-repeated"
+AFTER_HEADER: Final = "swarmlet-after"
 REQUEST_CHARACTERS_MAX: Final = 64
 
 
@@ -36,7 +39,8 @@ class Once:
 
     The answer is made from what is remembered of the change: *document* gets the id of what was
     created, and returns the body. What *change* returns is added to that as its Warnings; a later
-    try of the same request has none.
+    try of the same request has none. An *idempotent* change is made even if an earlier try may
+    have been forgotten.
     """
 
     def __init__(
@@ -44,14 +48,19 @@ class Once:
         change: Callable[[Call], Awaitable[Sequence[str] | None]],
         status: int = 200,
         document: Callable[[str], Any] | None = None,
+        *,
+        idempotent: bool = False,
     ) -> None:
         self._change = change
         self._status = status
         self._document = document
+        self._idempotent = idempotent
 
     async def __call__(self, call: Call) -> Answer:
-        control, repeated = call.control, REPEATED_HEADER in call.request.headers
-        made = control.find_made(repeated=repeated)
+        control = call.control
+        repeated = REPEATED_HEADER in call.request.headers and not self._idempotent
+        after = call.request.headers.get(AFTER_HEADER, "")
+        made = control.find_made(repeated=repeated, after=int(after) if is_number(after) else 0)
         warnings: Sequence[str] | None = None
         if made is None:
             try:
@@ -75,7 +84,9 @@ class Once:
 class Tries:
     """A request for a change, which may be sent more than once."""
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: Request, index: int = 0) -> None:
+        """*index*: up to where the log is known to be committed now."""
+        self._index = index
         self._request = request
         self._body: bytes | None = None
         given = request.headers.get(REQUEST_HEADER, "")[:REQUEST_CHARACTERS_MAX]
@@ -87,6 +98,7 @@ class Tries:
         if self._body is None:
             self._body = await self._request.body.read()
         headers = {**self._request.headers, REQUEST_HEADER: self._id}
-        if self.unclear:
-            headers[REPEATED_HEADER] = "1"
+        # If it came as a repetition, its first try is older than our index.
+        if self.unclear and REPEATED_HEADER not in headers:
+            headers |= {REPEATED_HEADER: "1", AFTER_HEADER: str(self._index)}
         return replace(self._request, headers=headers, body=Body.of(self._body))

@@ -207,7 +207,7 @@ async def answer_as(call: Call, right: Right, handler: Handler) -> Answer:
     Handlers of Right.BOTH ask for the cluster's half with it. Raises ApiError, Unavailable.
     """
     request, node = call.request, call.node
-    tries = Tries(request) if isinstance(handler, Once) else None
+    tries = Tries(request, node.status.index) if isinstance(handler, Once) else None
     forwarded = FORWARDED in request.headers
     match decide(right, node.status, request.peer, forwarded=forwarded):
         case Refuse(status, message):

@@ -85,7 +85,10 @@ def _node_of(call: Call) -> NodeId:
 
 ROUTES = (
     Route(
-        "PUT", "/swarmlet/endpoints/{container}", Once(put_endpoint, 200, _write_made), Right.OWN
+        "PUT",
+        "/swarmlet/endpoints/{container}",
+        Once(put_endpoint, 200, _write_made, idempotent=True),
+        Right.OWN,
     ),
-    Route("DELETE", "/swarmlet/endpoints", Once(remove_endpoints, 204), Right.OWN),
+    Route("DELETE", "/swarmlet/endpoints", Once(remove_endpoints, 204, idempotent=True), Right.OWN),
 )
