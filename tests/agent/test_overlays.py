@@ -119,7 +119,7 @@ async def test_what_nobody_needs_is_given_back(autojump_clock: trio.testing.Mock
     host.tell(ENDPOINT)
     overlays, _ = on_shop(host, up=False)
     with trio.move_on_after(60):
-        await overlays.run(AsyncMock())
+        await overlays.run(AsyncMock(), AsyncMock())
     assert host.asked == [f"leave {ENDPOINT}"]
 
 
@@ -130,7 +130,7 @@ async def test_a_container_that_the_managers_forgot_gets_its_address_back(
     host.refusals = [Refused("no leader", 503)]
     overlays, _ = on_shop(host, up=True)
     with trio.move_on_after(60):
-        await overlays.run(AsyncMock())
+        await overlays.run(AsyncMock(), AsyncMock())
     assert host.asked == [f"join 10.128.0.9 db {DB[:12]}"] * 2
 
 
@@ -141,11 +141,11 @@ async def test_a_task_keeps_its_address_and_gets_it_back_for_as_long_as_it_is_a_
     guests = [on_shop(host, up=True)[1][DB].record]
     overlays = Overlays(host, Table(), host, lambda: guests)
     with trio.move_on_after(60):
-        await overlays.run(AsyncMock())
+        await overlays.run(AsyncMock(), AsyncMock())
     assert host.asked == [f"join 10.128.0.9 db {DB[:12]}"]
     guests.clear()
     with trio.move_on_after(60):
-        await overlays.run(AsyncMock())
+        await overlays.run(AsyncMock(), AsyncMock())
     assert host.asked[1:] == [f"leave {ENDPOINT}"]
 
 
@@ -156,7 +156,7 @@ async def test_a_network_that_is_gone_is_asked_for_once(
     host.refusals = [NoSuch("network", "shop")]
     overlays, _ = on_shop(host, up=True)
     with trio.move_on_after(60):
-        await overlays.run(AsyncMock())
+        await overlays.run(AsyncMock(), AsyncMock())
     assert len(host.asked) == 1
 
 
@@ -179,7 +179,7 @@ async def test_a_new_name_is_told_once_a_manager_answers(autojump_clock) -> None
     overlays, table = on_shop(host, up=True)
     with trio.move_on_after(60):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(overlays.run, AsyncMock())
+            nursery.start_soon(overlays.run, AsyncMock(), AsyncMock())
             await trio.sleep(1)
             table[DB].record = table[DB].record.changed(name="store")
             await overlays.rename(table[DB].record)
@@ -192,7 +192,7 @@ async def test_what_a_backup_has_of_an_earlier_run_is_put_right(autojump_clock, 
     host = Host()
     host.tell(ENDPOINT, **earlier)
     with trio.move_on_after(60):
-        await on_shop(host, up=True)[0].run(AsyncMock())
+        await on_shop(host, up=True)[0].run(AsyncMock(), AsyncMock())
     told = host.assignment.endpoints_by_hand[ENDPOINT]
     assert (told.address, told.mac, len(host.asked)) == ("10.128.0.9", MAC, 2)
 

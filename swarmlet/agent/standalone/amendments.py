@@ -208,6 +208,17 @@ class Amendments:
             raise Invalid(f"an interface cannot be called {name!r}: choose another name")
         return whole.config.attachments[len(own) :]
 
+    async def readdress(self, before: ContainerRecord, record: ContainerRecord) -> None:
+        """Give a task the addresses that *record* lacks, unless it has changed since *before*.
+
+        Raises LocalError, NetworkFailed.
+        """
+        async with self._changing:
+            found = self._table.get(record.id)
+            if found is not None and found.record == before:
+                joined = await self._overlays.join(record, only_new=True)
+                await self._reconnect(replace(found, record=joined))
+
     async def disconnect(self, task: str, container: ContainerRecord, network: str) -> None:
         """Raises LocalError, NetworkFailed."""
         async with self._changing:

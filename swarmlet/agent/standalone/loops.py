@@ -111,7 +111,7 @@ class Loops:
             await nursery.start(self._follow_supervisor)
             own, keep_up = self._own, self._own.boundary.keep_up
             nursery.start_soon(keep_up, unmount_idle, own.volumes, own.supervisor, own.left)
-            nursery.start_soon(keep_up, own.overlays.run, own.reconnect)
+            nursery.start_soon(keep_up, own.overlays.run, own.reconnect, own.amendments.readdress)
             nursery.start_soon(keep_up, own.amendments.run)
             nursery.start_soon(keep_up, own.starter.unstored.run)
             for container in list(self._own.table.values()):

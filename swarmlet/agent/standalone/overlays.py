@@ -50,6 +50,8 @@ TAKEN = 400
 
 #: Puts a running container on the networks of a record.
 Reconnect: TypeAlias = Callable[[Container, ContainerRecord], Awaitable[None]]
+#: The same for a guest, of which it gets the present record and the new one.
+Readdress: TypeAlias = Callable[[ContainerRecord, ContainerRecord], Awaitable[None]]
 
 
 class Swarm(Protocol):
@@ -168,7 +170,7 @@ class Overlays:
             with trio.move_on_after(LEAVE_PATIENCE):
                 await self._give_back(ids)
 
-    async def run(self, reconnect: Reconnect) -> None:
+    async def run(self, reconnect: Reconnect, readdress: Readdress) -> None:
         """Until cancelled: give back what could not be at once, and get back what was lost."""
         while True:
             wish = self._host.wished
@@ -186,7 +188,7 @@ class Overlays:
                             move = partial(reconnect, container)
                             is_done &= await self._get_back(container.record, move)
             for guest in list(self._guests()):
-                is_done &= await self._get_back(guest)
+                is_done &= await self._get_back(guest, partial(readdress, guest))
             self._left &= self._host.assignment.endpoints_by_hand.keys()
             with trio.move_on_after(float("inf") if is_done else RETRY):
                 await self._host.wait_wished(wish)
@@ -215,9 +217,7 @@ class Overlays:
         return [a for a in joined if a.network not in self._gone and not is_known(a)]
 
     async def _get_back(
-        self,
-        record: ContainerRecord,
-        move: Callable[[ContainerRecord], Awaitable[None]] | None = None,
+        self, record: ContainerRecord, move: Callable[[ContainerRecord], Awaitable[None]]
     ) -> bool:
         """Have the managers know of its addresses again; False if that is to be tried again.
 
@@ -234,7 +234,7 @@ class Overlays:
                 self._gone.add(lost.network)  # the container finds another one when it is restarted
             except LocalError as exc:
                 logger.warning("managers not told of container id=%s reason=%s", record.id, exc)
-                if move is not None and exc.status == TAKEN and id_ not in self._told:
+                if exc.status == TAKEN and id_ not in self._told:
                     with suppress(LocalError, NetworkFailed):  # as one that was chosen with --ip
                         await move(_without_address(record, lost))
                 return False
