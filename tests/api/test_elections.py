@@ -93,7 +93,10 @@ async def test_an_unusable_answer_is_not_asked_for_again(api: Api, target: str) 
 
 
 @pytest.mark.parametrize("asked", [H1, H2])
-async def test_a_followed_log_outlives_the_leader(api: Api, asked: NodeId) -> None:
+async def test_a_followed_log_outlives_the_leader(
+    api: Api, asked: NodeId, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarmlet.api.cluster.logs.NEW_TASKS_SECONDS", 0.01)
     await api.call("POST", "/services/create", {**SPEC, "Mode": {"Replicated": {"Replicas": 3}}})
     api.fake.run_containers()
     write(api, H3, "before", at=NOW)

@@ -49,3 +49,19 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
             assert "networks that this node knows" in said.stderr
             twin = await host.run("docker", "network", "create", "ingress", check=False)
             assert "already exists" in twin.stderr
+
+
+async def test_dockers_client_follows_a_log_while_the_leader_hands_over() -> None:
+    async with swarm(3, 0) as s:
+        h1, h2, h3 = s.hosts
+        count = "sh", "-c", "for n in $(seq 9999); do echo $n; sleep 0.05; done"
+        await s.create("count", "--detach", "--constraint", "node.hostname==h3", command=count)
+        shown = h2.folder / "home" / "shown"
+        shown.touch()
+        await h2.run("sh", "-c", f"docker service logs --raw -f count > {shown} 2>&1 &")
+        await eventually(shown.read_text)
+        await h1.stop_daemon()
+        so_far = (await h3.run("docker", "service", "logs", "--raw", "count")).stdout
+        await eventually(shown.read_text, until=lambda text: len(text) > len(so_far) + 20)
+        lines = shown.read_text().split("\n")[:-1]
+        assert lines == [str(n + 1) for n in range(len(lines))]

@@ -1,7 +1,7 @@
 """The last lines of tasks that their nodes start again, for a manager that does not lead.
 
 Nodes report them to the leader alone. They are all that is left of a crashed container on a node
-of the first release, which removes it at once.
+of the first release, which removes it when it starts the next.
 """
 
 from __future__ import annotations
