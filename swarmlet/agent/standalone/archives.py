@@ -1,6 +1,6 @@
 """Files in and out of containers: cp, export, diff; and the backups of volumes.
 
-A Trio shell around tarout.py, tarin.py, changes.py and rootfs.py: the work is done in a few threads
+A Trio shell around tarpipes.py, changes.py and rootfs.py: the work is done in a few threads
 of its own, and a pipe lies between them and the client, so a slow client costs a thread that waits
 and less than a megabyte. Of a container that does not run the caller holds the lock meanwhile.
 
@@ -18,7 +18,6 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from posixpath import basename, normpath
 from typing import TypeVar
 
 import trio
@@ -27,22 +26,33 @@ from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.changes import Changed, changes_of
 from swarmlet.agent.standalone.errors import Conflict, Invalid, NoSuch
 from swarmlet.agent.standalone.rootfs import (
-    READ_DIRECTORY,
     Folder,
     Live,
     Subject,
     View,
     look,
-    open_in,
-    parent_of,
     real_path,
     stat_in,
 )
-from swarmlet.agent.standalone.servers import Threads, has_server, servers_of, wait_for_servers
-from swarmlet.agent.standalone.tarin import extract, restore
-from swarmlet.agent.standalone.tarout import TarOut, Write, unread_in, volume_keeps_xattr
-from swarmlet.agent.standalone.users import find_user
-from swarmlet.agent.standalone.volumefill import COPYING, make_copy, move_in, settle
+from swarmlet.agent.standalone.servers import (
+    Threads,
+    has_server,
+    servers_of,
+    touch,
+    wait_for_servers,
+)
+from swarmlet.agent.standalone.tarpipes import (
+    PIPE_BYTES,
+    first_name,
+    means_target,
+    read_path,
+    read_volume,
+    unread_of,
+    write_path,
+    write_root,
+    write_volume,
+)
+from swarmlet.agent.standalone.volumefill import make_copy, move_in, settle
 from swarmlet.files.durable import sync_folder
 from swarmlet.files.heap import moving_files
 from swarmlet.images.files import open_pipe
@@ -53,7 +63,6 @@ T = TypeVar("T")
 
 #: Archives in the making at once; each has a thread, also while its client does not read.
 ARCHIVES_MAX = 64
-PIPE_BYTES = 256 * 1024
 #: What the kernel says of a path that leads to no file.
 NOWHERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
 #: Go's os.FileMode: the kind of a file in the upper bits.
@@ -100,7 +109,7 @@ async def stat_path(subject: Subject, path: str, *, to_send: bool = False) -> Pa
 
     def work(root: int, view: View) -> PathStat:
         try:
-            found, link = stat_in(root, path, follow=_follows(path))
+            found, link = stat_in(root, path, follow=means_target(path))
         except NotADirectoryError:
             if to_send:
                 raise Invalid(f"{path}: not a directory") from None
@@ -109,14 +118,14 @@ async def stat_path(subject: Subject, path: str, *, to_send: bool = False) -> Pa
             _check_sendable(view, path, found)
         # Without a link on the way, as Docker's client takes ".." off by the text alone.
         target = real_path(root, path) if link else ""
-        shown = _shown(path)
+        shown = first_name(path)
         return PathStat(shown, found.st_size, go_mode(found.st_mode), found.st_mtime, target)
 
     return await _in_view(subject, path, work)
 
 
 def _check_sendable(view: View, path: str, found: os.stat_result) -> None:
-    if found.st_dev in _unread(view):
+    if found.st_dev in unread_of(view):
         raise Invalid(
             f"{path} is made up by the kernel: there is no file to copy; read it inside, with exec"
         )
@@ -124,27 +133,6 @@ def _check_sendable(view: View, path: str, found: os.stat_result) -> None:
         raise Invalid(f"{path} is a socket: a copy would connect to nothing")
     if stat.S_ISCHR(found.st_mode) or stat.S_ISBLK(found.st_mode):
         raise Invalid(f"{path} is a device node: those are given with --device, not copied")
-
-
-def _unread(view: View) -> frozenset[int]:
-    if not isinstance(view, Live):
-        return unread_in("thread-self")  # alone this thread sees its mounts
-    try:
-        return unread_in(str(view.pid))
-    except OSError as exc:
-        if exc.errno not in (errno.ENOENT, errno.EINVAL):  # the second until it is reaped
-            raise
-        raise ProcessLookupError(errno.ESRCH, "the container has just stopped") from None
-
-
-def _follows(path: str) -> bool:
-    """Whether *path* ends as one that means a link's target, and not the link."""
-    return path.endswith(("/", "/."))
-
-
-def _shown(path: str) -> str:
-    """The name that the archive of *path* begins with: "." for a folder's content (`cp a/. …`)."""
-    return "." if basename(path.rstrip("/")) == "." else basename(normpath(path)) or "/"
 
 
 def go_mode(mode: int) -> int:
@@ -205,22 +193,7 @@ async def _seen(subject: Subject, see: Callable[[View], Awaitable[T]]) -> T:
 
 async def send_path(subject: Subject, path: str, send: Send) -> None:
     """Send the archive of *path*, whose entries begin with its last name."""
-    shown = _shown(path)
-
-    def work(view: View, root: int, write: Write) -> None:
-        out = TarOut(write, owners=view.owners, unread=_unread(view))
-        if _follows(path):
-            folder = open_in(root, path, READ_DIRECTORY)
-            try:
-                out.add(folder, ".", shown)
-            finally:
-                os.close(folder)
-        else:
-            with parent_of(root, path) as (folder, name):
-                out.add(folder, name, shown)
-        out.finish()
-
-    await _seen(subject, lambda view: _send(view, partial(work, view), send))
+    await _seen(subject, lambda view: _send(view, partial(write_path, view, path), send))
 
 
 async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = True) -> None:
@@ -228,37 +201,17 @@ async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = 
 
     In the archive it is the folder *below* if that is given. Not *is_last*: more roots follow.
     """
-
-    def work(root: int, write: Write) -> None:
-        out = TarOut(write)
-        folder = open_in(root, "/", READ_DIRECTORY)
-        try:
-            if below:
-                out.add(folder, ".", below)
-            else:
-                out.add_children(folder)
-        finally:
-            os.close(folder)
-        if is_last:
-            out.finish()
-
-    await _send(view, work, send)
+    await _send(view, partial(write_root, view, below, is_last), send)
 
 
 async def send_volume(data: Path, send: Send) -> None:
     """Send the volume's folder *data* with all that is in it, or raise OSError."""
-
-    def work(root: int, write: Write) -> None:
-        settle(data)
-        out = TarOut(write, complete=True, comes_back=True, keeps=volume_keeps_xattr)
-        out.add_top(root)
-        out.add_children(root, but=COPYING)
-        out.finish()
-
-    await _send(Folder(str(data)), work, send)
+    view = Folder(str(data))
+    await touch([view.path], partial(settle, data))
+    await _send(view, partial(write_volume, view), send)
 
 
-async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> None:
+async def _send(view: View, work: Callable[[int], None], send: Send) -> None:
     """Have *work* write into a pipe in a thread, and send on what comes out of it."""
     threads = await _threads_for(view)
     reader, writer = open_pipe(PIPE_BYTES)
@@ -266,9 +219,7 @@ async def _send(view: View, work: Callable[[int, Write], None], send: Send) -> N
 
     def write() -> None:
         try:
-            # Buffered: a turn of the loop for each small file would cost three times its reading.
-            with open(writer, "wb", PIPE_BYTES, closefd=False) as pipe:
-                look(view, lambda root: work(root, pipe.write))
+            work(writer)
         except BrokenPipeError:
             pass  # the reader is gone
         except Exception as exc:
@@ -327,13 +278,8 @@ async def receive_path(
     Raises:
         NoSuch, Invalid, Forbidden: it cannot go there.
     """
-
-    def work(take: Callable[[int], bytes], root: int) -> None:
-        owner = find_user(root, user) if user else None
-        extract(root, path, take, keep_kinds=keep_kinds, owner=owner, owners=view.owners)
-
     try:
-        await _receive(view, lambda take: look(view, partial(work, take), writes=True), receive)
+        await _receive(view, partial(read_path, view, path, keep_kinds, user), receive)
     except ProcessLookupError as exc:
         raise Conflict("the container has just stopped: copy it again") from exc
     except OSError as exc:
@@ -349,13 +295,13 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
     """
     devices = 0
 
-    def write(take: Callable[[int], bytes], root: int) -> None:
+    def write(pipe: int, root: int) -> None:
         nonlocal devices
-        devices = restore(root, take)
+        devices = read_volume(root, pipe)
         move_in(Path(f"/proc/self/fd/{root}"))  # the volume may have been saved before its move
 
-    def work(take: Callable[[int], bytes]) -> None:
-        if not make_copy(data, partial(write, take)):
+    def work(pipe: int) -> None:
+        if not make_copy(data, partial(write, pipe)):
             raise Conflict("something else has written to the volume meanwhile: stop what uses it")
         move_in(data)
         sync_folder(data)
@@ -366,7 +312,7 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
 
 async def _receive(
     view: View,
-    work: Callable[[Callable[[int], bytes]], None],
+    work: Callable[[int], None],
     receive: Callable[[], Awaitable[bytes]],
 ) -> None:
     """Have *work* read from a pipe in a thread, and put into it what *receive* gives."""
@@ -378,7 +324,7 @@ async def _receive(
 
     def read() -> None:
         try:
-            work(partial(os.read, reader))
+            work(reader)
         except Exception as exc:
             failures.append(exc)
 
