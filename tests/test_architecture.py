@@ -77,7 +77,7 @@ MAY_IMPORT |= {
     "swarmlet.manager": VOCABULARY | {"swarmlet.store", "swarmlet.identity"},
     "swarmlet.agent": VOCABULARY
     | {"swarmlet.files", "swarmlet.runtime", "swarmlet.images", "overlay"}
-    | {"swarmlet.docker"},
+    | {"swarmlet", "swarmlet.docker"},
     "swarmlet.build.patterns": {"swarmlet.files"},
     "swarmlet.build": {"swarmlet", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}
     | {

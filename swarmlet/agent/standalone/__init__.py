@@ -12,7 +12,8 @@ The life of one container:
 2. `start` (starting.py) unpacks the image, fills new volumes from it (volumefill.py), gives
    it ports and a sandbox of the host's network (networks.py), builds the spec (agent/building.py)
    and has the supervisor make it. Clients that attached before the start get the streams first.
-   A path that may lead to a file server is touched only by that server's threads (servers.py).
+   A path that may lead to a file server is touched only by that server's threads (servers.py),
+   and its files are opened only by other processes (copier.py).
 3. Its one loop (loops.py) waits for the end, and lifecycle.py, which is pure, says what follows:
    another start after a pause, rest, or removal (`--rm`).
 4. After a restart of the daemon the loop takes over the process that is there; after a reboot the

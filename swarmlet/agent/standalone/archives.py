@@ -3,6 +3,7 @@
 A Trio shell around tarpipes.py, changes.py and rootfs.py: the work is done in a few threads
 of its own, and a pipe lies between them and the client, so a slow client costs a thread that waits
 and less than a megabyte. Of a container that does not run the caller holds the lock meanwhile.
+Where a file server is in reach, the thread leaves the files to a process (copier.py).
 
 Imported when the first of these calls comes: most daemons never need it.
 """
@@ -24,6 +25,7 @@ import trio
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.changes import Changed, changes_of
+from swarmlet.agent.standalone.copier import in_process
 from swarmlet.agent.standalone.errors import Conflict, Invalid, NoSuch
 from swarmlet.agent.standalone.rootfs import (
     Folder,
@@ -53,16 +55,20 @@ from swarmlet.agent.standalone.tarpipes import (
     write_volume,
 )
 from swarmlet.agent.standalone.volumefill import make_copy, move_in, settle
+from swarmlet.agent.standalone.volumemounts import DEATH_SECONDS
 from swarmlet.files.durable import sync_folder
 from swarmlet.files.heap import moving_files
 from swarmlet.images.files import open_pipe
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
+from swarmlet.waiting import run_long
 
 T = TypeVar("T")
 
 #: Archives in the making at once; each has a thread, also while its client does not read.
 ARCHIVES_MAX = 64
+#: The same for each file server, where every archive has a process as well.
+OF_A_SERVER_MAX = 16
 #: What the kernel says of a path that leads to no file.
 NOWHERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
 #: Go's os.FileMode: the kind of a file in the upper bits.
@@ -77,7 +83,7 @@ _GO_KINDS = (
 _GO_BITS = ((stat.S_ISUID, 1 << 23), (stat.S_ISGID, 1 << 22), (stat.S_ISVTX, 1 << 20))
 
 _limiter = trio.CapacityLimiter(ARCHIVES_MAX)
-_of_servers = Threads(ARCHIVES_MAX)
+_of_servers = Threads(OF_A_SERVER_MAX)
 _comparing = trio.CapacityLimiter(4)  # `diff` waits for no client: more threads are only slower
 
 Send = Callable[[bytes], Awaitable[None]]
@@ -163,6 +169,13 @@ async def _threads_for(view: View) -> trio.CapacityLimiter:
     return _of_servers.of((await servers_of(paths, below=True)).values()) or _limiter
 
 
+def _copy(threads: trio.CapacityLimiter, work: Callable[..., T], *files: int) -> T:
+    """In one of *threads*: call *work* with the descriptors *files*, for a server in a process."""
+    if threads is _limiter:
+        return work(*files)
+    return in_process(work, trio.from_thread.check_cancelled, *files)
+
+
 async def _in_view(subject: Subject, path: str, work: Callable[[int, View], PathStat]) -> PathStat:
     async def see(view: View) -> PathStat:
         threads = await _threads_for(view)
@@ -219,14 +232,14 @@ async def _send(view: View, work: Callable[[int], None], send: Send) -> None:
 
     def write() -> None:
         try:
-            work(writer)
+            _copy(threads, work, writer)
         except BrokenPipeError:
             pass  # the reader is gone
         except Exception as exc:
             failures.append(exc)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_use_end, writer, write, threads, threads is not _limiter)
+        nursery.start_soon(_use_end, writer, write, threads)
         # Closed when cancelled: then the thread's next write ends it.
         async with trio.lowlevel.FdStream(reader) as stream:
             while data := await stream.receive_some(PIPE_BYTES):
@@ -235,14 +248,13 @@ async def _send(view: View, work: Callable[[int], None], send: Send) -> None:
         raise failures[0]
 
 
-async def _use_end(
-    end: int, work: Callable[[], None], threads: trio.CapacityLimiter, may_leave: bool
-) -> None:
+async def _use_end(end: int, work: Callable[[], None], threads: trio.CapacityLimiter) -> None:
     """Do *work* at this *end* of a pipe in a thread, and close it, also if no thread was free.
 
-    If it *may_leave* the thread behind, a cancellation does not wait for it.
+    A cancellation leaves a server's thread behind, once that had the time to kill its process.
     """
     owner = threading.Lock()  # whoever takes it closes the end
+    ended, may_leave = threading.Event(), threads is not _limiter
 
     def use() -> None:
         if owner.acquire(blocking=False):
@@ -250,6 +262,7 @@ async def _use_end(
                 work()
             finally:
                 os.close(end)
+                ended.set()
 
     try:
         with moving_files():
@@ -257,6 +270,10 @@ async def _use_end(
     finally:
         if owner.acquire(blocking=False):
             os.close(end)
+        elif not ended.is_set():
+            # The caller may go on to remove or start what the process writes to.
+            with trio.CancelScope(shield=True):
+                await run_long(partial(ended.wait, DEATH_SECONDS))
 
 
 # In.
@@ -278,8 +295,9 @@ async def receive_path(
     Raises:
         NoSuch, Invalid, Forbidden: it cannot go there.
     """
+    threads, work = await _threads_for(view), partial(read_path, view, path, keep_kinds, user)
     try:
-        await _receive(view, partial(read_path, view, path, keep_kinds, user), receive)
+        await _receive(threads, partial(_copy, threads, work), receive)
     except ProcessLookupError as exc:
         raise Conflict("the container has just stopped: copy it again") from exc
     except OSError as exc:
@@ -293,11 +311,11 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
 
     Returns how many device nodes were left out. Raises Conflict, Invalid, Forbidden, OSError.
     """
-    devices = 0
+    threads, devices = await _threads_for(Folder(str(data))), 0
 
     def write(pipe: int, root: int) -> None:
         nonlocal devices
-        devices = read_volume(root, pipe)
+        devices = _copy(threads, read_volume, root, pipe)
         move_in(Path(f"/proc/self/fd/{root}"))  # the volume may have been saved before its move
 
     def work(pipe: int) -> None:
@@ -306,19 +324,16 @@ async def receive_volume(data: Path, receive: Callable[[], Awaitable[bytes]]) ->
         move_in(data)
         sync_folder(data)
 
-    await _receive(Folder(str(data)), work, receive)
+    await _receive(threads, work, receive)
     return devices
 
 
 async def _receive(
-    view: View,
+    threads: trio.CapacityLimiter,
     work: Callable[[int], None],
     receive: Callable[[], Awaitable[bytes]],
 ) -> None:
     """Have *work* read from a pipe in a thread, and put into it what *receive* gives."""
-    threads = await _threads_for(view)
-    # A layer at rest, or a volume that is restored, must have no other writer until this one ends.
-    may_leave = threads is not _limiter and isinstance(view, Live)
     reader, writer = open_pipe(PIPE_BYTES)
     failures: list[Exception] = []
 
@@ -329,7 +344,7 @@ async def _receive(
             failures.append(exc)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_use_end, reader, read, threads, may_leave)
+        nursery.start_soon(_use_end, reader, read, threads)
         async with trio.lowlevel.FdStream(writer) as stream:
             while data := await receive():
                 try:

@@ -20,8 +20,10 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+from swarmlet.agent.standalone.copier import in_process
 from swarmlet.agent.standalone.rootfs import (
     PATH_DIRECTORY,
     READ_DIRECTORY,
@@ -44,7 +46,7 @@ COPYING, COPIED = ".swarmlet-copying", ".swarmlet-copied"
 TAKEN_AWAY = (errno.ENOENT, errno.ESTALE, errno.ENOTEMPTY, errno.EEXIST)
 TRIES_MAX = 10
 #: Volumes that are filled just now: containers that start together need only one copy.
-_filling: set[Path] = set()
+_filling: set[tuple[Path, int]] = set()
 _filled = threading.Condition()
 #: Names of the copies that this daemon writes just now. A restore has no turn for that: its client
 #: would decide how long containers wait.
@@ -99,13 +101,20 @@ def _folder_in(volume: Path, subpath: str) -> Iterator[Path | None]:
 
 
 def _fill(view: View, path: str, volume: Path, data: Path, go_on: Callable[[], None]) -> None:
+    def write(source: int, target: int) -> None:
+        is_mounted = os.fstat(target).st_dev != volume.parent.stat().st_dev
+        if is_mounted and os.listdir(source):  # it may be a server's
+            in_process(_copy_all, go_on, source, target)
+        else:
+            _copy_all(source, target, go_on)
+
     def copy(root: int) -> None:
         try:
             source = open_in(root, path, READ_DIRECTORY)
         except (FileNotFoundError, NotADirectoryError):
             return
         try:
-            make_copy(data, lambda target: _copy_tree(source, target, go_on, _Links(target)))
+            make_copy(data, partial(write, source))
         finally:
             os.close(source)
 
@@ -256,14 +265,16 @@ def _opened(path: Path) -> Iterator[int]:
 
 @contextmanager
 def _turn_of(data: Path) -> Iterator[None]:
+    # With its device: a copy may still hang in a removed volume of the same name.
+    key = data, data.stat().st_dev
     with _filled:
-        _filled.wait_for(lambda: data not in _filling)
-        _filling.add(data)
+        _filled.wait_for(lambda: key not in _filling)
+        _filling.add(key)
     try:
         yield
     finally:
         with _filled:
-            _filling.discard(data)
+            _filling.discard(key)
             _filled.notify_all()
 
 
@@ -294,6 +305,10 @@ class _Links:
         except OSError:
             return False
         return True
+
+
+def _copy_all(source: int, target: int, go_on: Callable[[], None] = lambda: None) -> None:
+    _copy_tree(source, target, go_on, _Links(target))
 
 
 def _copy_tree(

@@ -1,0 +1,116 @@
+"""A file server that stops answering in the middle of a copy harms nothing but that copy."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import tarfile
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.lab import Host, eventually
+from tests.lab.host import Running
+from tests.swarm.cluster import swarm
+
+pytestmark = [
+    pytest.mark.level5,
+    pytest.mark.skipif(
+        not (shutil.which("bindfs") and Path("/dev/fuse").exists()), reason="needs bindfs and FUSE"
+    ),
+]
+
+
+@asynccontextmanager
+async def served_volumes(
+    host: Host, real: Path, *names: str, slow: bool = False
+) -> AsyncIterator[Running]:
+    """Serve volumes from folders in *real*; if *slow*, a copy stays at its first file."""
+    mounted = real.with_suffix(".mounted")
+    for folder in (mounted, *(real / name for name in names)):
+        folder.mkdir(parents=True)
+    rates = ("--read-rate=1", "--write-rate=1") if slow else ()
+    server = await host.popen("bindfs", "-f", "--multithreaded", *rates, str(real), str(mounted))
+    try:
+        await eventually(host.outside(mounted).is_mount, until=bool)
+        for name in names:
+            options = "--opt=type=none", "--opt=o=bind", f"--opt=device={mounted / name}"
+            await host.run("swarmlet", "volume", "create", *options, name)
+        yield server
+    finally:
+        server.send(signal.SIGKILL)
+
+
+async def freeze_in_a_file(server: Running, real: Path) -> None:
+    """Stop the server once it has a file below *real* open."""
+
+    def has_one() -> bool:
+        files = [link.resolve() for link in Path(f"/proc/{server.pid}/fd").iterdir()]
+        return any(file.is_relative_to(real) and file.is_file() for file in files)
+
+    await eventually(has_one, until=bool)
+    server.send(signal.SIGSTOP)
+
+
+async def test_copies_on_a_frozen_server_hold_up_nothing_else() -> None:
+    async with swarm(1, 0) as s:
+        h1, base = s.first, Path(s.lab.folder)
+        big = base / "big"
+        big.write_bytes(b"x" * (4 << 20))
+        with tarfile.open(base / "big.tar", "w") as archive:
+            archive.add(big, "big")
+        copies = {
+            "filled": ("run", "--name", "new", "-v", "filled:/bin", "busybox", "true"),
+            "written": ("cp", str(big), "resting:/x"),
+            "restored": ("volume", "restore", "restored", f"{base}/big.tar"),
+            "saved": ("volume", "backup", "saved", "-o", f"{base}/saved.tar"),
+        }
+
+        async def do(*words: str) -> None:
+            await h1.run("swarmlet", *words, within=20)
+
+        async with AsyncExitStack() as stack:
+            # A server for each: after the first close the kernel asks bindfs about no other.
+            servers = {
+                name: await stack.enter_async_context(
+                    served_volumes(h1, base / name, name, slow=True)
+                )
+                for name in copies
+            }
+            shutil.copy(big, base / "saved/saved")
+            await do("create", "--name", "resting", "-v", "written:/x", "busybox", "true")
+            for name, words in copies.items():
+                await h1.popen("swarmlet", *words)
+                await freeze_in_a_file(servers[name], base / name)
+
+            other = "src=other,dst=/x,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
+            await do("run", "--rm", "--mount", other, "busybox", "true")
+            await do("rm", "-f", "new", "resting")
+            await do("volume", "rm", "filled", "written")
+            # A new volume of the same name does not wait for the copy into the old one.
+            await do("run", "--rm", "-v", "filled:/bin", "busybox", "true")
+            assert await h1.stop_daemon(within=20) == 0
+            await h1.start_daemon()
+            await h1.wait_ready()
+            await do("volume", "rm", "restored", "saved")
+
+
+async def test_a_server_that_answers_gets_whole_copies_and_clients_get_its_refusals() -> None:
+    async with swarm(1, 0) as s:
+        h1, real = s.first, Path(s.lab.folder) / "real"
+        async with served_volumes(h1, real, "site", "twin"):
+            mounts = "-v", "site:/var/www", "-v", "site:/ro:ro"
+            await h1.run("swarmlet", "create", "--name", "web", *mounts, "busybox", "true")
+            page = await h1.api("GET", "/containers/web/archive?path=/var/www/index.html")
+            assert b"It works." in page.body
+            (real / "site/copy").mkdir()
+            for path, status in (("/var/www/copy", 200), ("/ro", 403), ("/nosuch", 404)):
+                answer = await h1.api("PUT", f"/containers/web/archive?path={path}", page.body)
+                assert answer.status == status, answer.body
+            saved = (await h1.api("GET", "/swarmlet/volumes/site/archive")).body
+            for body, status in ((saved[:1024], 400), (saved, 201)):
+                answer = await h1.api("PUT", "/swarmlet/volumes/twin/archive", body)
+                assert answer.status == status, answer.body
+            assert (real / "twin/copy/index.html").read_text().strip() == "It works."
