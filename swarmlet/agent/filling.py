@@ -20,7 +20,13 @@ from swarmlet.agent.standalone.mounting import (
     sharing_refused,
 )
 from swarmlet.agent.standalone.rootfs import Stored
-from swarmlet.agent.standalone.servers import threads_for, touch, wait_for_servers
+from swarmlet.agent.standalone.servers import (
+    servers_of,
+    shared_mountinfo,
+    threads_for,
+    touch,
+    wait_for_servers,
+)
 from swarmlet.agent.standalone.volumefill import (
     fill_volume,
     refusing_to_be_filled,
@@ -175,7 +181,9 @@ async def users_refused_by(
     paths = [source for source, fstype in sources if not fstype]
     binds = {mount.source for mount in mounts}  # wait_for_binds() has asked for those
     await wait_for_servers([path for path in paths if path not in binds])
-    refusals = (mount_refusal(host, source, fstype) for source, fstype in sources)
+    # A server may be mounted only when its path is followed: then the table is read after that.
+    mountinfo = await shared_mountinfo() if paths and not await servers_of(paths) else ""
+    refusals = (mount_refusal(host, source, fstype, mountinfo) for source, fstype in sources)
     return await touch(paths, lambda: next(filter(None, refusals), ""))
 
 

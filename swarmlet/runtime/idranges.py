@@ -164,16 +164,16 @@ def refusal(host: Host, state_dir: str) -> str:
     return ""
 
 
-def mount_refusal(host: Host, source: str, fstype: str = "") -> str:
+def mount_refusal(host: Host, source: str, fstype: str = "", mountinfo: str = "") -> str:
     """Return why a user namespace cannot have *source* as its own; "" if it can. Sync.
 
     With what is mounted below it: the kernel maps all of a tree or nothing. Without *fstype* it is
-    that of the mount where *source* lies.
+    that of the mount where *source* lies, by the table *mountinfo* if the caller has read one.
     """
     found = {source: fstype}
     if not fstype:
         source = os.path.realpath(source)
-        mountinfo = read_mountinfo()
+        mountinfo = mountinfo or read_mountinfo()
         found = {source: file_system_of(source, mountinfo), **mounts_below(source, mountinfo)}
     for place, kind in found.items():
         if host.kernel < MOUNTS_MAPPED_SINCE.get(kind, (999, 0)) and kind not in KERNELS_OWN:

@@ -49,7 +49,7 @@ def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
             patch.setattr(volumefill, "_copy_file", cut(volumefill._copy_file))
         elif cut_at == "move":
             patch.setattr(os.path, "lexists", cut(os.path.lexists))
-        volumefill.fill_volume(rootfs.Stored(layers=(), place=""), "/srv", data)
+        volumefill.fill_volume(rootfs.Stored(layers=(str(image),), place=""), "/srv", data)
 
 
 def test_a_file_with_several_names_is_one_file_in_the_volume_too(tmp_path: Path) -> None:
@@ -300,7 +300,7 @@ async def test_an_empty_part_of_a_volume_is_filled(
     monkeypatch.setattr(volumefill, "look", lambda _, work: rootfs.look(image, work))
     spec = ContainerSpec(
         process=Process(args=("true",)),
-        root=Root(layers=("/",)),
+        root=Root(layers=(image.path,)),
         mounts=(runtime.Mount(target="/srv", source=str(data), type="volume", subpath=part),),
     )
     asked = [Mount(type=MountType.VOLUME, target="/srv", source="files", subpath=part, **options)]
@@ -315,3 +315,14 @@ def test_a_fill_of_a_part_that_was_cut_off_is_finished_for_who_mounts_it(tmp_pat
     volumefill.settle(data, "missing")
     volumefill.settle(data, "part")
     assert os.listdir(data / "part") == ["page"]
+
+
+def test_an_image_is_mounted_only_if_it_may_have_the_folder(tmp_path: Path) -> None:
+    for folder in ("base/run/app", "base/var", "top/var", "data"):
+        (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / "top/var/run").symlink_to("/run")
+    view = rootfs.Stored(layers=(f"{tmp_path}/base", f"{tmp_path}/top"), place="")
+    for path in ("/run/app", "/var/run/app"):
+        assert not rootfs.surely_lacks(view, path)
+    assert not rootfs.surely_lacks(volumefill.with_directory(view, "/new/work", "/new"), "/new")
+    volumefill.fill_volume(view, "/var/lib/db", tmp_path / "data")  # a mount at "" would fail

@@ -373,3 +373,18 @@ def test_no_part_of_a_password_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "cret" not in said
     assert "a comma in a password is written twice" in said
     assert "'uzer'" in mounter.refusal("cifs", "//nas/x", ["uzer=u"])
+
+
+@pytest.mark.level4
+async def test_starts_share_a_reading_of_the_mounts_until_those_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(servers, "READING_SECONDS", 3600)
+    # Several, since other tests may mount something meanwhile.
+    readings = [await servers.shared_mountinfo() for _ in range(20)]
+    assert len(set(map(id, readings))) < len(readings)
+    linux.mount("tmpfs", str(tmp_path), "tmpfs", 0, "")
+    try:
+        assert str(tmp_path) in await servers.shared_mountinfo()
+    finally:
+        linux.umount(str(tmp_path), linux.MNT_DETACH)

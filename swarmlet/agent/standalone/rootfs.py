@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 # asm-generic/unistd.h; linux/openat2.h; linux/sched.h; linux/mount.h
 SYS_OPENAT2 = 437
-RESOLVE_NO_XDEV, RESOLVE_IN_ROOT = 0x01, 0x10
+RESOLVE_NO_XDEV, RESOLVE_NO_SYMLINKS, RESOLVE_IN_ROOT = 0x01, 0x04, 0x10
 CLONE_NEWNS = 0x00020000
 #: linux/prctl.h, linux/securebits.h: a change of user takes no capability away.
 PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP = 28, 0x4
@@ -133,6 +133,24 @@ def look(view: View, work: Callable[[int], T], *, writes: bool = False) -> T:
     if view.owners.are_hosts:
         return _look_live(view, work)
     return _run_alone(lambda: _look_as_root_of(view, work))
+
+
+def surely_lacks(view: View, path: str) -> bool:
+    """Whether *view* is an image without *path*, as far as its layers show without a mount.
+
+    A look copies all mounts of the host, which has one for each container.
+    """
+    if not isinstance(view, Stored) or view.upper or view.binds or view.directory or ".." in path:
+        return False
+
+    def lacks(layer: int) -> bool:
+        try:
+            os.close(open_in(layer, path, PATH_DIRECTORY, resolve=RESOLVE_NO_SYMLINKS))
+        except OSError as exc:
+            return exc.errno == errno.ENOENT  # a link may lead into another layer
+        return False
+
+    return all(look(Folder(layer), lacks) for layer in view.layers)
 
 
 def _run_alone(work: Callable[[], T]) -> T:

@@ -7,10 +7,12 @@ and a caller that is cancelled leaves its thread behind. Finding a path's server
 from __future__ import annotations
 
 import os
+import select
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 import trio
@@ -28,6 +30,8 @@ PROBED = ("nfs", "nfs4", "cifs", "smb3", "ceph", "fuse.sshfs", "fuse.glusterfs")
 UNPROBED = ("fuse", "fuseblk", "virtiofs", "9p", "afs", "lustre", "autofs")
 #: Threads that prepare mounts on one server.
 TOUCHING_MAX = 20
+#: How long a reading of the table is used at most: no event tells of a rename above a mount.
+READING_SECONDS = 1.0
 
 
 def has_server(mount: Line) -> bool:
@@ -55,17 +59,45 @@ def follow(path: str, mounts: list[Line]) -> tuple[str, Line | None]:
     return reached, served
 
 
-async def _read_mounts(_: object) -> dict[None, list[Line]]:
-    return {None: await trio.to_thread.run_sync(lambda: mounts_around("", read_mountinfo()))}
+class _Reading(NamedTuple):
+    mountinfo: str
+    mounts: list[Line]
+    good_until: float
+
+
+_last = trio.lowlevel.RunVar[_Reading | None]("mounts", None)
+
+
+@cache
+def _changes() -> select.poll:
+    """Has an event if something was mounted or unmounted since it was last asked."""
+    changes = select.poll()
+    changes.register(os.open("/proc/self/mountinfo", os.O_RDONLY), select.POLLPRI)
+    return changes
+
+
+async def _read_mounts(_: object) -> dict[None, _Reading]:
+    last, now = _last.get(), trio.current_time()
+    if _changes().poll(0) or last is None or last.good_until < now:
+        _last.set(None)  # the event is used up, also if this is cancelled
+        mountinfo = await trio.to_thread.run_sync(read_mountinfo)
+        last = _Reading(mountinfo, mounts_around("", mountinfo), now + READING_SECONDS)
+        _last.set(last)
+    return {None: last}
 
 
 #: Containers that start together share a look: the kernel's table grows with their number.
-_mounts = Together[None, list[Line]](_read_mounts)
+_mounts = Together[None, _Reading](_read_mounts)
+
+
+async def shared_mountinfo() -> str:
+    """Return the table of mounts, with all that was mounted before this call."""
+    return (await _mounts.ask(()))[None].mountinfo
 
 
 async def servers_of(paths: Sequence[str], *, below: bool = False) -> dict[str, Line]:
     """Return the mounts of servers that *paths* lead to, by path; also those *below* them."""
-    mounts = (await _mounts.ask(()))[None] if paths else []
+    mounts = (await _mounts.ask(()))[None].mounts if paths else []
     served = list(filter(has_server, mounts))
 
     def find() -> dict[str, Line]:

@@ -32,6 +32,7 @@ from swarmlet.agent.standalone.rootfs import (
     look,
     open_in,
     set_mode,
+    surely_lacks,
 )
 from swarmlet.fields.paths import plain_path
 from swarmlet.files.trees import remove_all
@@ -119,7 +120,7 @@ def _fill(view: View, path: str, volume: Path, data: Path, go_on: Callable[[], N
             os.close(source)
 
     def begin() -> None:
-        if is_empty(data):
+        if is_empty(data) and not surely_lacks(view, path):
             look(view, copy)
 
     names = set(os.listdir(data))
