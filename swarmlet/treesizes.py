@@ -11,14 +11,14 @@ from collections.abc import Iterable
 import trio
 
 from swarmlet.files.trees import usage_of
-from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
+from swarmlet.runtime.mounttable import mounts_around, read_mountinfo
 from swarmlet.waiting import Together
 
 
 async def _measure(paths: set[str]) -> dict[str, tuple[int, int]]:
     def measure() -> dict[str, tuple[int, int]]:
         # What is mounted in a tree takes no room there, and its server may never answer.
-        mounted = {mount.target for mount in mounts_in(read_mountinfo())}
+        mounted = {mount.target for mount in mounts_around("", read_mountinfo())}
         return {path: _own_usage(path, mounted) for path in paths}
 
     return await trio.to_thread.run_sync(measure)

@@ -30,7 +30,7 @@ from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.servers import follow, servers_of
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.runtime.mounttable import is_shared, mounts_in, read_mountinfo
+from swarmlet.runtime.mounttable import is_shared, mounts_around, read_mountinfo
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.stillness import standing_still
 from swarmlet.runtime.supervisor import Supervisor
@@ -237,11 +237,12 @@ def propagation_notices(points: Iterable[MountPoint]) -> list[str]:
     """Return a warning for each bind that asks for the host's later mounts and will get none."""
     slaves = [point for point in points if point.propagation in ("slave", "rslave")]
     mountinfo = read_mountinfo() if slaves else ""
+    mounts = mounts_around("", mountinfo)
     return [
         f"path {point.source} is not on a shared or slave mount, so what the host mounts there "
         "later does not reach the container; make it one with `mount --make-rshared`"
         for point in slaves
-        if not is_shared(follow(point.source, mounts_in(mountinfo))[0], mountinfo, or_slave=True)
+        if not is_shared(follow(point.source, mounts)[0], mountinfo, or_slave=True)
     ]
 
 
