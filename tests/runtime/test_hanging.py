@@ -37,6 +37,18 @@ def served(folder: Path) -> Iterator[subprocess.Popen[bytes]]:
             umount(str(folder), MNT_DETACH)
 
 
+async def hang(
+    lab: Lab, s: supervisor.Supervisor, folder: Path, server: subprocess.Popen[bytes]
+) -> None:
+    """Start the container "hangs", and return once it waits for the *server* of *folder*."""
+    await eventually(folder.is_mount, until=bool)
+    mounts = (Mount(target="/d", type="volume", source=str(folder)),)
+    await s.create("hangs", lab.spec("cat", "/d/silence", mounts=mounts), start=True)
+    assert server.stdout is not None
+    with trio.fail_after(60):
+        await trio.lowlevel.wait_readable(server.stdout)
+
+
 async def test_what_hangs_in_the_kernel_is_said_and_removed(
     lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -46,12 +58,7 @@ async def test_what_hangs_in_the_kernel_is_said_and_removed(
     folder = tmp_path / "served"
     async with lab.supervisor() as s:
         with served(folder) as server:
-            await eventually(folder.is_mount, until=bool)
-            mounts = (Mount(target="/d", type="volume", source=str(folder)),)
-            await s.create("hangs", lab.spec("cat", "/d/silence", mounts=mounts), start=True)
-            assert server.stdout is not None
-            with trio.fail_after(60):
-                await trio.lowlevel.wait_readable(server.stdout)
+            await hang(lab, s, folder, server)
 
             with pytest.raises(RuntimeFailure, match="was killed and does not end"):
                 await s.stop("hangs", grace=0.0)
@@ -74,12 +81,7 @@ async def test_the_next_daemon_does_not_wait_for_what_hangs(
     folder = tmp_path / "served"
     with served(folder) as server:
         async with lab.supervisor() as s:
-            await eventually(folder.is_mount, until=bool)
-            mounts = (Mount(target="/d", type="volume", source=str(folder)),)
-            await s.create("hangs", lab.spec("cat", "/d/silence", mounts=mounts), start=True)
-            assert server.stdout is not None
-            with trio.fail_after(60):
-                await trio.lowlevel.wait_readable(server.stdout)
+            await hang(lab, s, folder, server)
             with pytest.raises(RuntimeFailure, match="do not die"):
                 await s.remove("hangs", force=True)
         monkeypatch.setattr(hostside, "EMPTY_TIMEOUT", 30.0)
