@@ -91,3 +91,19 @@ async def test_the_next_daemon_does_not_wait_for_what_hangs(
     await eventually(lambda: s.driver.processes("hangs"), until=lambda pids: not pids)
     async with lab.supervisor():
         assert not (lab.state_dir / "containers" / "hangs").exists()
+
+
+async def test_a_pause_of_what_hangs_takes_none_of_the_common_threads(
+    lab: Lab, tmp_path: Path
+) -> None:
+    folder = tmp_path / "served"
+    async with lab.supervisor() as s:
+        with served(folder) as server:
+            await hang(lab, s, folder, server)
+            trio.to_thread.current_default_thread_limiter().total_tokens = 1
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(s.pause, "hangs")  # it raises if it has to give up
+                await eventually(lambda: s.driver.is_frozen("hangs"), until=bool)
+                await s.create("other", lab.spec("true"), start=True)
+                server.kill()
+            await s.remove("hangs", force=True)

@@ -1,4 +1,4 @@
-"""A file server that stops answering in the middle of a copy harms nothing but that copy."""
+"""A file server that stops answering harms only those who need it."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.agent.standalone.loops import STARTS_MAX
 from tests.lab import Host, eventually
 from tests.lab.host import Running
 from tests.swarm.cluster import swarm
@@ -95,6 +96,37 @@ async def test_copies_on_a_frozen_server_hold_up_nothing_else() -> None:
             await h1.start_daemon()
             await h1.wait_ready()
             await do("volume", "rm", "restored", "saved")
+
+
+async def test_restarts_that_wait_for_a_server_hold_up_no_other_restart() -> None:
+    async with swarm(1, 0) as s:
+        h1, base = s.first, Path(s.lab.folder)
+        link, plain = base / "link", base / "plain"
+        plain.mkdir()
+        link.symlink_to(plain)
+
+        async def run(policy: str, *words: str) -> None:
+            await h1.run("swarmlet", "run", "-d", "--network=none", f"--restart={policy}", *words)
+
+        async def wait_for(count: int, status: str) -> None:
+            listing = "swarmlet", "ps", "-aq", f"--filter=status={status}"
+            await eventually(
+                lambda: h1.run(*listing), until=lambda done: len(done.stdout.split()) == count
+            )
+
+        async with served_volumes(h1, base / "real", "data") as server:
+            script = "until [ -e /x/end ]; do sleep 0.1; done"
+            for _ in range(STARTS_MAX):
+                await run("always", "-v", f"{link}:/x", "busybox", "sh", "-c", script)
+            server.send(signal.SIGSTOP)
+            link.unlink()
+            link.symlink_to(base / "real.mounted/data")
+            (plain / "end").touch()
+            await wait_for(STARTS_MAX, "restarting")
+            await run("on-failure:2", "busybox", "false")
+            await wait_for(1, "exited")
+            server.send(signal.SIGCONT)
+            await wait_for(STARTS_MAX, "running")
 
 
 async def test_a_server_that_answers_gets_whole_copies_and_clients_get_its_refusals() -> None:

@@ -79,7 +79,7 @@ async def test_a_volume_of_a_service_is_what_its_options_say() -> None:
 async def refused(host: Host, name: str, mount: str, reason: str) -> str:
     """Have a service whose *mount* fails, and return what `service ps` says with the *reason*."""
     create = ("swarmlet", "service", "create", "-d", "--name", name, "--mount", mount)
-    await host.run(*create, "busybox", "true")
+    await host.run(*create, "--no-resolve-image", "busybox", "true")
     listing = ("swarmlet", "service", "ps", "--no-trunc", name)
     said = await eventually(lambda: host.run(*listing), until=lambda done: reason in done.stdout)
     return said.stdout
