@@ -129,6 +129,29 @@ async def test_restarts_that_wait_for_a_server_hold_up_no_other_restart() -> Non
             await wait_for(STARTS_MAX, "running")
 
 
+async def test_the_daemon_answers_while_its_child_waits_for_a_server() -> None:
+    async with swarm(1, 0) as s:
+        h1, base = s.first, Path(s.lab.folder)
+        async with served_volumes(h1, base / "real", "data") as server:
+            await h1.run("swarmlet", "run", "-d", "--name", "web", "busybox", "sleep", "999")
+            await h1.stop_daemon()
+            path = f"PATH={base}/real.mounted/data:$PATH"
+            await h1.start_daemon(
+                command=("sh", "-c", f'{path} exec "$@"', "sh", *h1.daemon_argv())
+            )
+            await h1.wait_ready()
+            server.send(signal.SIGSTOP)
+            top = await h1.popen("swarmlet", "top", "web", "aux")  # the child looks for `ps`
+            assert h1.daemon is not None
+            threads = Path(f"/proc/{h1.daemon.pid}/task")
+            await eventually(
+                lambda: any(one.read_text() for one in threads.glob("*/children")), until=bool
+            )
+            await h1.run("swarmlet", "ps", within=20)
+            server.send(signal.SIGCONT)
+            await top.wait()
+
+
 async def test_a_server_that_answers_gets_whole_copies_and_clients_get_its_refusals() -> None:
     async with swarm(1, 0) as s:
         h1, real = s.first, Path(s.lab.folder) / "real"

@@ -36,11 +36,6 @@ _PROGRAM = (
 #: The places that somebody waits to have looked at. Each has its own line: its server may be gone.
 _looks: WeakValueDictionary[Path, Together[Path, OSError]] = WeakValueDictionary()
 
-# A child closes the files that it inherits, and FUSE asks its server at each close. These Pythons
-# hold their lock until a child of vfork(2) is done with that, which stops all threads (gh-104372).
-if sys.version_info < (3, 11, 5):
-    subprocess._USE_VFORK = False  # type: ignore[misc]
-
 
 async def mount(name: str, source: FileSystem, place: Path) -> None:
     """Mount the volume *name* at *place*. Raises BadVolume with the kernel's reason."""
