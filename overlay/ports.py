@@ -33,10 +33,7 @@ class PublishedPort:
     interface: str | None = None
 
     def __post_init__(self) -> None:
-        check_port(self.port)
-        check_port(self.target_port)
-        if self.interface is not None:
-            check_interface(self.interface)
+        _check(self)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,10 +48,14 @@ class HostPort:
     interface: str | None = None
 
     def __post_init__(self) -> None:
-        check_port(self.port)
-        check_port(self.target_port)
-        if self.interface is not None:
-            check_interface(self.interface)
+        _check(self)
+
+
+def _check(published: PublishedPort | HostPort) -> None:
+    check_port(published.port)
+    check_port(published.target_port)
+    if published.interface is not None:
+        check_interface(published.interface)
 
 
 @dataclass(frozen=True, slots=True)
