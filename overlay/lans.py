@@ -90,7 +90,7 @@ def chains(
         yield Chain("lan_answers", (answers,), "type route hook output priority mangle")
     elif not (ingress and any(one.network == ingress.id for one in sandbox.attachments)):
         return
-    # As in the chain "wildcard" (rulesets.py), and before it: ask where the answer will come from.
+    # As in the chain "wildcard" (mesh.py), and before it: ask where the answer will come from.
     datagrams = f"meta l4proto {{ udp, sctp }} ct mark & {MARK_MASK:#x} == {MARK_BASE:#x}"
     rules += [f"{datagrams} ip saddr {lan} dnat ip to {address}" for lan, address in own.items()]
     if ingress and (out := way_out(sandbox, networks, 4)):

@@ -260,7 +260,7 @@ def _live(topology: Topology) -> frozenset[IPAddress]:
     published = {port.sandbox for port in topology.host_ports}
     lans = {network.id for network in topology.networks if network.parent}
     for sandbox in topology.sandboxes:
-        # In its own namespace datagrams are sent on to these (rulesets, "wildcard"; lans.py).
+        # In its own namespace datagrams are sent on to these (mesh.py, "wildcard"; lans.py).
         if sandbox.id in published or _on_ingress(topology, sandbox):
             live.update(one.address for one in sandbox.attachments if one.network in lans)
             if address := topology.outer_address(sandbox):

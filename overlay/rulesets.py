@@ -40,11 +40,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import product
 
-from overlay import clashes, internal, senders
+from overlay import internal, senders
 from overlay.balancing import REFUSAL
-from overlay.clashes import Care
 from overlay.drafts import Drafts
-from overlay.naming import MARK_BASE, MARK_MASK, STRANDED_MARK, Naming, return_mark
+from overlay.mesh import CLAMP, host_rules
+from overlay.mesh import TCP_HEADERS_BYTES as TCP_HEADERS_BYTES
+from overlay.mesh import entry_chains as entry_chains
+from overlay.naming import STRANDED_MARK, Naming
 from overlay.publishing import (
     PortRange,
     kept_by_programs,
@@ -71,8 +73,6 @@ RESOLVER_PORT = 61053
 #: Where connections without a backend are sent. Local everywhere, and no backend's address.
 NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
-#: IPv4 and TCP headers without options: an MTU less these is the largest segment.
-TCP_HEADERS_BYTES = 40
 
 
 def host_ruleset(
@@ -89,15 +89,14 @@ def host_ruleset(
     gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
     detour = detour_rules(topology, f'"{naming.detour_link}"')
     vxlan = vxlan_rules(topology, naming, 4, tracks=tracks_vxlan)
-    clamp = _clamp(overlay_mtu_bytes)
+    mesh = host_rules(ports, naming, overlay_mtu_bytes)
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
     closed = [port for port in ports if not port.backends]
     local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
-    refused = f"{REFUSAL} iifname {ingress} ct status dnat jump refusals"
     return (
         _REFUSE,
-        _refusals(ports),
+        mesh.refusals,
         *(_port_chain(port, drafts) for port in ports if port.backends),
         Chain(
             "published",
@@ -145,9 +144,7 @@ def host_ruleset(
             (
                 *detour["input"],
                 *vxlan["input"],
-                refused,
-                # Tasks on the ingress network have no business with the host's own services.
-                f"iifname {ingress} ct state new drop",
+                *mesh.input,
                 f"iifname {gateway} ct state new jump {senders.CHAIN}",
                 *kept,
                 *(
@@ -189,11 +186,9 @@ def host_ruleset(
         Chain(
             "handshake",
             (
-                refused,
-                f"oifname {ingress} {clamp}",
-                f"iifname {ingress} {clamp}",
+                *mesh.handshake,
                 # The way out may be narrower than the sandboxes' interfaces (a PPPoE line).
-                f"iifname {gateway} {_CLAMP} rt mtu",
+                f"iifname {gateway} {CLAMP} rt mtu",
             ),
         ),
         Chain(
@@ -214,18 +209,6 @@ def host_ruleset(
 def _port_chain(port: PortRange, drafts: Drafts) -> Chain:
     key = "port", port.protocol, port.first, port.within, port.interface
     return drafts.make(key, port, lambda: Chain(port.chain, port.rules))
-
-
-def _refusals(ports: Iterable[PortRange]) -> Chain:
-    """Keep from clients the refusals of tasks that have left the mesh.
-
-    A SYN that is repeated after a loss goes where the first one went. The refusal ends that flow
-    for conntrack, so the client's next SYN finds a backend that lives. If an answer has passed this
-    host and was lost beyond it, the flow ends only with the task (retirement.py).
-    """
-    live = sorted({backend.address for port in ports for backend in port.backends}, key=int)
-    verdicts = tuple((str(address), "return") for address in live)
-    return Chain("refusals", ("ip saddr vmap @refusals", "drop"), verdicts=verdicts)
 
 
 def host_ruleset_6(
@@ -282,7 +265,7 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
         "forward",
         (
             *guard,
-            f"iifname {gateway} {_CLAMP} rt mtu",
+            f"iifname {gateway} {CLAMP} rt mtu",
             # A flow of UDP outlives its port, and another sandbox may have the address by then.
             f"meta l4proto udp oifname {gateway} ct direction original ct status dnat goto inward",
             "ct state established,related accept",
@@ -434,75 +417,6 @@ def gateway_resolver_chains(topology: Topology, sandbox: Sandbox) -> tuple[Chain
     )
 
 
-def entry_chains(
-    topology: Topology, sandbox: Sandbox, overlay_mtu_bytes: int, *, care: Care = Care.SAME_PORTS
-) -> list[Chain]:
-    """Remember by which host a connection came in, and send the answers back there.
-
-    Nothing for a sandbox that no connection from outside comes to. *care*: what the kernel can do
-    about connections that clash.
-    """
-    interface = next(
-        (
-            attachment.interface
-            for attachment in sandbox.attachments
-            if topology.ingress and attachment.network == topology.ingress.network
-        ),
-        None,
-    )
-    if interface is None:
-        return []
-    assert topology.ingress
-    subnet = next(n.subnet for n in topology.networks if n.id == topology.ingress.network)
-    marks = {
-        gateway.mac: return_mark(gateway.address, subnet)
-        for gateway in sorted(topology.ingress.gateways, key=lambda g: int(g.address))
-    }
-    arrived, marked = f'iifname "{interface}"', f"ct mark & {MARK_MASK:#x}"
-    clamp = _clamp(overlay_mtu_bytes)
-    entries = []
-    if marks:
-        elements = ", ".join(f"{mac} : {mark:#x}" for mac, mark in marks.items())
-        entries = [f"ct direction original ct mark set ether saddr map {{ {elements} }}"]
-    apart = clashes.rules(f'"{interface}"', care if marks else Care.NONE)
-    # Services that share nothing but having a published port must not meet here.
-    strangers = f"{marked} != {MARK_BASE:#x} drop"
-    chains = [
-        *apart.chains,
-        # TCP takes the segment size from the route to the client, which is the gateway's: that only
-        # the mark leads back here it does not know.
-        Chain("arrived", (*apart.arrived, *entries, strangers, clamp)),
-        Chain("entry", (f"{arrived} jump arrived",), "type filter hook prerouting priority mangle"),
-        Chain("answered", (clamp, "meta mark set ct mark", *apart.answered)),
-        Chain(
-            "return_path",
-            (f"ct direction reply {marked} == {MARK_BASE:#x} jump answered",),
-            "type route hook output priority mangle",
-        ),
-    ]
-    if outer := topology.outer_address(sandbox):
-        # A server of UDP or SCTP that is bound to no address answers from the address of its route
-        # to the client, which is its way out (only the mark leads back here, and that comes
-        # later). So that is the address it is asked at. Clients on the link need no such help.
-        wildcard = (
-            f"{arrived} meta l4proto {{ udp, sctp }} ip saddr != {subnet} "
-            f"{marked} == {MARK_BASE:#x}"
-        )
-        chains.append(
-            Chain(
-                "wildcard",
-                (f"{wildcard} dnat ip to {outer}",),
-                "type nat hook prerouting priority dstnat",
-            )
-        )
-    return chains
-
-
-def _clamp(mtu_bytes: int) -> str:
-    """Keep TCP segments of both directions within *mtu_bytes*."""
-    return f"{_CLAMP} {mtu_bytes - TCP_HEADERS_BYTES}"
-
-
 def _port_maps(verdicts: Iterable[tuple[PortRange, str]]) -> tuple[str, ...]:
     """Return a map for each protocol, of the ports that need no rule of their own.
 
@@ -536,7 +450,6 @@ _NOT_LOOPBACK = 'ip daddr 127.0.0.0/8 iifname != "loopback0" return'
 #: Such as the end of a connection that is forgotten. It would leave untranslated, and some mobile
 #: carriers hang up on a packet from an address that they have not given.
 _UNKNOWN = "ct state invalid meta l4proto tcp"
-_CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"
 _REFUSE = Chain(
     "refuse",
     ("meta l4proto tcp reject with tcp reset", "reject with icmp type port-unreachable"),

@@ -173,6 +173,7 @@ PURE = {
     "overlay/shutin.py",
     "overlay/internal.py",
     "overlay/clashes.py",
+    "overlay/mesh.py",
     "overlay/contacts.py",
     "overlay/senders.py",
     "overlay/dns.py",
