@@ -55,7 +55,8 @@ the ingress network and sends the packet there through `swl-ingress`, source unc
 backend's namespace the frame's source MAC tells which host it came in by; that becomes the
 connection's mark, answers carry the mark, a rule routes marked packets through that host's ingress
 address, and there the translation is undone. Masqueraded are only clients that would else talk to
-themselves: the host's loopback addresses, and tasks that use their own host's port.
+themselves: the host's loopback addresses, and tasks that use their own host's port. Where the
+ingress network has IPv6, clients of IPv6 take the same way (mesh.py).
 
 Invariants
 ==========
@@ -97,9 +98,9 @@ Where we differ
 What is left out
 ================
 
-The mesh by IPv6: a program answers its published ports (Topology.redirects). One bandwidth for all
+Clients of IPv6 for servers of IPv4: a program answers (Topology.redirects). One bandwidth for all
 interfaces of a sandbox together (each has its own token bucket, shaping.py: the sum would take an
-ifb). Forwarding is switched on, as by Docker, that of IPv6 where a sandbox has IPv6, and given back
+ifb). Forwarding is switched on, as by Docker, that of IPv6 where a network needs it, and given back
 by remove_all() unless another program needs it; what else a host then forwards between its own
 interfaces is for its own firewall to say. Where a Docker has shut the FORWARD chain, our interfaces
 pass by its chain for others (passage.py); any other firewall that drops by default must be told to

@@ -250,6 +250,7 @@ def _is_astray(survivors: Survivors, own: Set[IPAddress], found: dict[int, bytes
         is_hidden=bool(status & IPS_SRC_NAT),
         is_to_host=receiver in own or receiver.is_loopback,
         is_from_host=sender in own,
+        backend=ip_address(_asked_and_backend(found)[1]),
     )
     return survivors.is_astray(flow)
 

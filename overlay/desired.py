@@ -36,6 +36,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from overlay import contacts, crossing, internal, lans, naming, shutin, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
+from overlay.mesh import entry_chains, return_paths
 from overlay.naming import Naming
 from overlay.parts import LINKS, RULES, Part, Parts, together
 from overlay.resources import (
@@ -50,7 +51,6 @@ from overlay.resources import (
     PortSettings,
     Resource,
     Route,
-    Rule,
     Ruleset,
     Shaper,
     Sublink,
@@ -59,7 +59,6 @@ from overlay.resources import (
 )
 from overlay.rulesets import (
     common_chains,
-    entry_chains,
     gateway_resolver_chains,
     host_ruleset,
     host_ruleset_6,
@@ -230,11 +229,13 @@ class _Builder:
         chains = host_ruleset(topology, names, mtu_bytes, tracks_vxlan=tracks, drafts=self._drafts)
         yield Ruleset(HOST, names.table, chains)
         gateway_ipv6 = topology.gateway_ipv6
-        if gateway_ipv6:
+        forwards_ipv6 = gateway_ipv6 or topology.enters_by_ipv6
+        if forwards_ipv6:
             yield Sysctl(HOST, FORWARDING_6, "1")
-        has_ipv6 = gateway_ipv6 or internal.has_ipv6(topology)
+        has_ipv6 = forwards_ipv6 or internal.has_ipv6(topology)
         if topology.redirects or has_ipv6 or topology.underlay.address.version == 6:
-            yield Ruleset(HOST, names.table_6, host_ruleset_6(topology, names, tracks_vxlan=tracks))
+            chains = host_ruleset_6(topology, names, mtu_bytes, tracks_vxlan=tracks)
+            yield Ruleset(HOST, names.table_6, chains)
         yield from wiring.bridge_in(naming.GATEWAY_NAMESPACE, self._underlay_mtu_bytes)
         mac = naming.derived_mac(HOST, names.gateway_link)
         link = names.gateway_link
@@ -259,16 +260,20 @@ class _Builder:
         own = topology.own_ingress
         if ingress and own:
             overlay = naming.overlay_namespace(ingress.id)
-            yield from self._own_link(overlay, names.ingress_link, own.mac, mtu_bytes)
-            yield InterfaceAddress(HOST, names.ingress_link, own.address, ingress.subnet.prefixlen)
+            link, versions = names.ingress_link, (4, 6) if topology.enters_by_ipv6 else (4,)
+            yield from self._own_link(overlay, link, own.mac, mtu_bytes, has_ipv6=6 in versions)
+            for version in versions:
+                length = topology.ingress_subnets[version].prefixlen
+                yield InterfaceAddress(HOST, link, topology.ingress_address(own, version), length)
             for address, mac in self._on_ingress(ingress).items():
-                if address.version == 4 and address != own.address:
-                    yield Neighbour(HOST, names.ingress_link, address, mac)
+                if address.version in versions and address != own.address:
+                    yield Neighbour(HOST, link, address, mac)
 
     def _on_ingress(self, ingress: Network) -> dict[IPAddress, str]:
         """The MACs there. A sandbox of this host has its own, whatever the store says."""
         here = (a for sandbox in self._topology.sandboxes for a in sandbox.attachments)
-        return self._macs[ingress.id] | {a.address: a.mac for a in here if a.network == ingress.id}
+        own = {one: a.mac for a in here if a.network == ingress.id for one in a.addresses.values()}
+        return self._macs[ingress.id] | own
 
     def _ways_to_local_networks(self) -> Iterator[Resource]:
         """The host reaches containers on its local networks, and they reach its address there.
@@ -408,14 +413,15 @@ class _Builder:
                 for group in MULTICAST_6 if attachment.has_ipv6 else ():
                     yield Route(namespace, LOCAL_TABLE, group, IPv6Address(0), interface)
             if is_ingress:
-                yield from self._return_paths(namespace, interface, network)
+                yield from return_paths(topology, namespace, attachment)
                 if self._care and not self._undoes_early_demux:
                     # It finds a socket before a connection gets its other port. Linux 6.1 then
                     # leaves the packet with the socket of the first connection. Without it each
                     # packet costs a look at the routes.
                     yield Sysctl(namespace, "ipv4/tcp_early_demux", "0")
-        if way_in := self._only_way_in(sandbox):
-            yield shutin.route_to_clients(namespace, MAIN_TABLE, *way_in)
+        for version in topology.ingress_subnets:
+            if way_in := self._only_way_in(sandbox, version):
+                yield shutin.route_to_clients(namespace, MAIN_TABLE, *way_in)
         if lans.has_host_ports(topology, sandbox, self._networks):
             yield from lans.way_back(topology, sandbox)
         if gateway := sandbox.gateway:
@@ -453,13 +459,14 @@ class _Builder:
                         namespace, MAIN_TABLE, ip_network(by), direct, gateway.interface, source
                     )
 
-    def _only_way_in(self, sandbox: Sandbox) -> tuple[str, IPNetwork] | None:
+    def _only_way_in(self, sandbox: Sandbox, version: int) -> tuple[str, IPNetwork] | None:
         """Its interface on the ingress network and the subnet there, if it has no way out."""
         ingress = self._topology.ingress
-        if ingress is None or sandbox.gateway or lans.way_out(sandbox, self._networks, 4):
+        if ingress is None or sandbox.gateway or lans.way_out(sandbox, self._networks, version):
             return None
         there = (a for a in sandbox.attachments if a.network == ingress.network)
-        return next(((a.interface, self._networks[a.network].subnet) for a in there), None)
+        links = (a.interface for a in there if version in a.addresses)
+        return next(((link, self._topology.ingress_subnets[version]) for link in links), None)
 
     def _first_for_multicast(self, sandbox: Sandbox) -> Network | None:
         networks = (self._networks[attachment.network] for attachment in sandbox.attachments)
@@ -495,9 +502,7 @@ class _Builder:
     def _rules(
         self, sandbox: Sandbox, common: tuple[Chain, ...], common_6: tuple[Chain, ...] | None
     ) -> Iterator[Resource]:
-        own = entry_chains(self._topology, sandbox, self._ingress_mtu_bytes, care=self._care)
-        if way_in := self._only_way_in(sandbox):
-            own.append(shutin.answers_only(*way_in))
+        own = self._mesh_chains(sandbox, 4)
         own += gateway_resolver_chains(self._topology, sandbox)
         own += crossing.chains(self._topology, sandbox)
         own += lans.chains(self._topology, sandbox, self._networks)
@@ -507,7 +512,15 @@ class _Builder:
         yield Ruleset(str(sandbox.id), self._names.table, (*common, *own))
         if common_6 is not None:
             common_6 += lan_chains(self._topology, sandbox, 6) + contacts.chains(subnets, 6)
-            yield Ruleset(str(sandbox.id), self._names.table_6, common_6)
+            own = self._mesh_chains(sandbox, 6)
+            yield Ruleset(str(sandbox.id), self._names.table_6, (*common_6, *own))
+
+    def _mesh_chains(self, sandbox: Sandbox, version: int) -> list[Chain]:
+        mtu_bytes = self._ingress_mtu_bytes
+        chains = entry_chains(self._topology, sandbox, mtu_bytes, care=self._care, version=version)
+        if way_in := self._only_way_in(sandbox, version):
+            chains.append(shutin.answers_only(*way_in))
+        return chains
 
     def _chains_on(
         self, networks: tuple[NetworkId, ...], circles: tuple[Circle, ...], version: int = 4
@@ -529,16 +542,6 @@ class _Builder:
         )
         # Published ports answer 127.0.0.1 too, and the answers come back by this link.
         yield wiring.sysctl_of(HOST, link, "ipv4", "route_localnet", "1")
-
-    def _return_paths(self, namespace: str, interface: str, network: Network) -> Iterator[Resource]:
-        """Answers go back through the host that the connection came in by, whichever it was."""
-        assert self._topology.ingress
-        everything = network.subnet.supernet(new_prefix=0)
-        for gateway in self._topology.ingress.gateways:
-            mark = naming.return_mark(gateway.address, network.subnet)
-            yield Rule(namespace, mark, mark)
-            yield Route(namespace, mark, everything, gateway.address, interface)
-            yield Neighbour(namespace, interface, gateway.address, gateway.mac)
 
 
 def _host_addresses(network: Network) -> Iterator[IPAddress]:

@@ -444,7 +444,8 @@ class Pass:
             self._memory.rulesets[key] = made
             if made.generation == nftables.NEVER:
                 self.doubted.add(namespace)  # another program changed rules as well
-            if known and not has_zones(known.chains) and has_zones(chains):
+            is_ipv4 = table == self._naming.table  # no client came by IPv6 before there were zones
+            if is_ipv4 and known and not has_zones(known.chains) and has_zones(chains):
                 self.doubted.add(namespace)  # for the generation after that
                 keep_out_of_zones(self._visits, namespace)
 

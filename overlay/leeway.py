@@ -18,7 +18,7 @@ from functools import cached_property
 from pathlib import Path
 
 from overlay.desired import MAIN_TABLE
-from overlay.plan import Create, Operation, ends_of
+from overlay.plan import Create, Operation, ends_of, link_of
 from overlay.resources import (
     InterfaceAddress,
     LinkSettings,
@@ -110,6 +110,10 @@ class Leeway:
         excused |= {
             r for r in asked if isinstance(r, Route | Neighbour) and (r.namespace, r.link) in down
         }
+        # Nor one of IPv6 where that is turned off, such as the way back to a host that has joined.
+        switches = (r for r in there if isinstance(r, Sysctl) and r.name.endswith("/disable_ipv6"))
+        off = {(r.namespace, r.link) for r in switches if r.key in keys and r.value != "0"}
+        excused |= {r for r in asked if _is_way_by_ipv6(r) and (r.namespace, link_of(r)) in off}
         added = {r for r in there if isinstance(r, InterfaceAddress)} - was_set - wanted
         return found - added - {r for r in there if r.key in keys} | excused
 
@@ -131,6 +135,13 @@ class Leeway:
                 path.write_text("".join(f"{line}\n" for line in sorted(lines)))
         except OSError as exc:
             logger.warning("settings of a sandbox not noted sandbox=%s error=%s", sandbox, exc)
+
+
+def _is_way_by_ipv6(resource: Resource) -> bool:
+    match resource:
+        case Route(gateway=address) | Neighbour(address=address):
+            return address.version == 6
+    return False
 
 
 def _line_of(resource: Resource) -> str:

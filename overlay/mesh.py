@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from overlay import clashes
@@ -10,8 +10,9 @@ from overlay.balancing import REFUSAL
 from overlay.clashes import Care
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import PortRange
-from overlay.tables import Chain
-from overlay.topology import Sandbox, Topology
+from overlay.resources import Neighbour, Resource, Route, Rule, Sysctl
+from overlay.tables import FAMILY, Chain
+from overlay.topology import IPV6_EXTRA_BYTES, Attachment, Sandbox, Topology
 
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
@@ -26,19 +27,23 @@ class HostRules(NamedTuple):
     handshake: tuple[str, ...]
 
 
-def host_rules(ports: Iterable[PortRange], naming: Naming, mtu_bytes: int) -> HostRules:
+def host_rules(
+    ports: Iterable[PortRange], naming: Naming, mtu_bytes: int, version: int
+) -> HostRules:
     """Return those for the host's interface on the ingress network, which has *mtu_bytes*."""
-    link, clamp = f'"{naming.ingress_link}"', _clamp(mtu_bytes)
+    link, clamp = f'"{naming.ingress_link}"', _clamp(mtu_bytes, version)
     refused = f"{REFUSAL} iifname {link} ct status dnat jump refusals"
+    # What IPv6 says of routers and neighbours is not tracked.
+    unasked = "new" if version == 4 else "new,untracked,invalid"
     return HostRules(
-        _refusals(ports),
+        _refusals(ports, version),
         # Tasks on the ingress network have no business with the host's own services.
-        input=(refused, f"iifname {link} ct state new drop"),
+        input=(refused, f"iifname {link} ct state {unasked} drop"),
         handshake=(refused, f"oifname {link} {clamp}", f"iifname {link} {clamp}"),
     )
 
 
-def _refusals(ports: Iterable[PortRange]) -> Chain:
+def _refusals(ports: Iterable[PortRange], version: int) -> Chain:
     """Keep from clients the refusals of tasks that have left the mesh.
 
     A SYN that is repeated after a loss goes where the first one went. The refusal ends that flow
@@ -47,11 +52,16 @@ def _refusals(ports: Iterable[PortRange]) -> Chain:
     """
     live = sorted({backend.address for port in ports for backend in port.backends}, key=int)
     verdicts = tuple((str(address), "return") for address in live)
-    return Chain("refusals", ("ip saddr vmap @refusals", "drop"), verdicts=verdicts)
+    return Chain("refusals", (f"{FAMILY[version]} saddr vmap @refusals", "drop"), verdicts=verdicts)
 
 
 def entry_chains(
-    topology: Topology, sandbox: Sandbox, overlay_mtu_bytes: int, *, care: Care = Care.SAME_PORTS
+    topology: Topology,
+    sandbox: Sandbox,
+    overlay_mtu_bytes: int,
+    *,
+    care: Care = Care.SAME_PORTS,
+    version: int = 4,
 ) -> list[Chain]:
     """Remember by which host a connection came in, and send the answers back there.
 
@@ -62,32 +72,37 @@ def entry_chains(
         (
             attachment.interface
             for attachment in sandbox.attachments
-            if topology.ingress and attachment.network == topology.ingress.network
+            if topology.ingress
+            and attachment.network == topology.ingress.network
+            and version in attachment.addresses
         ),
         None,
     )
     if interface is None:
         return []
     assert topology.ingress
-    subnet = next(n.subnet for n in topology.networks if n.id == topology.ingress.network)
+    family, subnets = FAMILY[version], topology.ingress_subnets
     marks = {
-        gateway.mac: return_mark(gateway.address, subnet)
+        gateway.mac: return_mark(gateway.address, subnets[4])
         for gateway in sorted(topology.ingress.gateways, key=lambda g: int(g.address))
     }
     arrived, marked = f'iifname "{interface}"', f"ct mark & {MARK_MASK:#x}"
-    clamp = _clamp(overlay_mtu_bytes)
+    clamp = _clamp(overlay_mtu_bytes, version)
     entries = []
     if marks:
         elements = ", ".join(f"{mac} : {mark:#x}" for mac, mark in marks.items())
         entries = [f"ct direction original ct mark set ether saddr map {{ {elements} }}"]
-    apart = clashes.rules(f'"{interface}"', care if marks else Care.NONE)
+    apart = clashes.rules(f'"{interface}"', care if marks else Care.NONE, version)
     # Services that share nothing but having a published port must not meet here.
     strangers = f"{marked} != {MARK_BASE:#x} drop"
+    # No router cuts a datagram of IPv6 into fragments, so the route that answers really take has to
+    # learn of a narrow path. The kernel finds it by the error's mark (fwmark_reflect).
+    narrow = ("icmpv6 type packet-too-big meta mark set ct mark",) if version == 6 else ()
     chains = [
         *apart.chains,
         # TCP takes the segment size from the route to the client, which is the gateway's: that only
         # the mark leads back here it does not know.
-        Chain("arrived", (*apart.arrived, *entries, strangers, clamp)),
+        Chain("arrived", (*apart.arrived, *entries, strangers, clamp, *narrow)),
         Chain("entry", (f"{arrived} jump arrived",), "type filter hook prerouting priority mangle"),
         Chain("answered", (clamp, "meta mark set ct mark", *apart.answered)),
         Chain(
@@ -96,24 +111,41 @@ def entry_chains(
             "type route hook output priority mangle",
         ),
     ]
-    if outer := topology.outer_address(sandbox):
+    if outer := topology.outer_address(sandbox, version):
         # A server of UDP or SCTP that is bound to no address answers from the address of its route
         # to the client, which is its way out (only the mark leads back here, and that comes
         # later). So that is the address it is asked at. Clients on the link need no such help.
         wildcard = (
-            f"{arrived} meta l4proto {{ udp, sctp }} ip saddr != {subnet} "
+            f"{arrived} meta l4proto {{ udp, sctp }} {family} saddr != {subnets[version]} "
             f"{marked} == {MARK_BASE:#x}"
         )
         chains.append(
             Chain(
                 "wildcard",
-                (f"{wildcard} dnat ip to {outer}",),
+                (f"{wildcard} dnat {family} to {outer}",),
                 "type nat hook prerouting priority dstnat",
             )
         )
     return chains
 
 
-def _clamp(mtu_bytes: int) -> str:
+def return_paths(topology: Topology, namespace: str, attachment: Attachment) -> Iterator[Resource]:
+    """Answers go back through the host that the connection came in by, whichever it was."""
+    assert topology.ingress
+    subnets, interface = topology.ingress_subnets, attachment.interface
+    for version in attachment.addresses:
+        everything = subnets[version].supernet(new_prefix=0)
+        for gateway in topology.ingress.gateways:
+            mark = return_mark(gateway.address, subnets[4])
+            address = topology.ingress_address(gateway, version)
+            yield Rule(namespace, mark, mark, version)
+            yield Route(namespace, mark, everything, address, interface)
+            yield Neighbour(namespace, interface, address, gateway.mac)
+    if attachment.has_ipv6:
+        yield Sysctl(namespace, "ipv6/fwmark_reflect", "1")  # see entry_chains()
+
+
+def _clamp(mtu_bytes: int, version: int) -> str:
     """Keep TCP segments of both directions within *mtu_bytes*."""
-    return f"{CLAMP} {mtu_bytes - TCP_HEADERS_BYTES}"
+    headers_bytes = TCP_HEADERS_BYTES + (IPV6_EXTRA_BYTES if version == 6 else 0)
+    return f"{CLAMP} {mtu_bytes - headers_bytes}"

@@ -379,11 +379,13 @@ def _read_routes(sock: NetlinkSocket, namespace: str, names: Mapping[int, str]) 
 
 def _read_rules(sock: NetlinkSocket, namespace: str) -> set[Resource]:
     found: set[Resource] = set()
-    for body in sock.dump(RTM_GETRULE, RULE.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
+    for body in sock.dump(RTM_GETRULE, RULE.pack(socket.AF_UNSPEC, 0, 0, 0, 0, 0, 0, 0, 0)):
+        if body[0] not in _FAMILIES:
+            continue  # of multicast
         values = attributes(body[RULE.size :])
         if number(values.get(FRA_PROTOCOL)) == PROTOCOL:
             mark, table = number(values.get(FRA_FWMARK)), number(values.get(FRA_TABLE))
-            found.add(Rule(namespace, mark, table))
+            found.add(Rule(namespace, mark, table, 4 if body[0] == socket.AF_INET else 6))
     return found
 
 

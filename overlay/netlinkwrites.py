@@ -276,7 +276,8 @@ def route_request(resource: Route, index: int, *, create: bool) -> Message:
 
 
 def rule_request(resource: Rule, *, create: bool) -> Message:
-    body = RULE.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_UNSPEC, 0, 0, FR_ACT_TO_TBL, 0)
+    family = socket.AF_INET if resource.version == 4 else socket.AF_INET6
+    body = RULE.pack(family, 0, 0, 0, RT_TABLE_UNSPEC, 0, 0, FR_ACT_TO_TBL, 0)
     body += u32(FRA_PRIORITY, RULE_PRIORITY) + u32(FRA_FWMARK, resource.mark)
     body += u32(FRA_FWMASK, 0xFFFFFFFF) + u32(FRA_TABLE, resource.table)
     body += u8(FRA_PROTOCOL, PROTOCOL)

@@ -22,7 +22,9 @@ class PublishedPort:
     """A port that every host answers: the routing mesh.
 
     *backends* are addresses on the ingress network. *within* restricts the port to host
-    addresses in that range, *interface* to what arrives on that interface.
+    addresses in that range, *interface* to what arrives on that interface. The kernel takes clients
+    of IPv6 to *backends_ipv6*, if there are any, ahead of the port's Redirect. *service* says whose
+    it is, as in Sandbox.
     """
 
     protocol: Protocol
@@ -31,6 +33,8 @@ class PublishedPort:
     backends: tuple[IPAddress, ...]
     within: IPNetwork | None = None
     interface: str | None = None
+    backends_ipv6: tuple[IPAddress, ...] = ()
+    service: str = ""
 
     def __post_init__(self) -> None:
         _check(self)

@@ -11,9 +11,11 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from ipaddress import ip_network
 from itertools import groupby
+from typing import TypeAlias
 
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translations
 from overlay.naming import short_digest
+from overlay.tables import FAMILY
 from overlay.topology import (
     HostPort,
     IPAddress,
@@ -35,6 +37,8 @@ RELAY = "127.0.0.6"
 RELAY_OF_ALL = "127.0.0.7"
 #: So many ports of a protocol have a rule each for clients of IPv6; more share a map.
 REDIRECT_RULES_MAX = 32
+
+_Where: TypeAlias = tuple[Protocol, int, IPNetwork | None, str | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +62,7 @@ class PortRange:
     @property
     def match(self) -> str:
         """The rule that restricted ports need; empty for those that are not restricted."""
-        parts = [f"ip daddr {self.within}"] if self.within else []
+        parts = [f"{FAMILY[self.within.version]} daddr {self.within}"] if self.within else []
         if self.interface:
             parts.append(f'iifname "{self.interface}"')
         return " ".join([*parts, f"{self.protocol} dport {self.numbers}"]) if parts else ""
@@ -122,7 +126,7 @@ def _ranges(
     host_ports: tuple[HostPort, ...],
     places: tuple[tuple[SandboxId, IPAddress], ...],
 ) -> list[PortRange]:
-    ports: dict[tuple[Protocol, int, IPNetwork | None, str | None], list[Backend]] = {}
+    ports: dict[_Where, list[Backend]] = {}
     live_of, place_of = dict(live), dict(places)
     for published in published_ports:
         here = published if _is_ipv4(published) else replace(published, within=ip_network(RELAY))
@@ -140,6 +144,24 @@ def _ranges(
     # Neighbours are ports of one place.
     single.sort(key=lambda p: (p.protocol, str((p.within, p.interface)), p.first))
     return sorted(_joined(single), key=lambda p: (p.protocol, p.first, p.match))
+
+
+def mesh_ports_6(topology: Topology) -> list[PortRange]:
+    """Return the mesh's ports whose clients of IPv6 the kernel takes to backends, each alone."""
+    if not topology.enters_by_ipv6:
+        return []
+    ports: dict[_Where, list[Backend]] = {}
+    own = set(map(_where, topology.host_ports))
+    for published in topology.published_ports:
+        if published.backends_ipv6 and _where(published) not in own:
+            for backend in mesh_backends(topology, published.backends_ipv6):
+                target = replace(backend, port=published.target_port)
+                ports.setdefault(_where(published), []).append(target)
+    return [
+        PortRange(one.protocol.value, one.port, one.port, tuple(backends), one.within, None)
+        for one in topology.redirects
+        if (backends := ports.get((one.protocol, one.port, one.within, None)))
+    ]
 
 
 def kept_by_programs(topology: Topology, version: int) -> tuple[str, ...]:
@@ -183,9 +205,7 @@ def _is_ipv4(port: PublishedPort | HostPort) -> bool:
     return port.within is None or port.within.version == 4
 
 
-def _where(
-    published: PublishedPort | HostPort,
-) -> tuple[Protocol, int, IPNetwork | None, str | None]:
+def _where(published: PublishedPort | HostPort) -> _Where:
     return published.protocol, published.port, published.within, published.interface
 
 
@@ -276,21 +296,27 @@ def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tupl
     return tuple(rules), tuple(guards)
 
 
-def onward_rules(redirects: Sequence[Redirect], link: str) -> Iterator[str]:
-    """Return the rules that take clients of IPv6 straight to sandboxes, which are behind *link*."""
+def onward_rules(
+    redirects: Sequence[Redirect], link: str, mesh: Iterable[PortRange] = ()
+) -> Iterator[str]:
+    """Return the rules that take clients of IPv6 straight to sandboxes: to this host's, which are
+    behind *link*, and to the chains of the *mesh*'s ports."""
     # Answers to a link-local address, or to another sandbox, would not find the way back.
     from_afar = f"iifname != {link} ip6 saddr != fe80::/10 fib daddr type local"
     placed = [one for one in redirects if one.within]
+    chains = {(Protocol(port.protocol), port.first, port.within): port.chain for port in mesh}
     for one in redirects:
-        if one.onward is None:
+        if one.onward:
+            verdict = f"dnat ip6 to [{one.onward[0]}]:{one.onward[1]}"
+        elif chains and (chain := chains.get((one.protocol, one.port, one.within))):
+            verdict = f"goto {chain}"
+        else:
             continue
         # The same port may be another's at some address.
         others = (o for o in placed if (o.protocol, o.port) == (one.protocol, one.port))
         where = [f"ip6 daddr != {o.within}" for o in others if not one.within]
         where += [f"ip6 daddr {one.within}"] if one.within else []
-        address, port = one.onward
-        match = " ".join([f"{one.protocol.value} dport {one.port}", *where, from_afar])
-        yield f"{match} dnat ip6 to [{address}]:{port}"
+        yield " ".join([f"{one.protocol.value} dport {one.port}", *where, from_afar, verdict])
 
 
 def onward_passes(redirects: Iterable[Redirect]) -> Iterator[str]:

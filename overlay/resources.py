@@ -210,15 +210,16 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """Packets with *mark* are routed by *table*."""
+    """Packets of that *version* of IP with *mark* are routed by *table*."""
 
     namespace: str
     mark: int
     table: int
+    version: int = 4
 
     @property
     def key(self) -> Key:
-        return ("rule", self.namespace, self.mark, self.table)
+        return ("rule", self.namespace, self.mark, self.table, self.version)
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,8 @@ class Datagrams:
     """A flow of UDP in the host's namespace, from *sender* to *port*; answers go to *answer_port*.
 
     It *is_sent_on* to another destination, or *is_hidden* behind the host's address, or neither.
-    It *is_to_host* and *is_from_host* if those addresses are the host's own.
+    It *is_to_host* and *is_from_host* if those addresses are the host's own. It arrives at
+    *backend*.
     """
 
     sender: IPAddress
@@ -48,6 +49,7 @@ class Datagrams:
     is_hidden: bool = False
     is_to_host: bool = False
     is_from_host: bool = False
+    backend: IPAddress | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,8 @@ class Survivors:
     def is_astray(self, flow: Datagrams) -> bool:
         """Whether *flow* began before a port was opened, and may keep a client away from it."""
         if flow.is_sent_on:  # of IPv6 to a socket that may be gone; else is_over() knows better
-            return flow.sender.version == 6 and flow.port in self.opened
+            is_doubtful = flow.sender.version == 6 and flow.backend not in self.live
+            return is_doubtful and flow.port in self.opened
         if flow.is_hidden:  # what its peer sends to that port counts as an answer
             is_ours = any(flow.sender in subnet for subnet in self.subnets)
             return is_ours and flow.answer_port in self.opened
@@ -256,6 +259,8 @@ def _live(topology: Topology) -> frozenset[IPAddress]:
     if topology.ingress:
         network = topology.ingress.network
         pools += [(network, pool) for pool in topology.ports_by_pool]
+        if topology.enters_by_ipv6:
+            pools += {(network, port.backends_ipv6) for port in topology.published_ports}
     live = {address for network, backends in pools for address in topology.live(network, backends)}
     published = {port.sandbox for port in topology.host_ports}
     lans = {network.id for network in topology.networks if network.parent}

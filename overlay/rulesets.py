@@ -20,7 +20,7 @@ In the host's namespace (connections from outside):
 
 For IPv6 the host's namespace has a second table: it takes published ports to a program that
 answers them there, or straight to a sandbox that serves IPv6, and sandboxes with IPv6 leave under
-the host's address. Those sandboxes have a second one, too, for virtual IPs.
+the host's address. Those sandboxes have a second one, too, for virtual IPs and the mesh.
 
 In a sandbox (connections of the task, and those that come in through the mesh):
 
@@ -43,13 +43,14 @@ from itertools import product
 from overlay import internal, senders
 from overlay.balancing import REFUSAL
 from overlay.drafts import Drafts
-from overlay.mesh import CLAMP, host_rules
+from overlay.mesh import CLAMP, HostRules, host_rules
 from overlay.mesh import TCP_HEADERS_BYTES as TCP_HEADERS_BYTES
 from overlay.mesh import entry_chains as entry_chains
 from overlay.naming import STRANDED_MARK, Naming
 from overlay.publishing import (
     PortRange,
     kept_by_programs,
+    mesh_ports_6,
     onward_passes,
     onward_rules,
     opening_rules,
@@ -89,7 +90,7 @@ def host_ruleset(
     gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
     detour = detour_rules(topology, f'"{naming.detour_link}"')
     vxlan = vxlan_rules(topology, naming, 4, tracks=tracks_vxlan)
-    mesh = host_rules(ports, naming, overlay_mtu_bytes)
+    mesh = host_rules(ports, naming, overlay_mtu_bytes, 4)
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
     closed = [port for port in ports if not port.backends]
     local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
@@ -170,8 +171,7 @@ def host_ruleset(
             "forward",
             (
                 *vxlan["forward"],
-                "tcp flags & (syn | rst) != 0 jump handshake",
-                "ct state established,related accept",
+                *_KNOWN_PASS,
                 f"{_UNKNOWN} ip saddr {hidden} oifname != {gateway} drop",
                 f"iifname {ingress} drop",
                 f"iifname {gateway} jump {senders.CHAIN}",
@@ -212,7 +212,7 @@ def _port_chain(port: PortRange, drafts: Drafts) -> Chain:
 
 
 def host_ruleset_6(
-    topology: Topology, naming: Naming, *, tracks_vxlan: bool = True
+    topology: Topology, naming: Naming, overlay_mtu_bytes: int, *, tracks_vxlan: bool = True
 ) -> tuple[Chain, ...]:
     """Return the table for IPv6 there: published ports, the only way to what answers them, and the
     way out of sandboxes.
@@ -221,13 +221,20 @@ def host_ruleset_6(
     """
     rules, answering = redirect_rules(topology.redirects)
     kept = [f"{match} return" for match in kept_by_programs(topology, 6)]
-    onward = onward_rules(topology.redirects, f'"{naming.gateway_link}"')
+    ports = mesh_ports_6(topology)
+    onward = onward_rules(topology.redirects, f'"{naming.gateway_link}"', ports)
     nat = "type nat hook {} priority {}"
     vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
     if topology.gateway_ipv6:
         checked = f'iifname "{naming.gateway_link}" ct state new jump {senders.CHAIN}'
         answering = (checked, *answering)
+    way_in: Iterable[Chain] = ()
+    if topology.enters_by_ipv6:
+        mesh = host_rules(ports, naming, overlay_mtu_bytes, 6)
+        answering, way_in = (*mesh.input, *answering), _way_in_6(mesh, naming, vxlan["forward"])
     return (
+        *way_in,
+        *(Chain(port.chain, port.rules) for port in ports),
         Chain("prerouting", (*kept, *onward, *rules), hook=nat.format("prerouting", "dstnat")),
         Chain("output", (*kept, *rules), hook=nat.format("output", "-100")),
         Chain(
@@ -243,6 +250,16 @@ def host_ruleset_6(
         *(_way_out_6(topology, naming, vxlan["forward"]) if topology.gateway_ipv6 else ()),
         *internal.chains(topology, naming, 6),
     )
+
+
+def _way_in_6(mesh: HostRules, naming: Naming, guard: tuple[str, ...]) -> Iterator[Chain]:
+    """Apart from the way out, which a host without sandboxes of IPv6 does not have."""
+    ingress = f'"{naming.ingress_link}"'
+    yield mesh.refusals
+    yield Chain("handshake", mesh.handshake)
+    new = f"iifname {ingress} drop", f"oifname {ingress} ct status dnat accept"
+    rules = *guard, *_KNOWN_PASS, *new, f"oifname {ingress} drop"
+    yield Chain("mesh", rules, "type filter hook forward priority filter")
 
 
 def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> Iterator[Chain]:
@@ -450,6 +467,7 @@ _NOT_LOOPBACK = 'ip daddr 127.0.0.0/8 iifname != "loopback0" return'
 #: Such as the end of a connection that is forgotten. It would leave untranslated, and some mobile
 #: carriers hang up on a packet from an address that they have not given.
 _UNKNOWN = "ct state invalid meta l4proto tcp"
+_KNOWN_PASS = "tcp flags & (syn | rst) != 0 jump handshake", "ct state established,related accept"
 _REFUSE = Chain(
     "refuse",
     ("meta l4proto tcp reject with tcp reset", "reject with icmp type port-unreachable"),

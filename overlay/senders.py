@@ -44,8 +44,7 @@ def chains(topology: Topology, version: int, inside: str) -> Iterator[Chain]:
             yield Chain(name, (f"ether saddr != {{ {', '.join(sorted(macs))} }} drop",))
             rules += [f"{family} saddr {subnet} goto {name}" for subnet in subnets]
     rules.append(f"{family} saddr {inside} drop")
-    if topology.ingress and version == 4:
-        mesh = next(n for n in topology.networks if n.id == topology.ingress.network)
-        rules.append(f"ip saddr {mesh.subnet} drop")
+    if mesh := topology.ingress_subnets.get(version):
+        rules.append(f"{family} saddr {mesh} drop")
     verdicts = tuple((pair, "return") for pair in sorted(own))
     yield Chain(CHAIN, tuple(rules), verdicts=verdicts, by_mac=True)

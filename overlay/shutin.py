@@ -7,16 +7,15 @@ sandbox has a default route by the ingress network, which only those answers may
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address
-
 from overlay.naming import MARK_BASE, MARK_MASK
 from overlay.resources import Route
-from overlay.tables import Chain
+from overlay.tables import FAMILY, Chain
 from overlay.topology import IPNetwork
 
 
 def route_to_clients(namespace: str, table: int, interface: str, ingress: IPNetwork) -> Route:
-    return Route(namespace, table, ingress.supernet(new_prefix=0), IPv4Address(0), interface)
+    everything = ingress.supernet(new_prefix=0)
+    return Route(namespace, table, everything, everything.network_address, interface)
 
 
 def answers_only(interface: str, ingress: IPNetwork) -> Chain:
@@ -24,8 +23,9 @@ def answers_only(interface: str, ingress: IPNetwork) -> Chain:
 
     A task that goes round this gets no further: its host forwards nothing new from there.
     """
+    error = "icmp type net-unreachable" if ingress.version == 4 else "icmpv6 type no-route"
     rule = (
         f'oifname "{interface}" ct mark & {MARK_MASK:#x} != {MARK_BASE:#x} '
-        f"ip daddr != {ingress} reject with icmp type net-unreachable"
+        f"{FAMILY[ingress.version]} daddr != {ingress} reject with {error}"
     )
     return Chain("shut_in", (rule,), "type filter hook output priority filter")

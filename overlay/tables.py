@@ -12,6 +12,8 @@ from typing import TypeAlias
 
 Verdicts: TypeAlias = tuple[tuple[str, str], ...]
 
+#: What nft calls each version of IP.
+FAMILY = {4: "ip", 6: "ip6"}
 _ADDRESSES = {"ip": "ipv4_addr", "ip6": "ipv6_addr"}
 
 

@@ -350,7 +350,7 @@ class Topology:
     holds the VTEPs of hosts that do not answer: their backends leave every map and every name
     at once, and come back when the VTEP is unmasked. This host's own VTEP is never masked.
     *tunnels* has the address in the tunnel of each VTEP whose key is known.
-    There is a *detour* where some host can only dial out.
+    There is a *detour* where some host can only dial out. Not every kernel *has_ipv6*.
     """
 
     underlay: Underlay
@@ -370,6 +370,7 @@ class Topology:
     masked: frozenset[IPAddress] = field(default_factory=frozenset)
     tunnels: Mapping[IPAddress, IPAddress] = field(default_factory=dict)
     detour: Detour | None = None
+    has_ipv6: bool = True
 
     def __post_init__(self) -> None:
         known = {network.id for network in self.networks}
@@ -425,6 +426,24 @@ class Topology:
         """This host's own address on the ingress network, if it has one."""
         gateways = self.ingress.gateways if self.ingress else ()
         return next((g for g in gateways if g.vtep == self.underlay.address), None)
+
+    @cached_property
+    def ingress_subnets(self) -> Mapping[int, IPNetwork]:
+        """Those of the ingress network, by the version of IP."""
+        found = (n for n in self.networks if self.ingress and n.id == self.ingress.network)
+        return {subnet.version: subnet for network in found for subnet in network.subnets}
+
+    def ingress_address(self, gateway: IngressGateway, version: int) -> IPAddress:
+        """Return that of a host, which has the same place in each of the ingress_subnets."""
+        if version == 4:
+            return gateway.address
+        subnets = self.ingress_subnets
+        return subnets[6][int(gateway.address) - int(subnets[4].network_address)]
+
+    @property
+    def enters_by_ipv6(self) -> bool:
+        """Whether this host can take clients of IPv6 into the ingress network."""
+        return self.has_ipv6 and self.own_ingress is not None and 6 in self.ingress_subnets
 
     @cached_property
     def vtep_of(self) -> Mapping[tuple[NetworkId, IPAddress], IPAddress]:

@@ -108,9 +108,10 @@ def _routes(namespace: str, kernel: Any, names: Mapping[int, str]) -> Iterator[R
                     ip_address(source) if source else None,
                     route.get_nested("RTA_METRICS", "RTAX_MTU") or 0,
                 )
-    for rule in kernel.get_rules(family=socket.AF_INET):
+    for rule in kernel.get_rules(family=socket.AF_UNSPEC):
         if mark := rule.get_attr("FRA_FWMARK"):
-            yield Rule(namespace, mark, rule.get_attr("FRA_TABLE"))
+            version = 6 if rule["family"] == socket.AF_INET6 else 4
+            yield Rule(namespace, mark, rule.get_attr("FRA_TABLE"), version)
 
 
 def _entries(namespace: str, kernel: Any, names: Mapping[int, str]) -> Iterator[Resource]:

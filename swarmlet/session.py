@@ -54,6 +54,8 @@ RECORDS_BYTES_MAX = 512 * 1024
 IMAGES_BYTES_MAX = 448 * 1024
 #: Of each text in the report of a task.
 TEXT_CHARACTERS_MAX = 2000
+#: Of one task (Observation.ipv6_ports): every node is told of them, and has a rule for each.
+IPV6_PORTS_MAX = 64
 #: An index that is this far ahead of a node's own is of a restore (daemon/backup.py).
 RESTORE_GAP = 10_000_000
 
@@ -79,6 +81,7 @@ class Report:
         """No less than its encoded length."""
         seen = self.seen
         texts = [seen.message, seen.error, seen.container, *seen.log_tail]
+        texts += seen.ipv6_ports or ()
         for end in seen.ends:
             texts += (end.container, end.error, end.last_words)
         return 128 + 64 * len(seen.ends) + 4 * sum(map(len, texts))
@@ -100,6 +103,8 @@ def bounded(seen: Observation) -> Observation:
             )
             for end in seen.ends[-ENDS_KEPT:]
         ),
+        ipv6_ports=seen.ipv6_ports
+        and tuple(port[: len("65535/tcp")] for port in seen.ipv6_ports[:IPV6_PORTS_MAX]),
     )
 
 
@@ -472,6 +477,7 @@ class EndpointView:
     hostname: str = ""  # as the task's spec has it, which may be a template
     address_ipv6: str = ""  # "": the one that is paired with *address*, if any
     takes_ipv6: bool = True  # not a task that has turned it off
+    ipv6_ports: tuple[str, ...] | None = ()  # on the ingress network: as in Observation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -108,7 +108,7 @@ class Agent:
             connect=connect,
             facts=facts,
             position=lambda: (self.assignment.epoch, self.assignment.index),
-            observations=lambda: self.worker.observations,
+            observations=self._observations,
             images=HeldImages(images).current,
             host=lambda: self.network.surroundings.view,
             applied=lambda: self.network.applied,
@@ -128,6 +128,7 @@ class Agent:
         """Carry out the stored assignment, and look for a manager, until cancelled."""
         async with trio.open_nursery() as nursery:
             self.network.join(self._node, self._address, self.link.poke)
+            self.network.mesh_servers.send = self.link.report
             self._spread(self.assignment)
             if self._is_told.is_set() or not self._has_running_tasks():
                 await nursery.start(self._work)
@@ -147,7 +148,8 @@ class Agent:
     async def _work(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         await self.worker.adopt(self.assignment)
         for task, seen in self.worker.observations.items():
-            self.link.report(task, seen)  # if a session is open already, it began without them
+            # If a session is open already, it began without them.
+            self.network.mesh_servers.report(task, seen)
         self.network.open(with_tasks=True)
         await self.worker.run(task_status=task_status)
 
@@ -168,7 +170,11 @@ class Agent:
 
     def _report(self, task: TaskId, seen: Observation) -> None:
         self.network.serve(task, seen.ready)
-        self.link.report(task, seen)
+        self.network.mesh_servers.report(task, seen)
+
+    def _observations(self) -> Mapping[TaskId, Observation]:
+        complete = self.network.mesh_servers.complete
+        return {task: complete(task, seen) for task, seen in self.worker.observations.items()}
 
     def _managers(self) -> Iterable[ManagerView]:
         cluster = next(self.assignment.all(Kind.CLUSTER, ClusterView), None)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import field, replace
 from functools import cached_property
 from operator import attrgetter
 from typing import Any, TypeVar
@@ -157,10 +157,17 @@ class Receiver:
             del items[key]
             records.pop(key, None)
         items.update(changed)
-        records.update(_read(changed))
+        records.update({k: _completed(new, records.get(k)) for k, new in _read(changed).items()})
         epoch, index = (current.epoch, current.index) if hold else (last.epoch, last.index)
         self.current = Assignment(epoch, index, items, records, hold)
         return Difference(changed, gone)
+
+
+def _completed(new: object, old: object) -> object:
+    """Return the record *new* with what a new leader has not heard yet, as the *old* one has it."""
+    if isinstance(new, EndpointView) and new.ipv6_ports is None and isinstance(old, EndpointView):
+        return replace(new, ipv6_ports=old.ipv6_ports)
+    return new
 
 
 def _why_hold(current: Assignment, last: Assign) -> str:

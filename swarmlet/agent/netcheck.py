@@ -178,9 +178,8 @@ class NetCheck:
         """The host's ways to its containers, which a table ahead of the main one may take."""
         topology = self._topology
         links = {topology.gateway_address: topology.gateway}
-        if topology.ingress and topology.own_ingress:
-            subnet = next(n.subnet for n in topology.networks if n.id == topology.ingress.network)
-            links[topology.own_ingress.address] = subnet
+        if topology.own_ingress:
+            links[topology.own_ingress.address] = topology.ingress_subnets[4]
         for own, subnet in links.items():
             other = next(address for address in subnet.hosts() if address != own)
             if source_toward(other) != own:

@@ -23,6 +23,7 @@ from overlay.faults import Faults
 from overlay.names import NameView
 from overlay.resolver import SocketKeeper
 from overlay.resources import Resource
+from overlay.savedsettings import PROC_SYS_NET
 from overlay.topology import IPAddress, IPNetwork, Listener, SandboxId, Topology
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import card_toward
@@ -36,12 +37,12 @@ from swarmlet.agent.localtopology import LocalTopology
 from swarmlet.agent.needs import NO_NODE, Needs
 from swarmlet.agent.pathmtu import PathMtus
 from swarmlet.agent.sixports import SixPorts
-from swarmlet.agent.sixservers import SixServers
+from swarmlet.agent.sixservers import MeshServers, SixServers
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.agent.tunnelkeys import peers
 from swarmlet.boundary import Boundary
 from swarmlet.model import NodeId
-from swarmlet.session import ClusterView, EndpointView, Kind, NodeView
+from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
 from swarmlet.waiting import Bell, FairTurns
 
 logger = logging.getLogger(__name__)
@@ -95,6 +96,7 @@ class HostNetwork:
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
         self._six_ports = SixPorts(boundary)
         self._six_servers = SixServers(self.path_of, self.poke)
+        self.mesh_servers = MeshServers(self.path_of)
         self._encryption = Encryption(run_dir, state_dir, self.poke)
         self.detour = Detour(state_dir, self.poke)
         self._paths = PathMtus(lambda: self._tell_leader())
@@ -209,7 +211,7 @@ class HostNetwork:
         self._needs.assignment, self._needs.masked = Assignment(), frozenset()
         self._tell_leader = lambda: None
         self._needs.sandboxes.clear()
-        self._is_leaving = True
+        self._is_leaving, self.mesh_servers.is_needed = True, False
         self.open()
         await self._wait_granted(self._wish.rung)
         await self._encryption.forget()
@@ -226,6 +228,8 @@ class HostNetwork:
 
     def assign(self, assignment: Assignment) -> None:
         self._needs.assignment = assignment
+        networks = assignment.all(Kind.NETWORK, NetworkView)
+        self.mesh_servers.is_needed = any(n.ingress and n.subnet_ipv6 for n in networks)
         self._wish.ring()
 
     def renumber(self, assignment: Assignment) -> None:
@@ -347,7 +351,7 @@ class HostNetwork:
                 await nursery.start(self._resolver.run)
                 nursery.start_soon(self._six_ports.run)
                 sides = self.surroundings, self._encryption, self.detour, self._paths
-                for side in (*sides, self._six_servers):
+                for side in (*sides, self._six_servers, self.mesh_servers):
                     nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
                 nursery.start_soon(self._make_room_after, self._done.rung)
@@ -433,6 +437,7 @@ class HostNetwork:
                 publishing = [port.sandbox for port in topology.host_ports if exc.lacks_ports]
                 owners = exc.owners(sandbox.id for sandbox in topology.sandboxes)
                 differing = dict.fromkeys([*owners, *publishing], str(exc))
+            await self.mesh_servers.update(topology)
             self._measure_paths(topology.underlay.address)
             if differing.keys() <= self._unused:
                 applied = self.applied
@@ -523,4 +528,5 @@ class HostNetwork:
             topology,
             underlay=replace(topology.underlay, card=card_toward(topology.underlay.address)),
             listeners=topology.listeners | self._disputed,
+            has_ipv6=(PROC_SYS_NET / "ipv6").exists(),
         )

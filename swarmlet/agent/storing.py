@@ -15,7 +15,7 @@ import trio
 
 from swarmlet.agent.assignment import Assignment, Difference
 from swarmlet.agent.journal import Journal, JournalRefused
-from swarmlet.session import Kind
+from swarmlet.session import EndpointView, ItemKey, Kind
 
 logger = logging.getLogger(__name__)
 
@@ -33,6 +33,12 @@ def is_passing(difference: Difference, known: Assignment) -> bool:
     kinds = {key.kind for key in difference.puts if key not in known.items}
     kinds |= {key.kind for key in difference.puts if key.kind is not Kind.ENDPOINT}
     return kinds | {key.kind for key in difference.removes} <= {Kind.IMAGE}
+
+
+def _ipv6_ports(assignment: Assignment, key: ItemKey) -> tuple[str, ...] | None:
+    """They seldom change, and a daemon that starts without them takes clients from the kernel."""
+    record = assignment.records.get(key)
+    return record.ipv6_ports if isinstance(record, EndpointView) else ()
 
 
 def merge(older: Difference, newer: Difference) -> Difference:
@@ -53,7 +59,10 @@ class Storing:
     async def store(self, assignment: Assignment, difference: Difference) -> None:
         """Store *assignment*, which *difference* led to, now, when there is room, or later."""
         async with self._alone:
-            may_wait = is_passing(difference, self._assignment)
+            may_wait = is_passing(difference, self._assignment) and all(
+                _ipv6_ports(assignment, key) == _ipv6_ports(self._assignment, key)
+                for key in difference.puts
+            )
             self._assignment, self._missing = assignment, merge(self._missing, difference)
             if may_wait:
                 self._unstored.set()

@@ -14,6 +14,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from ipaddress import IPv6Network
+from itertools import groupby
+from operator import attrgetter
 
 from overlay.drafts import Drafts
 from overlay.topology import (
@@ -345,16 +347,19 @@ def _published_ports(
     drafts: Drafts,
 ) -> Iterable[PublishedPort]:
     """The mesh's ports. During an update tasks of both versions answer, each at its own port."""
-    ingress = next((n.id for n in networks.values() if n.ingress), None)
+    ingress = next((n for n in networks.values() if n.ingress), None)
     if ingress is None:
         return
     ready: dict[ServiceId, list[EndpointView]] = {}
     for endpoint in endpoints:
-        if endpoint.ready and endpoint.network == ingress:
+        if endpoint.ready and endpoint.network == ingress.id:
             ready.setdefault(endpoint.service, []).append(endpoint)
     for service in services:
         backends = sorted(ready.get(service.id, ()), key=lambda e: int(ip(e.address)))
-        make = partial(tuple, _ports_of(service, backends))
+        ports = _ports_of(service, backends)
+        make = partial(
+            tuple, _with_ipv6(ports, backends, ingress) if ingress.subnet_ipv6 else ports
+        )
         yield from drafts.make((service.id, "ports"), (service.ports, backends), make)
 
 
@@ -390,7 +395,35 @@ def _ports_of(service: ServiceView, backends: Collection[EndpointView]) -> Itera
                 backends=addresses,
                 within=_within(port),
                 interface=port.iface or None,
+                service=service.id,
             )
+
+
+def _with_ipv6(
+    ports: Iterable[PublishedPort], backends: Iterable[EndpointView], ingress: NetworkView
+) -> Iterator[PublishedPort]:
+    """Give backends of IPv6 to those of a service's *ports* at which all its tasks take that.
+
+    Otherwise a few tasks would get all those clients. One that has not told yet does not count.
+    """
+    told = {ip(e.address): e.ipv6_ports for e in backends if e.ipv6_ports is not None}
+    beside = {address: six for address in told if (six := ipv6_of(ingress, address))}
+    for _, group in groupby(ports, attrgetter("protocol", "port", "within")):
+        targets = list(group)
+        is_served = all(
+            port_name(port.protocol, port.target_port) in told[address]
+            for port in targets
+            for address in port.backends
+            if address in told
+        )
+        for port in targets:
+            found = (beside[address] for address in port.backends if address in told)
+            yield replace(port, backends_ipv6=tuple(found)) if is_served else port
+
+
+def port_name(protocol: Protocol, port: int) -> str:
+    """As in Observation.ipv6_ports."""
+    return f"{port}/{protocol.value}"
 
 
 def _is_taken(

@@ -401,7 +401,8 @@ class Assignments:
 
         items: dict[ItemKey, bytes] = {}
         for task in tasks.values():
-            source = task, self._view.is_ready(task), self._editions[version_id(task)]
+            ports = self._ipv6_ports(task, network)
+            source = task, self._view.is_ready(task), ports, self._editions[version_id(task)]
             items.update(made.find(task.id, source, partial(make, task)))
         return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
 
@@ -459,7 +460,12 @@ class Assignments:
             hostname=self._hostname(template, network),
             takes_ipv6=template is None or template.takes_ipv6(network),
             address_ipv6=endpoint.address_ipv6,
+            ipv6_ports=self._ipv6_ports(task, network),
         )
+
+    def _ipv6_ports(self, task: Task, network: NetworkId) -> tuple[str, ...] | None:
+        has_ipv6 = network in self._ingress and self._state.networks[network].subnet_ipv6
+        return self._view.ipv6_ports_of(task) if has_ipv6 else ()
 
     def _hostname(self, template: TaskTemplate | None, network: NetworkId) -> str:
         """Not on the ingress network, where nothing has a name."""

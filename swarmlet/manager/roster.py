@@ -79,13 +79,15 @@ class Roster:
     def on_network(self) -> Mapping[tuple[NetworkId, str], Tasks]:
         """In groups by the first letter of their ids, so that a change costs its group alone.
 
-        A group is another object, too, when one of its tasks has become ready or is so no more.
+        A group is another object, too, when one of its tasks has become ready or is so no more,
+        or takes clients of IPv6 at other ports.
         """
         return self._on_network.all
 
     def _follow(self, view: View) -> Steps[None]:
         old, self._view = self._view, view
         were, tasks = old.state.tasks, view.state.tasks
+        has_ipv6 = (ingress := view.state.ingress) is not None and ingress.subnet_ipv6
         for id_, pause in paced(dict.fromkeys(self._stirred(old))):
             yield from pause
             was, task = were.get(id_), tasks.get(id_)
@@ -95,7 +97,10 @@ class Roster:
                 self._told[told] += 1
             if was is not task:
                 self._replace(was, task)
-            elif task is not None and old.is_ready(task) != view.is_ready(task):
+            elif task is not None and (
+                old.is_ready(task) != view.is_ready(task)
+                or (has_ipv6 and old.ipv6_ports_of(task) != view.ipv6_ports_of(task))
+            ):
                 for key in _groups_of(task):
                     self._on_network.put(key, task)
         self._told, self.versions = +self._told, +self.versions

@@ -168,6 +168,11 @@ class View:
         """Whether its node has told this leader so: only then may it take another one's place."""
         return task.id in self.observations and self.is_ready(task)
 
+    def ipv6_ports_of(self, task: Task) -> tuple[str, ...] | None:
+        """As in Observation; None also while its node has told this leader nothing."""
+        seen = self.observations.get(task.id)
+        return None if seen is None else seen.ipv6_ports
+
     def _ran_before(self, task: Task) -> bool:
         """Whether an earlier leader placed *task*, and its node has told this one nothing yet."""
         return task.node not in self.reported and task.version < self.led_from

@@ -61,6 +61,8 @@ class Observation:
     is when the next one is due, while the task waits for it. *opening*: it runs, and is not ready
     only because nothing listens yet on the ports of its service. *listens*: on how many TCP ports,
     where neither its service nor its image names one; None: not counted, or too early to say.
+    *ipv6_ports*: at which of its ports, such as "80/tcp", it takes clients of IPv6 by the ingress
+    network; None: too early to say.
     """
 
     state: TaskState
@@ -77,6 +79,7 @@ class Observation:
     restarts_at: float = 0.0
     opening: bool = False
     listens: int | None = None
+    ipv6_ports: tuple[str, ...] | None = ()
 
     @property
     def losses(self) -> int:

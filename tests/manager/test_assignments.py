@@ -252,6 +252,23 @@ def test_the_mesh_sends_to_each_task_where_its_version_listens() -> None:
     assert listening == {(80,), ()}
 
 
+@pytest.mark.parametrize("subnet", ["fd00::/64", ""])
+def test_nodes_learn_of_servers_of_ipv6_if_the_ingress_network_has_it(subnet: str) -> None:
+    world = World(1)
+    ingress = world.add_network("ingress", ingress=True)
+    world.write(dataclasses.replace(ingress, subnet_ipv6=subnet))
+    ports = EndpointSpec(ports=(PortConfig(target=80, published=8080),))
+    world.add_service(dataclasses.replace(service_spec(replicas=1), endpoint=ports))
+    world.tick(8)
+    (task,), assignments = world.running(), None
+    for said in None, ("80/tcp",), ():
+        world.observe(task.id, TaskState.RUNNING, ready=True, ipv6_ports=said)
+        assignments = Assignments(world.view, {}, before=assignments)
+        items = assignments.of(task.node).items()
+        (body,) = (body for key, body in items.items() if key.kind is Kind.ENDPOINT)
+        assert unpack_untrusted(EndpointView, body).ipv6_ports == (said if subnet else ())
+
+
 def test_all_nodes_learn_on_how_many_ports_the_tasks_of_a_service_listen() -> None:
     world = World(3)
     shop = world.add_network("shop")
