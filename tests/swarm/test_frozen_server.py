@@ -82,20 +82,25 @@ async def test_copies_on_a_frozen_server_hold_up_nothing_else() -> None:
             }
             shutil.copy(big, base / "saved/saved")
             await do("create", "--name", "resting", "-v", "written:/x", "busybox", "true")
+            clients = {}
             for name, words in copies.items():
-                await h1.popen("swarmlet", *words)
+                clients[name] = await h1.popen("swarmlet", *words)
                 await freeze_in_a_file(servers[name], base / name)
 
+            await clients["restored"].kill()
             other = "src=other,dst=/x,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
             await do("run", "--rm", "--mount", other, "busybox", "true")
             await do("rm", "-f", "new", "resting")
             await do("volume", "rm", "filled", "written")
             # A new volume of the same name does not wait for the copy into the old one.
             await do("run", "--rm", "-v", "filled:/bin", "busybox", "true")
+            await eventually(
+                lambda: h1.api("DELETE", "/volumes/restored"), until=lambda said: said.status == 204
+            )
             assert await h1.stop_daemon(within=20) == 0
             await h1.start_daemon()
             await h1.wait_ready()
-            await do("volume", "rm", "restored", "saved")
+            await do("volume", "rm", "saved")
 
 
 async def test_restarts_that_wait_for_a_server_hold_up_no_other_restart() -> None:

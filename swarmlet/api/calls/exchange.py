@@ -29,7 +29,10 @@ from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.hangups import wait_hung_up
+from swarmlet.waiting import leaf_of, wait_any
 
+#: For the rest of an upload whose client has sent all of it, and waits for no answer.
+LEFT_SECONDS = 2.0
 #: The id of a request for a change, which stays the same when it is sent again (once.py).
 REQUEST_HEADER = "swarmlet-request"
 #: A body that is read into memory: the largest spec is far below.
@@ -126,8 +129,27 @@ class Query:
 class Body:
     """The body of a request, read at most once and never faster than it is wanted."""
 
-    def __init__(self, receive: Callable[[], Awaitable[bytes]]) -> None:
+    def __init__(self, receive: Callable[[], Awaitable[bytes]], stream: object = None) -> None:
         self.receive = receive  #: the next chunk; b"" at the end, again and again
+        self._stream = stream
+
+    async def unless_left(self, work: Callable[[], Awaitable[Response]]) -> Response:
+        """Do *work*, which may hang without reading on. It is cancelled if the client leaves."""
+        answer = error_response(400, "the client has left")
+
+        async def do() -> None:
+            nonlocal answer
+            answer = await work()
+
+        async def watch() -> None:
+            await wait_hung_up(self._stream)
+            await trio.sleep(LEFT_SECONDS)
+
+        try:
+            await wait_any((do, watch))
+        except ExceptionGroup as group:
+            raise leaf_of(group) from None
+        return answer
 
     @classmethod
     def of(cls, data: bytes) -> Body:

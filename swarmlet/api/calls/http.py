@@ -211,7 +211,7 @@ class _Connection:
             version=version,
             query=Query(query),
             headers={name.decode("ascii"): v.decode("latin-1") for name, v in head.headers},
-            body=Body(self._receive_body),
+            body=Body(self._receive_body, self._stream),
             peer=self._peer,
             lines=read_headers(head),
         )

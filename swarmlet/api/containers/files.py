@@ -96,6 +96,10 @@ async def get_archive(call: Call) -> Answer:
 
 
 async def put_archive(call: Call) -> Answer:
+    return await call.request.body.unless_left(lambda: _put_archive(call))
+
+
+async def _put_archive(call: Call) -> Response:
     from swarmlet.agent.standalone import archives
 
     query = call.request.query

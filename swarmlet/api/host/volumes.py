@@ -153,6 +153,10 @@ async def send_volume(call: Call) -> Answer:
 
 
 async def receive_volume(call: Call) -> Answer:
+    return await call.request.body.unless_left(lambda: _receive_volume(call))
+
+
+async def _receive_volume(call: Call) -> Response:
     """Make the volume of a tar. One that holds something is left alone."""
     from swarmlet.agent.standalone import archives
 
