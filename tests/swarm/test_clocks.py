@@ -156,8 +156,8 @@ async def test_a_wrong_clock_is_named_and_disturbs_nobody() -> None:
 
 async def pids(s: Swarm, service: str) -> dict[str, Any]:
     """Of what has reported to this leader."""
-    found = {t["ID"]: t["Status"].get("ContainerStatus") for t in await s.running(service)}
-    return {task: status["PID"] for task, status in found.items() if status}
+    found = {t["ID"]: t["Status"]["ContainerStatus"] for t in await s.running(service)}
+    return {task: status["PID"] for task, status in found.items() if status["PID"]}
 
 
 async def test_a_swarm_founded_long_ago_a_minute_ago() -> None:

@@ -276,6 +276,24 @@ async def test_a_follower_and_a_worker_answer_what_they_may() -> None:
         assert await s.running("web")
 
 
+async def test_a_running_task_names_its_container_before_a_new_leader_has_heard_of_it():
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        await s.create("web", "--constraint", "node.hostname==h2")
+        (before,) = await s.running("web")
+        await h2.stop_daemon()
+        await h1.stop_daemon()
+        await h1.start_daemon()
+        await h1.wait_ready()
+        (task,) = await eventually(lambda: s.running("web"))
+        status = task["Status"]["ContainerStatus"]
+        assert status["PID"] == 0
+        await h2.start_daemon()
+        await h2.wait_ready()
+        shown = await h2.run("docker", "inspect", "-f", "{{.Id}}", status["ContainerID"])
+        assert shown.stdout.strip() == before["Status"]["ContainerStatus"]["ContainerID"]
+
+
 async def test_a_whole_cluster_that_loses_its_power_comes_back() -> None:
     async with swarm(3, 0) as s:
         await s.first.run("swarmlet", "network", "create", "-d", "overlay", "shop")

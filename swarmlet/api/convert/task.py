@@ -25,6 +25,7 @@ from swarmlet.model import (
     TaskState,
     last_words,
 )
+from swarmlet.numerals import SHORT_ID
 
 #: What the log says of a task's end is shown behind its error, up to so many characters.
 ERROR_LINE_CHARACTERS = 200
@@ -153,6 +154,10 @@ def _write_status(task: Task, seen: Observation, fault: str) -> dict[str, Any]:
             "PID": seen.pid,
             "ExitCode": _exit_code(seen),
         }
+    elif state_of(task, seen) is TaskState.RUNNING:
+        # Its node has not reported to this leader yet. Clients expect a running task to have a
+        # container, and the short id of that is the task's.
+        status["ContainerStatus"] = {"ContainerID": task.id[:SHORT_ID], "PID": 0, "ExitCode": 0}
     status["PortStatus"] = {}
     # Ours: Docker's client does not read it.
     if seen.log_tail:
