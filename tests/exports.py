@@ -1,6 +1,6 @@
-"""What the packages export, and how it is called. As a program it prints that as JSON.
+"""What the packages export, and the flags of all commands. As a program it prints them as JSON.
 
-It is also run with the packages of a release, so it imports nothing of ours by name.
+It is also run with the packages of a release, so it may use only what that has.
 """
 
 from __future__ import annotations
@@ -10,6 +10,10 @@ import importlib
 import inspect
 import json
 import sys
+
+import click
+
+from swarmlet.cli.main import cli
 
 
 def exports(packages):
@@ -44,5 +48,18 @@ def parameters(thing):
     ]
 
 
+def flags(command=cli, path="swarmlet"):
+    """Yield each command with each of its flags; "=" marks those that take a value."""
+    yield path
+    for option in command.params:
+        if isinstance(option, click.Option) and not option.hidden:
+            value = "" if option.is_flag else "="
+            yield from (f"{path} {flag}{value}" for flag in (*option.opts, *option.secondary_opts))
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            yield from flags(command.get_command(context, name), f"{path} {name}")
+
+
 if __name__ == "__main__":
-    json.dump(exports(sys.argv[1:]), sys.stdout)
+    json.dump({"exports": exports(sys.argv[1:]), "flags": list(flags())}, sys.stdout)

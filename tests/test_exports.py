@@ -1,4 +1,4 @@
-"""What the packages of the first release exported is still there, and takes the same calls."""
+"""The first release's commands, flags and exported names are still there."""
 
 from __future__ import annotations
 
@@ -22,6 +22,19 @@ def breaks(old, new):
         yield f"the order was {before} and is {now}"
 
 
+def ask(release, *packages):
+    command = [sys.executable, "-P", exports.__file__, *packages]
+    return json.loads(
+        subprocess.check_output(command, env=os.environ | {"PYTHONPATH": str(release)})
+    )
+
+
+def test_commands_and_flags_of_the_first_release_are_still_there(first_release):
+    old, new = set(ask(first_release)["flags"]), set(exports.flags())
+    assert "swarmlet service create --replicas=" in old
+    assert sorted(old - new) == []
+
+
 def test_calls_of_the_first_release_still_fit(first_release):
     packages = [
         ".".join(path.parent.relative_to(first_release).parts)
@@ -29,9 +42,7 @@ def test_calls_of_the_first_release_still_fit(first_release):
         if "\n__all__ = " in path.read_text()
     ]
     assert {"raft", "overlay", "swarmlet.swim"} <= set(packages)
-    command = [sys.executable, "-P", exports.__file__, *packages]
-    env = os.environ | {"PYTHONPATH": str(first_release)}
-    old, new = json.loads(subprocess.check_output(command, env=env)), exports.exports(packages)
+    old, new = ask(first_release, *packages)["exports"], exports.exports(packages)
     assert new.keys() - old.keys(), "the release was compared with itself"
     del old[
         "swarmlet.transport.Admission.floor"
