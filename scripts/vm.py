@@ -25,7 +25,9 @@ from tests.seeds import VARIABLE, run_seed
 ROOT = Path(__file__).parent.parent
 RESULTS = IMAGES / "results.json"
 #: They need what not every kernel has: WireGuard, SCTP, ipvlan and VLANs.
-NETWORKS = [f"tests/overlay/test_{name}.py" for name in ("tunnel", "sctp", "clashes", "lan")]
+NETWORKS = [
+    f"tests/overlay/test_{name}.py" for name in ("tunnel", "sctp", "clashes", "lan", "mesh_by_ipv6")
+]
 DEFAULT = ["tests/runtime", "tests/standalone/test_one_truth.py", *NETWORKS, "-m", "level4"]
 STORIES = ["tests", "-m", "level6"]
 #: Seconds for the tests of one file: the slowest takes a tenth on an idle core.
