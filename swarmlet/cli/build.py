@@ -233,7 +233,7 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
     document = _read_options(given)
     body = _find_context(app, context, dockerfile, document)
     line = json.dumps({key: value for key, value in document.items() if value}).encode() + b"\n"
-    with closing(_events(app, _body(line, body), outputs=outputs)) as events:
+    with closing(_events(app, _body(line, body), outputs=outputs, pushes=given["push"])) as events:
         built = _follow(events, given["quiet"], given["look"])
         if given["question"]:
             emit(json.dumps(built["answered"], indent=2) if as_json else built["text"].rstrip("\n"))
@@ -241,11 +241,11 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
                 raise Failure("")
             return
         write_results(app, built, outputs, given)
-    if given["push"]:
-        from swarmlet.cli.pulling import push
+        if given["push"]:
+            from swarmlet.cli.pulling import push
 
-        for name in given["names"]:
-            push(app, name, quiet=given["quiet"], out=progress)
+            for name in given["names"]:
+                push(app, name, source=built["digest"], quiet=given["quiet"], out=progress)
 
 
 def _read_options(given: dict[str, Any]) -> dict[str, Any]:
@@ -484,11 +484,11 @@ def _follow(events: Iterable[dict[str, Any]], quiet: bool, look: str) -> dict[st
 
 
 def _events(
-    app: App, body: Iterable[bytes], *, outputs: list[Output]
+    app: App, body: Iterable[bytes], *, outputs: list[Output], pushes: bool
 ) -> Generator[dict[str, Any], None, None]:
-    """The daemon holds the image for *outputs* until this is closed."""
+    """The daemon holds the image for *outputs* and a push until this is closed."""
     rest, query = b"", {} if is_for_store(outputs) else {"keep": "0"}
-    query |= {"hold": "1"} if outputs else {}
+    query |= {"hold": "1"} if outputs or pushes else {}
     for piece in app.client.stream("POST", "/swarmlet/build", pieces=body, query=query):
         *lines, rest = (rest + piece).split(b"\n")
         yield from (json.loads(line) for line in lines)

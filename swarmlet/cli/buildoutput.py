@@ -49,21 +49,18 @@ def write_outputs(app: App, built: dict[str, Any], outputs: Sequence[Output]) ->
 def _write_output(app: App, built: dict[str, Any], output: Output) -> None:
     if not output.target:
         return  # it is in the store
+    path, query = "/swarmlet/build/files", {"image": built["digest"]}
     if output.kind in ("docker", "oci"):
-        name = built["names"][0] if built["names"] else built["id"]
-        write_archive(
-            output.target, lambda: app.client.stream("GET", "/images/get", query={"names": name})
-        )
-        return
+        path = "/swarmlet/build/archive"
+        query |= {"type": output.kind, "tags": tuple(built["names"])}
 
     def ask() -> Iterator[bytes]:
-        query = {"image": built["digest"]}
-        return app.client.stream("GET", "/swarmlet/build/files", query=query)
+        return app.client.stream("GET", path, query=query)
 
-    if output.kind == "tar":
-        write_archive(output.target, ask)
-    else:
+    if output.kind == "local":
         _unpack(ask(), output.target)
+    else:
+        write_archive(output.target, ask)
 
 
 def _unpack(pieces: Iterable[bytes], folder: str) -> None:

@@ -39,12 +39,16 @@ def push(
     *,
     all_tags: bool = False,
     platform: str = "",
+    source: str = "",
     quiet: bool,
     out: Callable[[str], None],
 ) -> None:
-    """Send the tag that *name* has, or all that it has on the node. Raises Failure, ClientError."""
+    """Send the tag that *name* has, or all that it has on the node. Raises Failure, ClientError.
+
+    With *source*, a digest, that image is sent under the tag.
+    """
     repository, tag = (name, None) if all_tags else with_tag(name).rsplit(":", 1)
-    query = {"tag": tag, "platform": platform or None}
+    query = {"tag": tag, "platform": platform or None, "source": source or None}
     _follow(app, name, f"/images/{repository}/push", query, quiet=quiet, out=out)
 
 

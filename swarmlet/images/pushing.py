@@ -135,10 +135,12 @@ async def push(
     departures: Departures | None = None,
     rng: random.Random | None = None,
     platform: Platform | None = None,
+    source: str = "",
 ) -> Pushed:
     """Send the image *name* to the registry that its name says, under its tag.
 
-    With *platform* it is the image for that one alone.
+    With *platform* it is the image for that one alone. A build gives the digest of its result as
+    *source*, since another build may have taken the name by now.
 
     Raises:
         ImageNotFound, NoPlatform: It is not here.
@@ -151,7 +153,7 @@ async def push(
             " give the image a name that begins with its registry, such as"
             f" {NO_REGISTRY}:5000/{name.repository}"
         )
-    image = store.resolve(str(name))
+    image = store.resolve(source or str(name))
     if platform:
         image = image.on(platform)
     with store.holding() as hold:

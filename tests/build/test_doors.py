@@ -114,7 +114,10 @@ async def test_our_client_builds_and_gives_files_out(yard: tuple[Box, Path]) -> 
         f"swarmlet: {folder}/other:2:1: USER requires at least one argument\n"
     )
     # Of several platforms each has a folder.
-    await b.swarmlet("build", "--platform", "amd64,arm64", "-o", f"{folder}.both", str(folder))
+    both = ("--platform", "amd64,arm64", "-t", "both", "-o", f"{folder}.both")
+    await b.swarmlet("build", *both, *archive, str(folder))
+    await b.swarmlet("image", "rm", "both")
+    await b.swarmlet("image", "load", "--platform", "linux/arm64", f"{folder}.oci")
     for platform in ("linux_amd64", "linux_arm64"):
         assert read(folder, f"both/{platform}/srv/menu") == "soup\n"
     (folder / "Dockerfile").rename(folder / "dockerfile")  # that name is found, too

@@ -28,7 +28,7 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.host.buildcalls import known_failure, read_docker_build, tell_built
-from swarmlet.api.host.images import TAR_STREAM
+from swarmlet.api.host.images import TAR_STREAM, save_built
 from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
 from swarmlet.fields.jsontext import parse_json
@@ -245,6 +245,7 @@ ROUTES = (
     Route("POST", "/swarmlet/build", build, Right.NODE),
     Route("POST", "/swarmlet/build/context", stage_context, Right.NODE),
     Route("GET", "/swarmlet/build/files", send_output, Right.NODE),
+    Route("GET", "/swarmlet/build/archive", save_built, Right.NODE),
     Route("POST", "/build/prune", prune_builds, Right.NODE),
     Route("POST", "/build/cancel", cancel_build, Right.NODE),
     Route("POST", "/session", open_session, Right.NODE),

@@ -438,10 +438,19 @@ async def save_bundle(call: Call) -> Answer:
     return await _save(call, names, whole=True)
 
 
-async def _save(call: Call, names: list[str], *, whole: bool = False) -> Answer:
+async def save_built(call: Call) -> Answer:
+    """The result of a build under its tags, which another build may have taken by now."""
+    query = call.request.query
+    tags = [parse_reference(text) for text in query.all("tags")]
+    return await _save(call, [query.text("image")], whole=query.text("type") == "oci", tags=tags)
+
+
+async def _save(
+    call: Call, names: list[str], *, whole: bool = False, tags: Sequence[Reference] = ()
+) -> Answer:
     for name in names:
         await complete_image(call.node.images, name)
-    archive = call.node.images.save(names, whole=whole, platforms=_read_platforms(call))
+    archive = call.node.images.save(names, whole=whole, names=tags, platforms=_read_platforms(call))
 
     async def produce(send: Send) -> None:
         async with aclosing(archive) as chunks:
@@ -541,9 +550,15 @@ async def push_image(call: Call) -> Answer:
     async def take() -> list[dict[str, Any]]:
         lines: list[dict[str, Any]] = []
         for one in pushing.find_names(store, reference, all_tags=all_tags):
-            await complete_image(store, str(one))
+            source = query.text("source") or str(one)  # `swarmlet build --push` names its result
+            await complete_image(store, source)
             done = await pushing.push(
-                store, one, credentials=credentials, departures=departures, platform=platform
+                store,
+                one,
+                credentials=credentials,
+                departures=departures,
+                platform=platform,
+                source=source,
             )
             tell_of_image(call, "push", one.familiar)
             size = f"{done.tag}: digest: {done.digest} size: {done.size}"

@@ -300,8 +300,9 @@ class Control:
         client, steps = await self.sessions.find(solving.session), Steps(f"{solving.ref} {name}")
         credentials = decode_credentials_untrusted(await client.find_login(name.registry))
         solving.tell(steps.take(Noted(f"pushing {name}")))
+        source = solving.images[solving.result]
         try:
-            done = await push(self._images, name, credentials=credentials)
+            done = await push(self._images, name, credentials=credentials, source=source)
         except ImageError as error:
             raise Status(Code.UNKNOWN, f"failed to push {name}: {error}") from error
         solving.tell(steps.take(Noted(f"pushed {name}@{done.digest}")))
