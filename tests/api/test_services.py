@@ -16,7 +16,15 @@ from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.manager.view import View
-from swarmlet.model import NodeState, Observation, Outcome, ReplicatedJob, Table, TaskState
+from swarmlet.model import (
+    GlobalJob,
+    NodeState,
+    Observation,
+    Outcome,
+    ReplicatedJob,
+    Table,
+    TaskState,
+)
 from swarmlet.model.validation import MTU_OPTION
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
@@ -146,6 +154,9 @@ async def test_a_task_that_is_listed_as_complete_counts_before_its_end_is_stored
     seen = Observation(state=TaskState.COMPLETE, at=NOW)
     view = View(state=state, now=NOW, observations={task.id: seen})
     assert service_status(job, [task], view)["CompletedTasks"] == 1
+    # Clients add the desired tasks of a global job to those that are complete.
+    job = replace(service, spec=replace(service.spec, mode=GlobalJob()))
+    assert service_status(job, [replace(task, slot=0)], view)["DesiredTasks"] == 0
 
 
 async def test_status_counts_what_is_wanted_and_up(api: Api) -> None:

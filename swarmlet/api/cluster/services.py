@@ -216,7 +216,8 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
         case ReplicatedJob(completions=completions, concurrent=concurrent):
             desired = concurrent or completions
         case Global() | GlobalJob():
-            desired = len({task.node for task in wanted})
+            # A task is seen to be complete a moment before its outcome is stored.
+            desired = len({task.node for task in wanted if task.place not in completed})
     return {
         "RunningTasks": len(running),
         "DesiredTasks": desired,
