@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from swarmlet.api.calls.call import Call
 from swarmlet.api.cluster.services import service_status
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
@@ -462,3 +463,16 @@ async def test_other_work_has_its_turn_while_a_list_is_written(
         monkeypatch.setattr(f"swarmlet.api.cluster.{module}.error_of", note)
     assert (await api.call("GET", f"/{kind}s")).json == whole
     assert len(set(turns)) > 1
+
+
+async def test_stack_ps_waits_for_the_first_task_of_a_new_service(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await create(api, Labels={"stack": "shop"}, Mode={"Replicated": {"Replicas": 1}})
+    late = api.fake.cluster.view
+    (service,) = late.state.services.values()
+    state = replace(late.state, tables={**late.state.tables, Table.TASK: {}})
+    early = replace(late, state=state, now=service.created_at)
+    views = iter([early] * 5)
+    monkeypatch.setattr(Call, "view", property(lambda _: next(views, late)))
+    assert len((await api.call("GET", '/tasks?filters={"label":["stack=shop"]}')).json) == 1

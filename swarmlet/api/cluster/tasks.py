@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from itertools import compress
 from typing import Any
 
+import trio
+
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
@@ -28,12 +30,14 @@ from swarmlet.api.host.turns import in_turns
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.hosts import faults_by_task
 from swarmlet.manager.view import View
-from swarmlet.model import Task, TaskState
+from swarmlet.model import Replicated, Task, TaskState
 from swarmlet.state import ClusterState
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
 #: As with Docker, also those that are wanted of no task.
 DESIRED_STATES = tuple(map(state_name, TaskState))
+#: Seconds after its creation in which a service's first task is waited for, and between two looks.
+FIRST_TASK_WITHIN, LOOK_EVERY = 1.0, 0.02
 
 
 async def list_tasks(call: Call) -> Answer:
@@ -42,6 +46,10 @@ async def list_tasks(call: Call) -> Answer:
         if state not in DESIRED_STATES:
             known = ", ".join(DESIRED_STATES)
             raise ApiError(400, f"filters.desired-state: {state[:60]!r} is not one of {known}")
+    if "label" in filters:  # `docker stack ps` fails on an empty list, also right after `deploy`
+        with trio.move_on_after(FIRST_TASK_WITHIN):
+            while _expects_first_task(call.view, filters):  # noqa: ASYNC110
+                await trio.sleep(LOOK_EVERY)
     view = call.view
     filters = _resolve(filters, view.state)
     services = filters.get("service")
@@ -56,6 +64,18 @@ async def list_tasks(call: Call) -> Answer:
     rows = list(compress(listed, wanted))
     writer = _Writer(view, [row.task for row in rows], masked=call.masked)
     return await json_list_response(map(writer.write, rows))
+
+
+def _expects_first_task(view: View, filters: Filters) -> bool:
+    """Whether services with these labels were just created, and none of them has a task yet."""
+    new = {
+        service.id
+        for service in view.state.services.values()
+        if view.now - service.created_at < FIRST_TASK_WITHIN
+        and service.spec.mode != Replicated(0)
+        and matches_labels(filters, "label", service.spec.labels)
+    }
+    return bool(new) and not any(task.service in new for task in view.state.tasks.values())
 
 
 async def inspect_task(call: Call) -> Answer:
