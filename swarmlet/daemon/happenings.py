@@ -63,7 +63,8 @@ def _name(row: Any) -> str:
 def _changes(was: Any, now: Any) -> dict[str, str]:
     """The new and the old value of the fields that are asked for most often."""
     old, new = _watched(was), _watched(now)
-    changed = [name for name in new if new[name] != old[name]]
+    # The status of an earlier update goes with the next change: that is not a new state.
+    changed = [name for name in new if new[name] not in (old[name], "")]
     olds = {f"{name}.old": old[name] for name in changed if old[name]}
     return {f"{name}.new": new[name] for name in changed} | olds
 

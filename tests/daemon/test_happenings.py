@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from swarmlet.daemon.happenings import between
+from dataclasses import replace
+
+from swarmlet.daemon.happenings import _changes, between
+from swarmlet.model import UpdatePhase, UpdateStatus
 from tests.manager.world import World, service_spec
 
 
@@ -24,3 +27,12 @@ def test_what_was_made_changed_and_removed_is_told_with_what_is_new() -> None:
     world.remove_service(web)
     assert [h.action for h in between(before, world.state)] == ["remove"]
     assert not list(between(before, before))
+
+
+def test_no_event_has_an_empty_update_state() -> None:
+    world = World(1)
+    web = world.add_service(service_spec("web"))
+    plain = world.state.services[web]
+    updated = replace(plain, update=UpdateStatus(phase=UpdatePhase.COMPLETED))
+    assert _changes(plain, updated) == {"updatestate.new": "completed"}
+    assert _changes(updated, plain) == {}
