@@ -234,6 +234,7 @@ def log_of(record: ContainerRecord, host_name: str) -> runtime.LogConfig:
         image_id=record.image_id,
         host=host_name,
         argv=config.argv,
+        created_at=record.created_at,
     )
     env = merge_env(config.env)
     return log_config(config.log_driver, config.log_options, words, labels=config.labels, env=env)

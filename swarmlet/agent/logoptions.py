@@ -17,6 +17,7 @@ from swarmlet.agent.templates import TAG_FUNCTIONS, expand
 from swarmlet.docker.expressions import BadExpression, matching
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO, YES
+from swarmlet.docker.times import timestamp
 from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.validation import LOG_BYTES_MIN, ROTATED_MAX
@@ -102,12 +103,21 @@ SCHEMES = {
 #: Those that are TCP with TLS.
 SECURE = ("tcp+tls", "tls")
 MODES = ("blocking", "non-blocking")
+#: Characters of the command in each GELF message: it may be a whole script.
+COMMAND_LENGTH_MAX = 1024
 
 _HOST_PORT = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\])(?::(\d{1,5}))?", re.ASCII)
 
 
 def tag_words(
-    *, id_: str, name: str, image: str, image_id: str, host: str, argv: Sequence[str] = ()
+    *,
+    id_: str,
+    name: str,
+    image: str,
+    image_id: str,
+    host: str,
+    argv: Sequence[str] = (),
+    created_at: float = 0.0,
 ) -> dict[str, str]:
     """What the placeholders of a tag mean for one container."""
     digest = image_id.removeprefix("sha256:")
@@ -122,6 +132,7 @@ def tag_words(
         # Docker's manual leaves these out, but a tag has all of its logger.Info.
         "Hostname": host,
         "Command": " ".join(argv),
+        "ContainerCreated": timestamp(created_at) if created_at else "",  # not known of a task
         "ContainerID": id_,
         "ContainerName": f"/{name}",
         "ContainerImageID": image_id,
@@ -199,8 +210,11 @@ def _server(
         "container_name": words["Name"],
         "image_id": words["ImageFullID"],
         "image_name": words["ImageName"],
+        "command": words["Command"][:COMMAND_LENGTH_MAX],
         "tag": tag,
     }
+    if created := words["ContainerCreated"]:
+        facts["created"] = created
     match driver:
         case "syslog":
             form = given.get("syslog-format", "")

@@ -124,3 +124,10 @@ def test_no_log_takes_the_options_of_any_other() -> None:
 def test_a_tag_knows_what_dockers_does(tag: str, meant: str) -> None:
     options, labels = {"tag": tag, "env": "SITE"}, {"shop.tier": "front"}
     assert log_config("journald", options, WORDS, labels=labels, env=["SITE=7"]).tag == meant
+
+
+def test_gelf_gets_the_beginning_of_a_long_command_and_no_time_that_is_not_known() -> None:
+    words, options = WORDS | {"Command": "x" * 100_000}, {"gelf-address": "udp://logs:1"}
+    server = log_config("gelf", options, words, labels={}, env=()).server
+    assert server is not None
+    assert (len(server.fields["command"]), "created" in server.fields) == (1024, False)

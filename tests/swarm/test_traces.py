@@ -108,6 +108,8 @@ async def check_log_servers(s: Swarm, folder: Path) -> None:
         "gelf",
         "shop",
     )
+    created = await host.run("docker", "inspect", "-f", "{{.Created}}", "gelf")
+    assert (entry["_command"], entry["_created"]) == ("echo up", created.stdout.strip())
     assert re.fullmatch(rb"<30>.* shop\[\d+\]: up\n", await heard("syslog", b"\n"))
     tag, _, record = msgpack.unpackb(await heard("fluentd", b"up"))
     assert (tag, record["log"], record["source"]) == ("shop", "up", "stdout")
