@@ -268,6 +268,10 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
     ours = spec.get("Swarmlet") or {}
     placement, log = template.get("Placement") or {}, template.get("LogDriver") or {}
     spread, companions = placement.get("Preferences") or (), ours.get("Containers") or ()
+    ulimits = {
+        one["Name"]: f"{one['Soft']}:{one['Hard']}" for one in container.get("Ulimits") or ()
+    }
+    endpoint_mode = (spec.get("EndpointSpec") or {}).get("Mode", "")
     rows: list[tuple[str, str]] = [
         ("ID", service["ID"]),
         ("Name", spec["Name"]),
@@ -284,6 +288,7 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
         ("Env", " ".join(container.get("Env", ()))),
         ("User", container.get("User", "")),
         ("Folder", container.get("Dir", "")),
+        ("Init", "yes" if container.get("Init") else ""),
         ("Mounts", ", ".join(_mount_text(m) for m in container.get("Mounts", ()))),
         ("Secrets", _files_text(container, "Secret")),
         ("Configs", _files_text(container, "Config")),
@@ -292,6 +297,7 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
         ("Capabilities added", " ".join(container.get("CapabilityAdd") or ())),
         ("Capabilities dropped", " ".join(container.get("CapabilityDrop") or ())),
         ("Sysctls", _pairs(container.get("Sysctls"))),
+        ("Ulimits", _pairs(ulimits)),
         ("Health check", " ".join((container.get("Healthcheck") or {}).get("Test") or ())),
         ("Log driver", f"{log.get('Name', '')} {_pairs(log.get('Options'))}".strip()),
         *(("Container", f"{one['Name']}: {one['ContainerSpec']['Image']}") for one in companions),
@@ -307,6 +313,7 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
             "Networks",
             " ".join(networks.get(n["Target"], n["Target"]) for n in template.get("Networks", ())),
         ),
+        ("Endpoint mode", "" if endpoint_mode == "vip" else endpoint_mode),
         ("Addresses", " ".join(v["Addr"] for v in service["Endpoint"].get("VirtualIPs", ()))),
         ("Ports", _ports_of(service)),
         ("When a node is lost", ours.get("Offline", "")),

@@ -186,3 +186,10 @@ def test_update_of_a_container_lifts_a_rate_with_0_and_shows_warnings(
     answer = shell.type("swarmlet container update --limit-network-in 0 --blkio-weight 10 web")
     assert answer == (0, "web\n", "WARNING: Weight discarded\n")
     assert read_limits(Fields(sent[0])).network_in == LIFTED
+
+
+def test_pretty_shows_init_ulimits_and_the_endpoint_mode(shell: Shell) -> None:
+    create(shell, "--init --ulimit core=0:9 --endpoint-mode dnsrr")
+    shown = " ".join(shell.type("swarmlet service inspect --pretty web")[1].split())
+    for row in ("Init: yes", "Ulimits: core=0:9", "Endpoint mode: dnsrr"):
+        assert row in shown
