@@ -25,7 +25,8 @@ is "$(cat ../id)" "$(d image inspect -f '{{.Id}}' one)"
 id=$(d build -q -t small .)
 is "$id" "$(d image inspect -f '{{.Id}}' small)"
 is "$(tar cz Dockerfile file | d build -q -)" "$id"
-d build -q -o ../files . && cmp file ../files/file
+d build -q -o ../files .
+cmp file ../files/file
 is "$(d build -o - . | tar xO file)" kept
 
 printf 'FROM busybox\nRUN exit 3\n' | fails 'non-zero code: 3' -

@@ -42,7 +42,8 @@ is "$(c ps -a --status exited --format '{{.Service}} {{.ExitCode}}')" 'init 0'
 c top db | grep 'sleep 1000'
 is "$(c port --protocol udp app 53)" "$(docker port yard-app-1 53/udp)"
 c images | grep 'yard-init-1  *yard-init  *latest'
-c cp app:/data/ready copied && is "$(cat copied)" ready
+c cp app:/data/ready copied
+is "$(cat copied)" ready
 ends 3 c exec -T -u 7 -w /tmp -e A=b db sh -c '[ "$(id -u) $PWD $A $(cat)" = "7 /tmp b hush" ] && exit 3' <token
 
 "$program" events --json >events &
@@ -80,9 +81,12 @@ is $code 137
 if [ -n "$long" ]; then
   c ls | grep '^yard .*running'
   c stats --no-stream db | grep yard-db-1
-  c stop app && c kill db && c rm -f app
+  c stop app
+  c kill db
+  c rm -f app
   is "$(states)" 'db-1:exited init-1:exited tool-1:exited'
-  c create app && c start app
+  c create app
+  c start app
   is "$(states)" 'app-1:running db-1:running init-1:exited tool-1:exited'
   script -qec "$program exec db tty" /dev/null | grep /dev/pts/
   script -qec "$program run --rm db tty" /dev/null | grep /dev/pts/
@@ -102,7 +106,9 @@ if [ -n "$long" ]; then
 
   # Through the node's registry; what the file no longer has goes as an orphan.
   echo 'services: {db: {image: "localhost:5000/db", build: ., command: top, stop_signal: KILL}}' > other.yml
-  c -f other.yml build && c -f other.yml push && docker rmi localhost:5000/db
+  c -f other.yml build
+  c -f other.yml push
+  docker rmi localhost:5000/db
   c -f other.yml pull
   c -f other.yml up -d --no-build --pull always --remove-orphans
   is "$(states)" 'db-1:running'
@@ -120,7 +126,8 @@ END
     c -f compose.yml -f hooks.yml up -d db
     is "$(c volumes -q)" yard_data
     c export db | tar t | grep bin/busybox
-    c commit db kept && docker rmi kept
+    c commit db kept
+    docker rmi kept
     c -f compose.yml -f hooks.yml stop db
     is "$(echo $(docker run --rm -v yard_data:/data busybox ls /data))" 'began ended ready'
   fi

@@ -24,32 +24,48 @@ d logs --tail 5 web
 d top web
 d stats --no-stream web
 is "$(d port web 80)" 0.0.0.0:8080
-d cp web:/data/file copied && is "$(cat copied)" kept
+d cp web:/data/file copied
+is "$(cat copied)" kept
 d cp copied web:/tmp/
 d diff web | grep -q '/tmp/copied'
 d commit web web:1
 d tag web:1 web:2
+d tag web:1 me/app:1
+is "$(d inspect -f '{{.Os}}' me/app:1)" linux  # the client first asks for a container of that name
+d rmi me/app:1
 d save web:1 web:2 | d load
 d history web:1
 d images --filter reference='web:*' -q | grep -q .
 printf 'FROM busybox\nRUN echo built > /file\nCMD cat /file\n' | DOCKER_BUILDKIT=0 "$docker" build -t built -
 is "$(d run --rm built)" built
 d update --memory 64m --memory-swap 64m web
-d pause web && d unpause web && d restart -t 0 web && d rename web site
+d pause web
+d unpause web
+d restart -t 0 web
+d rename web site
 d stop -t 0 /site  # as `inspect` prints its name
-d wait site && d start site && d kill site
+d network rm yard  # only a stopped container is on it, which then joins the new one
+d network create yard
+d wait site
+d start site
+d kill site
 d inspect -f '{{.State.Status}} {{json .HostConfig.PortBindings}}' site
 d events --since 10m --until "$(date +%s)" --filter container=site >/dev/null
 is "$(d system df --format '{{.Type}} {{.TotalCount}} {{.Active}}' | grep Volumes)" 'Local Volumes 1 1'
 d system df -v | grep -q '^data '
-d rm -v site && d rmi web:1 web:2 built && d network rm yard && d volume rm data
-d system df && d system prune -f
+d rm -v site
+d rmi web:1 web:2 built
+d network rm yard
+d volume rm data
+d system df
+d system prune -f
 
 d swarm init --advertise-addr eth0
 printf s3cret | d secret create token -
 d network create -d overlay shop
 d service create --name web --no-resolve-image --network shop --secret token --replicas 2 --publish 8080:80 busybox httpd -f -h /run/secrets
-d service ls && d service ps web
+d service ls
+d service ps web
 again service update --detach --no-resolve-image --env-add A=b --update-delay 0s web
 again service scale --detach web=1
 if d service create --help | grep -q -e --memory-swap; then
@@ -58,9 +74,12 @@ if d service create --help | grep -q -e --memory-swap; then
 fi
 d service logs web
 d service inspect --pretty web
-d node ls && again node update --label-add a=b "$(hostname)"
+d node ls
+again node update --label-add a=b "$(hostname)"
 printf 'version: "3.7"\nservices:\n  box:\n    image: busybox\n    command: sleep 1000\n    stop_grace_period: 0s\n' > stack.yml
 d stack deploy --resolve-image never -c stack.yml st
-d stack ps st && d stack services st && d stack rm st
+d stack ps st
+d stack services st
+d stack rm st
 d service rm web
 d swarm leave --force

@@ -27,7 +27,8 @@ docker context use far
 unset DOCKER_HOST
 docker run -d --name box --stop-signal KILL busybox sh -c 'echo up; exec sleep 1000'
 script -qec 'docker exec -it box tty' /dev/null | grep /dev/pts/
-docker cp sent box:/ && docker cp box:/sent - | tar xO | cmp sent -
+docker cp sent box:/
+docker cp box:/sent - | tar xO | cmp sent -
 docker save busybox | docker load
 mkfifo heard
 for waiting in 'logs -f box' 'events --since 1'; do

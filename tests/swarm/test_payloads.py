@@ -93,3 +93,18 @@ async def test_the_largest_config_goes_through_the_log_to_every_node() -> None:
         file.write_bytes(content + b"!")
         refused = await h1.run("docker", "config", "create", "larger", str(file), check=False)
         assert "a config has 1 to 1024000" in refused.stderr
+
+
+async def test_templates_are_filled_in_for_their_task() -> None:
+    async with swarm(1, 0) as s:
+        docker = partial(s.first.run, "docker")
+        await docker("secret", "create", "token", "-", stdin=TOKEN)
+        text = '{{env "WHO"}}:{{secret "token"}}@{{.Node.Hostname}}'
+        flags = ["--no-resolve-image", "--secret", "token"]
+        for kind in ("secret", "config"):
+            await docker(kind, "create", "--template-driver", "golang", "url", "-", stdin=text)
+            flags += [f"--{kind}", "url"]
+        who = 'WHO={{if .Task.Slot}}{{index .Service.Labels "a" | printf "%s!"}}{{end}}'
+        await s.create("web", *flags, "--label", "a=me", "--env", who)
+        said = await s.first.run("swarmlet", "exec", "web", "cat", "/url", "/run/secrets/url")
+        assert said.stdout == f"me!:{TOKEN}@h1" * 2
