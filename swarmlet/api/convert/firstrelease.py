@@ -11,19 +11,27 @@ from typing import Any
 
 from swarmlet.api.calls.exchange import Request
 from swarmlet.api.convert.hostwording import USUALLY_EMPTY
+from swarmlet.docker.absent import BELOW
 
 Fillings = Mapping[str, Any]
 
+
+class _IfThere(dict[str, Any]):
+    """Fillings of a part that was also missing in that release when it is missing today."""
+
+
+_CHECK: Fillings = {"Healthcheck": _IfThere(BELOW[".Healthcheck"])}
 _LISTS: Fillings = {name: [] for name in (*USUALLY_EMPTY, "MaskedPaths", "ReadonlyPaths")}
-CONTAINER: Fillings = {"HostConfig": {**_LISTS, "PortBindings": {}}}
+CONTAINER: Fillings = {"HostConfig": {**_LISTS, "PortBindings": {}}, "Config": _CHECK}
 TASK_CONTAINER: Fillings = {
     "HostConfig": {**CONTAINER["HostConfig"], "Sysctls": {}},
-    "Config": {"StopSignal": "SIGTERM"},
+    "Config": {**_CHECK, "StopSignal": "SIGTERM"},
 }
 IMAGE: Fillings = {"Config": {"Env": []}}
 NETWORK: Fillings = {"IPAM": {"Config": []}}
 TASK: Fillings = {"Spec": {"RestartPolicy": {"Window": 0}}}
-SERVICE: Fillings = {"Spec": {"TaskTemplate": TASK["Spec"]}}
+_SPEC: Fillings = {"TaskTemplate": TASK["Spec"]}
+SERVICE: Fillings = {"Spec": _SPEC, "PreviousSpec": _IfThere(_SPEC)}
 
 
 def filled_for(request: Request, document: dict[str, Any], fillings: Fillings) -> dict[str, Any]:
@@ -34,7 +42,7 @@ def filled_for(request: Request, document: dict[str, Any], fillings: Fillings) -
 def _filled(document: dict[str, Any], fillings: Fillings) -> dict[str, Any]:
     filled = dict(document)
     for name, filling in fillings.items():
-        if (value := document.get(name)) is None:
+        if (value := document.get(name)) is None and not isinstance(filling, _IfThere):
             filled[name] = filling
         elif isinstance(value, dict):
             filled[name] = _filled(value, filling)
