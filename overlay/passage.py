@@ -57,6 +57,27 @@ def close_to(nft: Nft, links: str) -> bool:
     return bool(commands)
 
 
+def dropping(listing: str) -> list[str]:
+    """Base chains of the input and forward hooks whose policy is to drop, in `list chains`. Pure.
+
+    Docker's is none of them: the daemon's interfaces pass by its chain for others.
+    """
+    found: list[tuple[str, str, str]] = []
+    passable: set[str] = set()
+    table = chain = ""
+    for line in listing.splitlines():
+        match line.split():
+            case ["table", family, name, "{"]:
+                table = f"{family} {name}"
+            case ["chain", name, "{"]:
+                chain = name
+                if name == CHAIN:
+                    passable.add(table)
+            case ["type", _, "hook", "input" | "forward" as hook, *_, "policy", "drop;"]:
+                found.append((table, chain, hook))
+    return [f"{t} {c}" for t, c, hook in found if hook == "input" or t not in passable]
+
+
 def _rules(links: str, bridges: list[str]) -> list[str]:
     """With a counter, so that iptables takes them for its own."""
     pairs = (pair for bridge in bridges for pair in ((links, bridge), (bridge, links)))

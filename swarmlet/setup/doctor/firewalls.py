@@ -9,6 +9,7 @@ import os
 import re
 
 from overlay.nftables import Nft, open_nft
+from overlay.passage import dropping
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
 
 WHY = "nodes must reach each other, containers the outside, and clients the published ports"
@@ -83,24 +84,3 @@ def opening(name: str, port: int, data_path_port: int) -> str:
         f"allow {port}/tcp, {port}-{last}/udp and {data_path_port}/udp between nodes, and "
         "forwarding from and to the interfaces whose names begin with swl-"
     )
-
-
-def dropping(listing: str) -> list[str]:
-    """Base chains of the input and forward hooks whose policy is to drop, in `list chains`. Pure.
-
-    Docker's is none of them: the daemon's interfaces pass by its chain for others.
-    """
-    found: list[tuple[str, str, str]] = []
-    passable: set[str] = set()
-    table = chain = ""
-    for line in listing.splitlines():
-        match line.split():
-            case ["table", family, name, "{"]:
-                table = f"{family} {name}"
-            case ["chain", name, "{"]:
-                chain = name
-                if name == "DOCKER-USER":
-                    passable.add(table)
-            case ["type", _, "hook", "input" | "forward" as hook, *_, "policy", "drop;"]:
-                found.append((table, chain, hook))
-    return [f"{t} {c}" for t, c, hook in found if hook == "input" or t not in passable]
