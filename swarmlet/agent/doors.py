@@ -8,6 +8,9 @@ with an update. Some programs never listen, or not on all of them: patience has 
 
 UDP ports say less. Telephone exchanges open theirs for each call, and web servers publish one for
 QUIC without using it. So one of them is enough, and only where no TCP port says as much.
+
+Many servers have a socket for each version of IP, and some open that of IPv6 first. So a port that
+takes IPv6 alone counts only when it has stayed so for a while.
 """
 
 from __future__ import annotations
@@ -22,6 +25,8 @@ from swarmlet.quickclass import dataclass
 PATIENCE = 30.0
 #: And while only some of that is listened on, or ports are only exposed.
 PATIENCE_WITH_SOME = 5.0
+#: Seconds that a port which takes IPv6 alone is given to take IPv4, too.
+PATIENCE_WITH_IPV6 = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +57,12 @@ class Doors:
         is_missed = self.datagrams and self.datagrams.isdisjoint(listening)
         return not is_missed or seconds >= PATIENCE_WITH_SOME
 
-    def missed(self, listening: Collection[int]) -> str:
+    def missed(self, listening: Collection[int], ipv6_only: Collection[int] = ()) -> str:
         """What was waited for in vain, in words for the user; "" if nothing."""
         if ports := sorted(self.published.difference(listening)):
             return f"nothing listens on port {', '.join(map(str, ports))}"
+        if ports := sorted(self.published.intersection(ipv6_only)):
+            return f"nothing listens by IPv4 on port {', '.join(map(str, ports))}"
         if not self.awaited and len(listening) < self.usual:
             return "it listens on fewer ports than the service's other tasks"
         return ""

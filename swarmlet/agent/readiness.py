@@ -7,17 +7,20 @@ namespace.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from socket import AF_INET6
+from typing import TypeAlias, TypeVar
 
 import trio
 
 from overlay.leaving import stop_refusing
+from overlay.netlink import read_addresses
+from overlay.rtnetlink import NetlinkSocket
 from overlay.sockets import read_connected, read_listeners
 from overlay.topology import Protocol
-from swarmlet.agent.doors import PATIENCE, Doors
+from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_IPV6, Doors
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.probes import Probes, gate_of
@@ -37,7 +40,8 @@ COUNT_FIRST, COUNT_RARER = 0.5, 3
 #: In the run folder of a container that has closed a port: how many count at most. It outlives the
 #: daemon, as the container does.
 MOST_FILE = "ports"
-_NONE: frozenset[int] = frozenset()
+_Port: TypeAlias = tuple[Protocol, int]
+_NONE: frozenset[_Port] = frozenset()
 
 
 def await_readiness(
@@ -95,14 +99,18 @@ async def _wait_open(
 ) -> None:
     """Open the task to connections once its program listens for them."""
     pause = LOOK_FIRST
+    counts_at: dict[_Port, float] = {}
     while (doors := entry.awaits) is not None:
-        listening, bound = await _look(container, _ports, (_NONE, _NONE))
+        ports, ipv6_only = await _look(container, _ports, (_NONE, _NONE))
         age = container.seconds_up
+        counts_at = {port: counts_at.get(port, age + PATIENCE_WITH_IPV6) for port in ipv6_only}
+        counted = [port for port in ports if counts_at.get(port, age) <= age]
+        listening, bound = _numbers(counted, Protocol.TCP), _numbers(counted, Protocol.UDP)
         if doors.are_open(listening, age) and doors.take_datagrams(bound, age):
             entry.awaits = None
             if not doors.awaited:
                 entry.listens = len(listening)  # with its readiness: the next task may start then
-            missed = doors.missed(listening)
+            missed = doors.missed(_numbers(ports, Protocol.TCP), _numbers(ipv6_only, Protocol.TCP))
             reach(TaskState.RUNNING, f"started; {missed}" if missed else "started")
             return
         await trio.sleep(pause)
@@ -188,19 +196,29 @@ async def _look(container: ContainerState, look: Callable[[], T], ended: T) -> T
     return await look_inside(Path(f"/proc/{container.pid}/ns/net"), look, ended)
 
 
-def _ports() -> tuple[frozenset[int], frozenset[int]]:
-    """The ports of TCP and of UDP at which others reach a program."""
-    found = (one.listener for one in read_listeners())
-    outer = [one for one in found if not (one.address and one.address.is_loopback)]
-    tcp, udp = (
-        frozenset(one.port for one in outer if one.protocol is protocol)
-        for protocol in (Protocol.TCP, Protocol.UDP)
-    )
-    return tcp, udp
+def _ports() -> tuple[frozenset[_Port], frozenset[_Port]]:
+    """The ports at which others reach a program, and those of them that take IPv6 alone."""
+    by_version: dict[int, set[_Port]] = {4: set(), 6: set()}
+    for one in (found.listener for found in read_listeners(ipv6=True)):
+        if not (one.address and one.address.is_loopback):
+            by_version[one.address.version if one.address else 4].add((one.protocol, one.port))
+    ipv6_only = frozenset(by_version[6] - by_version[4])
+    if ipv6_only and not _has_ipv6():
+        ipv6_only = _NONE
+    return ipv6_only | by_version[4], ipv6_only
+
+
+def _has_ipv6() -> bool:
+    with NetlinkSocket() as sock:
+        return any(read_addresses(sock, AF_INET6))
+
+
+def _numbers(ports: Iterable[_Port], protocol: Protocol) -> frozenset[int]:
+    return frozenset(number for kind, number in ports if kind is protocol)
 
 
 def _listening() -> frozenset[int]:
-    return _ports()[0]
+    return _numbers(_ports()[0], Protocol.TCP)
 
 
 def _is_used() -> bool:
