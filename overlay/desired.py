@@ -178,6 +178,8 @@ class _Builder:
         self._tracks_vxlan = tracks_vxlan
         self._names = names
         self._underlay_mtu_bytes = underlay_mtu_bytes
+        least_bytes = IPV6_MTU_BYTES_MIN if topology.gateway_ipv6 else 0
+        self._gateway_mtu_bytes = max(underlay_mtu_bytes, least_bytes)
         self._drafts, self._same = drafts, drafts.same
         self._networks = {n.id: drafts.same(("definition", n.id), n) for n in topology.networks}
         self._virtual = VirtualChains(topology, drafts)
@@ -236,14 +238,14 @@ class _Builder:
         if topology.redirects or has_ipv6 or topology.underlay.address.version == 6:
             chains = host_ruleset_6(topology, names, mtu_bytes, tracks_vxlan=tracks)
             yield Ruleset(HOST, names.table_6, chains)
-        yield from wiring.bridge_in(naming.GATEWAY_NAMESPACE, self._underlay_mtu_bytes)
+        yield from wiring.bridge_in(naming.GATEWAY_NAMESPACE, self._gateway_mtu_bytes)
         mac = naming.derived_mac(HOST, names.gateway_link)
         link = names.gateway_link
         yield from self._own_link(
             naming.GATEWAY_NAMESPACE,
             link,
             mac,
-            self._underlay_mtu_bytes,
+            self._gateway_mtu_bytes,
             has_ipv6=gateway_ipv6 is not None,
         )
         yield wiring.answers_all(HOST, link)
@@ -251,7 +253,7 @@ class _Builder:
             yield InterfaceAddress(HOST, link, subnet[1], subnet.prefixlen)
         yield from self._ways_to_local_networks()
         yield from self._uplinks(mac)
-        yield from wiring.shared_link(topology.sandboxes, mac, self._underlay_mtu_bytes)
+        yield from wiring.shared_link(topology.sandboxes, mac, self._gateway_mtu_bytes)
         vlans = {network.parent: network.vlan for network in topology.networks if network.vlan}
         for parent, vlan in vlans.items():
             yield Sublink(HOST, parent, parent.rpartition(".")[0], "vlan", str(vlan))
@@ -318,7 +320,7 @@ class _Builder:
                 members.setdefault(a.network, []).append(a.mac)
         for network, macs in members.items():
             own = overlay_mtu_bytes(self._underlay_mtu_bytes, self._networks[network])
-            yield from wiring.uplink(network, macs, host_mac, (own, self._underlay_mtu_bytes))
+            yield from wiring.uplink(network, macs, host_mac, (own, self._gateway_mtu_bytes))
 
     def _network(self, network: Network) -> Iterator[Resource]:
         if network.parent:
@@ -425,7 +427,7 @@ class _Builder:
         if lans.has_host_ports(topology, sandbox, self._networks):
             yield from lans.way_back(topology, sandbox)
         if gateway := sandbox.gateway:
-            yield from wiring.way_out(sandbox, gateway, self._underlay_mtu_bytes)
+            yield from wiring.way_out(sandbox, gateway, self._gateway_mtu_bytes)
             # A host route only: other tasks on the bridge are not on the link for it, since the
             # bridge isolates its ports; whatever it may reach there goes through the host.
             networks = [self._networks[a.network] for a in sandbox.attachments]
@@ -446,7 +448,7 @@ class _Builder:
                 source = outer if outer != address else own
                 of_host = (ip_network(a) for a in host if a.version == address.version)
                 by_lan = lans.way_out(sandbox, self._networks, address.version)
-                most = wiring.outer_mtu_bytes(networks, source, self._underlay_mtu_bytes)
+                most = wiring.outer_mtu_bytes(networks, source, self._gateway_mtu_bytes)
                 for to in of_host if by_lan else (everything, *of_host):
                     yield Route(namespace, MAIN_TABLE, to, by, gateway.interface, source, most)
                 if by_lan or (source != own and gateway.meets):

@@ -164,6 +164,15 @@ async def test_tasks_see_their_clients_by_every_host(mesh: Mesh) -> None:
     ]
 
 
+async def test_a_card_that_is_too_narrow_for_ipv6_carries_it_all_the_same(mesh: Mesh) -> None:
+    lab = mesh.lab
+    for host in lab.hosts:
+        run_in(host.namespace, "ip", "link", "set", "eth0", "mtu", "1200")
+        await host.reconciler.heal()
+    async with answering(place(lab, WEB)):
+        assert {await ask(lab.client, ENTRIES[1], kind) for kind in KINDS} == {str(WORLD[100])}
+
+
 async def test_one_port_of_a_client_at_two_hosts(mesh: Mesh) -> None:
     server = await mesh.bound(WEB, socket.SOCK_STREAM)
     ports = []
