@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import errno
 import re
+from collections.abc import Container
 
 from overlay.nftables import Nft, NftError
 
@@ -57,8 +58,22 @@ def close_to(nft: Nft, links: str) -> bool:
     return bool(commands)
 
 
-def dropping(listing: str) -> list[str]:
-    """Base chains of the input and forward hooks whose policy is to drop, in `list chains`. Pure.
+def shut_to_ipv6(nft: Nft, links: str) -> list[str]:
+    """Return the chains that seem to drop what is forwarded by IPv6 to interfaces called *links*.
+
+    They drop by default, and no rule of their table is about those or about what is translated.
+    """
+    opening = re.compile(rf'"{links.rstrip("*")}|ct stat\w+ \S*dnat', re.IGNORECASE)
+    return [
+        chain
+        for chain in dropping(nft("list chains\n"), ("forward",))
+        if chain.startswith(("ip6 ", "inet "))
+        and not opening.search(nft(f"list table {chain.rpartition(' ')[0]}\n"))
+    ]
+
+
+def dropping(listing: str, hooks: Container[str] = ("input", "forward")) -> list[str]:
+    """Base chains of those *hooks* whose policy is to drop, in `list chains`. Pure.
 
     Docker's is none of them: the daemon's interfaces pass by its chain for others.
     """
@@ -73,7 +88,7 @@ def dropping(listing: str) -> list[str]:
                 chain = name
                 if name == CHAIN:
                     passable.add(table)
-            case ["type", _, "hook", "input" | "forward" as hook, *_, "policy", "drop;"]:
+            case ["type", _, "hook", hook, *_, "policy", "drop;"] if hook in hooks:
                 found.append((table, chain, hook))
     return [f"{t} {c}" for t, c, hook in found if hook == "input" or t not in passable]
 

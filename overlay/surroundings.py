@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import ip_network
+from socket import AF_INET6
 
 from overlay import netlink
 from overlay.naming import Naming
@@ -56,9 +57,24 @@ def read_own_subnet(naming: Naming) -> IPNetwork | None:
     return None
 
 
-def _read(sock: NetlinkSocket, naming: Naming) -> Iterator[Surrounding]:
+def read_overlap(subnet: IPNetwork, naming: Naming) -> Surrounding | None:
+    """Return the addresses of a link of this host that *subnet*, of IPv6, overlaps."""
+    with NetlinkSocket() as sock:
+        names = _links_of_others(sock, naming)
+        for index, length, address, _ in netlink.read_addresses(sock, AF_INET6):
+            own = ip_network((address, length), strict=False)
+            if index in names and own.overlaps(subnet):
+                return Surrounding(own, names[index])
+    return None
+
+
+def _links_of_others(sock: NetlinkSocket, naming: Naming) -> dict[int, str]:
     links = netlink.read_links(sock, HOST).values()
-    names = {link.index: link.name for link in links if not netlink.is_ours(link, HOST, naming)}
+    return {link.index: link.name for link in links if not netlink.is_ours(link, HOST, naming)}
+
+
+def _read(sock: NetlinkSocket, naming: Naming) -> Iterator[Surrounding]:
+    names = _links_of_others(sock, naming)
     for index, length, address, other in netlink.read_addresses(sock):
         if index in names:
             yield Surrounding(ip_network((other, length), strict=False), names[index])

@@ -350,7 +350,8 @@ class Topology:
     holds the VTEPs of hosts that do not answer: their backends leave every map and every name
     at once, and come back when the VTEP is unmasked. This host's own VTEP is never masked.
     *tunnels* has the address in the tunnel of each VTEP whose key is known.
-    There is a *detour* where some host can only dial out. Not every kernel *has_ipv6*.
+    There is a *detour* where some host can only dial out. Not every host *has_ipv6* on the ingress
+    network: its kernel may lack it, or its LAN have those addresses.
     """
 
     underlay: Underlay

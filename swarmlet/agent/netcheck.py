@@ -12,6 +12,7 @@ Bridges, LANs and the ports of this host alone are tried by localcheck.py.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Set
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
@@ -23,6 +24,8 @@ from overlay import NotConverged, views
 from overlay.desired import overlay_mtu_bytes
 from overlay.dns import Kind as Question
 from overlay.naming import overlay_namespace
+from overlay.nftables import open_nft
+from overlay.passage import shut_to_ipv6
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from swarmlet.agent.cards import source_toward
@@ -42,6 +45,7 @@ from swarmlet.agent.netprobes import (
 )
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
+from swarmlet.agent.surroundings import NAMING
 from swarmlet.model import detour_port, tunnel_port
 from swarmlet.quickclass import dataclass
 from swarmlet.session import Kind, NetworkView, NodeView
@@ -113,7 +117,30 @@ class NetCheck:
             self._topology = now
         once = dict.fromkeys(self._faults)  # a container may have an address of each version
         in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
-        return Checked(self._ways, (*of_hosts, *in_order), tuple(sorted(local.notes)))
+        notes = *sorted(local.notes), *await self._notes_on_ipv6()
+        return Checked(self._ways, (*of_hosts, *in_order), notes)
+
+    async def _notes_on_ipv6(self) -> list[str]:
+        """What is in the way of the mesh's clients of IPv6: no node knows where to ask as one."""
+        ingress = self._topology.ingress
+        if not (ingress and any(n.id == ingress.network and n.subnet_ipv6 for n in self._networks)):
+            return []
+        if overlap := self._host.surroundings.overlap:
+            return [
+                f"clients of IPv6 are proxied: the ingress network overlaps this host's {overlap}; "
+                "make it again with another subnet"
+            ]
+        chains: list[str] = []
+        if self._topology.enters_by_ipv6:
+            with suppress(OSError):  # _check_kernel() has said so
+                chains = await trio.to_thread.run_sync(
+                    lambda: shut_to_ipv6(open_nft(), NAMING.links)
+                )
+        return [
+            f"clients of IPv6 may not reach published ports: {chain} drops by default; "
+            f"let it forward from and to {NAMING.ingress_link}"
+            for chain in chains
+        ]
 
     async def _check_networks(self, local: LocalCheck) -> None:
         """Side by side: a broken hop that they share costs its seconds once."""
@@ -178,15 +205,17 @@ class NetCheck:
         """The host's ways to its containers, which a table ahead of the main one may take."""
         topology = self._topology
         links = {topology.gateway_address: topology.gateway}
-        if topology.own_ingress:
-            links[topology.own_ingress.address] = topology.ingress_subnets[4]
+        if entry := topology.own_ingress:
+            for version in (4, 6) if topology.enters_by_ipv6 else (4,):
+                links[topology.ingress_address(entry, version)] = topology.ingress_subnets[version]
         for own, subnet in links.items():
             other = next(address for address in subnet.hosts() if address != own)
             if source_toward(other) != own:
                 self._misrouted.add(own)
+                ip = "ip" if own.version == 4 else "ip -6"
                 advice = (
                     f"another route, as of a VPN, comes before ours (`ip route get {other}`): "
-                    f"leave the subnet out of it, or `ip rule add to {subnet} lookup main`"
+                    f"leave the subnet out of it, or `{ip} rule add to {subnet} lookup main`"
                 )
                 self._fault("", str(subnet), "route", advice)
 
@@ -290,6 +319,9 @@ class NetCheck:
         if source == HOST and self._topology.ingress is not None:
             for gateway in self._topology.ingress.gateways:
                 del remote[gateway.address]  # a host passes on there, and answers nothing itself
+            if not self._topology.enters_by_ipv6 or any(a.version == 6 for a in self._misrouted):
+                # They would go by another route, to strangers.
+                remote = {address: at for address, at in remote.items() if address.version == 4}
         await self._at_once(partial(ask, vtep, address) for address, vtep in remote.items())
         for vtep, addresses in silent.items():
             ends = {self._name_of(network, address) for address in addresses}
@@ -394,6 +426,8 @@ class NetCheck:
             advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
             if failure != REFUSED:
                 advice = f"a firewall is between, or on {node.name}, or on its way to a task"
+            elif any(p.port == port and p.backends_ipv6 for p in self._topology.published_ports):
+                advice = "its tasks listen by IPv6 alone, or a program there has the port"
             self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")
 
 

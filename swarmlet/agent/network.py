@@ -390,10 +390,15 @@ class HostNetwork:
             await trio.to_thread.run_sync(self._make_room)
 
     async def _follow_programs(self) -> None:
-        """Leave a published port to a program that has it now, and take it back at its end."""
+        """Leave a published port to a program that has it now, and take it back at its end.
+
+        The same for addresses of the ingress network that the host has on another link.
+        """
+        overlap = self.surroundings.overlap
         while True:
             rung = self.surroundings.changed.rung
-            if self.surroundings.disputed != self._disputed:
+            before, overlap = overlap, self.surroundings.overlap
+            if self.surroundings.disputed != self._disputed or overlap != before:
                 self._wish.ring()
             await self.surroundings.changed.wait_beyond(rung)
 
@@ -524,9 +529,10 @@ class HostNetwork:
         # Looked at again: what is published from now on may be a program's already.
         self.surroundings.look_at_ports(topology.ports)
         self._disputed = self.surroundings.disputed
+        self.surroundings.watch_ingress(topology.ingress_subnets.get(6))
         return replace(
             topology,
             underlay=replace(topology.underlay, card=card_toward(topology.underlay.address)),
             listeners=topology.listeners | self._disputed,
-            has_ipv6=(PROC_SYS_NET / "ipv6").exists(),
+            has_ipv6=(PROC_SYS_NET / "ipv6").exists() and not self.surroundings.overlap,
         )

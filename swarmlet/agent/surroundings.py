@@ -18,7 +18,7 @@ import trio
 
 from overlay.naming import Naming
 from overlay.sockets import read_listeners
-from overlay.surroundings import Surrounding, read_surroundings
+from overlay.surroundings import Surrounding, read_overlap, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.gateways import ports_without_address
@@ -68,6 +68,8 @@ class Surroundings:
         self._present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
         self.networks: frozenset[Surrounding] = frozenset()
+        self._ingress_ipv6: IPNetwork | None = None
+        self.overlap: Surrounding | None = None  # this host's own addresses in that subnet
         self._devices: tuple[str, ...] = ()
         self._lacks: tuple[str, ...] = ()
         self.view = HostView()
@@ -79,6 +81,7 @@ class Surroundings:
         while True:
             began = trio.current_time()
             await self.look_at_networks()
+            self._look_at_overlap()
             self._disk_fault = await trio.to_thread.run_sync(
                 disk_fault, self._state_dir, self._disk_fault
             )
@@ -148,6 +151,21 @@ class Surroundings:
         if found != self.networks:
             self.networks = found
             self.changed.ring()
+
+    def watch_ingress(self, subnet_ipv6: IPNetwork | None) -> None:
+        """Keep *overlap* up to date for that subnet. The leader knows only hosts' IPv4."""
+        if subnet_ipv6 != self._ingress_ipv6:
+            self._ingress_ipv6 = subnet_ipv6
+            self._look_at_overlap()
+
+    def _look_at_overlap(self) -> None:
+        with suppress(OSError):  # look_at_networks() says why
+            found = read_overlap(self._ingress_ipv6, NAMING) if self._ingress_ipv6 else None
+            if found != self.overlap:
+                if found:
+                    logger.warning("ingress network overlaps the host's IPv6 own=%s", found)
+                self.overlap = found
+                self.changed.ring()
 
     async def _tell(self) -> None:
         """Make the leader's view of this host, with the names of programs that are in the way."""

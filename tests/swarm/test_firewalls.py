@@ -11,8 +11,7 @@ import pytest
 
 from tests.lab import Host, eventually
 from tests.swarm.cluster import swarm
-from tests.swarm.netmodel import ipv6_of
-from tests.swarm.test_sequences import GIVE_IPV6
+from tests.swarm.test_mesh_by_ipv6 import CLIENT, give_ipv6, seen, server
 
 PACKAGES = Path(__file__).parents[2] / "build/firewalls"
 
@@ -46,9 +45,8 @@ async def finding(host: Host) -> dict[str, str]:
 async def test_a_swarm_behind_ufw_and_firewalld() -> None:
     async with swarm(1, 1) as s:
         with_ufw, with_firewalld = s.hosts
-        await s.lab.client("sh", "-ec", GIVE_IPV6.format(link="br0", address=ipv6_of("h254")))
+        await give_ipv6(s)
         for host in s.hosts:
-            await host.run("sh", "-ec", GIVE_IPV6.format(link="eth0", address=ipv6_of(host.name)))
             await host.run("sh", "-c", INSTALL)
         await typed(with_ufw, "ufw --force enable")
         await typed(with_firewalld, f"echo '{BUS}' > /run/bus.conf")
@@ -69,6 +67,8 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
         await s.create("web", "--mode", "global", "--network", "shop", "--publish", "8080:80")
         await s.wait_running("web", 2)
         tasks = [(await host.run("docker", "ps", "-q")).stdout.strip() for host in s.hosts]
+        await s.create("four", "--detach", "-p", "8081:80", command=server("0.0.0.0:80"))
+        await s.create("six", "--detach", "-p", "8082:80", command=server())
         names = set[str]()
         for host, task in zip(s.hosts, tasks, strict=True):
             names.add((await host.run("docker", "exec", task, "hostname")).stdout.strip())
@@ -76,9 +76,8 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
         async def all_arrives() -> None:
             for host, other, task in zip(s.hosts, reversed(s.hosts), tasks, strict=True):
                 await s.ask_until(host, names)
-                url = f"http://[{ipv6_of(host.name)}]:8080/"
-                ask = partial(s.lab.client, "curl", "-sm3", url, check=False)
-                await eventually(ask, until=lambda done: done.stdout.strip() in names)
+                await eventually(partial(seen, s, host, 8081))  # by the proxy
+                await eventually(partial(seen, s, host, 8082), until=lambda who: who == CLIENT)
                 # By name inside the network, and out of the host to a port of the other one.
                 for target in ("web", f"{other.address}:8080"):
                     await host.run("docker", "exec", task, "wget", "-qO-", f"http://{target}/")
