@@ -28,7 +28,9 @@ PORTS: Final = (8080, 8081, 8082, 8083)
 BRIDGE: Final = "bridge"
 #: A container's own server speaks TCP. At the port of UDP the test listens, in its namespace.
 TARGETS: Final = {"tcp": 80, "udp": 9000}
-SERVE: Final = ("sh", "-c", "hostname > /tmp/index.html; exec httpd -f -p 80 -h /tmp")
+#: Its page has its name and the client's address.
+_PAGE: Final = r"printf '#!/bin/sh\necho; echo $(hostname) $REMOTE_ADDR' > cgi-bin/index.cgi"
+SERVE: Final = ("sh", "-c", f"cd /tmp; mkdir cgi-bin; {_PAGE}; chmod +x cgi-bin/*; exec httpd -f")
 ENDS_AT_ONCE: Final = ("--stop-signal", "KILL")
 #: A task that is killed during an update must not halt that.
 UPDATES: Final = ("--update-failure-action", "continue", "--update-monitor", "100ms")
@@ -83,6 +85,7 @@ class World:
     services: dict[str, Service] = field(default_factory=dict)
     containers: dict[str, Container] = field(default_factory=dict)
     drained: set[str] = field(default_factory=set)
+    ingress_has_ipv6: bool = False
     #: A host without daemon or cable. It misses the steps until the end of the round at most.
     away: str = ""
     _way_back: str = ""
@@ -92,6 +95,8 @@ class World:
 
     def opening(self) -> Iterator[Step]:
         """Enough of everything that the first steps have something to disturb."""
+        if self._maybe(0.5):
+            yield from self._new_ingress(ipv6=True)
         for make in (self._create_network, self._create_service, self._run):
             for _ in range(3):
                 yield from make()
@@ -207,11 +212,15 @@ class World:
         ports = {n: one.port for n, one in self.services.items() if not one.in_host_mode}
         if ports := {name: port for name, port in ports.items() if port}:
             yield from (self._change(name, port=0) for name in ports)
-            yield self._on_manager("network", "rm", "ingress")
-            encrypted = ["--opt=encrypted"] if self._maybe(0.4) and self.can_encrypt else []
-            made = "network", "create", "-d", "overlay", "--ingress", *encrypted, "ingress"
-            yield self._on_manager(*made)
+            encrypted = self._maybe(0.4) and self.can_encrypt
+            yield from self._new_ingress(ipv6=self._maybe(0.5), encrypted=encrypted)
             yield from (self._change(name, port=port) for name, port in ports.items())
+
+    def _new_ingress(self, *, ipv6: bool, encrypted: bool = False) -> Iterator[Step]:
+        self.ingress_has_ipv6 = ipv6
+        flags = ["--ipv6"] * ipv6 + ["--opt=encrypted"] * encrypted
+        yield self._on_manager("network", "rm", "ingress")
+        yield self._on_manager("network", "create", "-d", "overlay", "--ingress", *flags, "ingress")
 
     # Services.
 
@@ -501,8 +510,14 @@ def ipv6_of(host: str) -> str:
     return f"fd77::{host[1:]}"
 
 
+def is_in_mesh_by_ipv6(world: World, member: Member) -> bool:
+    service = world.services.get(member.owner)
+    return bool(world.ingress_has_ipv6 and service and service.port and not service.in_host_mode)
+
+
 def goes_out_by_ipv6(world: World, member: Member) -> bool:
-    return goes_out(world, member) and any(len(both) > 1 for both in member.addresses.values())
+    has_ipv6 = any(len(both) > 1 for both in member.addresses.values())
+    return goes_out(world, member) and (has_ipv6 or is_in_mesh_by_ipv6(world, member))
 
 
 def behind_port(world: World, members: Sequence[Member], host: str, port: int) -> set[Member]:

@@ -277,21 +277,28 @@ class _Look:
         netns.enter(scene.lan)
         for (host, address), port in product(scene.hosts.items(), PORTS):
             behind = netmodel.behind_port(scene.world, scene.members, host, port)
-            for one in (address, netmodel.ipv6_of(host)):
-                yield from _wrong_page(f"the LAN at {host}", one, port, behind)
+            by_kernel = any(netmodel.is_in_mesh_by_ipv6(scene.world, one) for one in behind)
+            for one, is_seen in (address, True), (netmodel.ipv6_of(host), by_kernel):
+                yield from _wrong_page(f"the LAN at {host}", one, port, behind, is_seen=is_seen)
 
 
-def _wrong_page(about: str, address: str, port: int, servers: Collection[Member]) -> Iterator[str]:
+def _wrong_page(
+    about: str, address: str, port: int, servers: Collection[Member], *, is_seen: bool = False
+) -> Iterator[str]:
+    """*is_seen*: the server must see the client's own address."""
     try:
         with socket.create_connection((address, port), ARRIVES_WITHIN) as sock:
             sock.sendall(REQUEST)
-            said = b"".join(iter(lambda: sock.recv(4096), b"")).decode().rpartition("\r\n")[2]
+            page = b"".join(iter(lambda: sock.recv(4096), b"")).decode().rpartition("\r\n")[2]
+            said, _, client = page.strip().partition(" ")
+            if is_seen and client.strip("[]").removeprefix("::ffff:") != sock.getsockname()[0]:
+                said += f" takes the client for {client}"
     except ConnectionRefusedError:
         said = "refused"
     except OSError as exc:
         said = repr(exc)
-    if said.strip() not in ([server.id[:12] for server in servers] or ["refused"]):
-        yield f"{about}, {address} port {port}: {said.strip()}"
+    if said not in ([server.id[:12] for server in servers] or ["refused"]):
+        yield f"{about}, {address} port {port}: {said}"
 
 
 def _links() -> Iterator[Link]:
