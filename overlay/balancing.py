@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from overlay.tables import FAMILY
 from overlay.topology import IPAddress
 
 #: A backend on this host gets twice the share of one elsewhere: preferred, because its packets
@@ -102,7 +103,7 @@ def translation(backends: Sequence[Backend]) -> str:
     """
     assert backends, "no backend: refuse instead"
     assert len({backend.port is None for backend in backends}) == 1
-    family = "ip" if backends[0].address.version == 4 else "ip6"
+    family = FAMILY[backends[0].address.version]
     # Every sandbox of the network gets this map: it is no longer than it must be.
     turns = spread(backends) if len({backend.weight for backend in backends}) > 1 else backends
     if len(set(turns)) == 1:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from overlay.tables import Chain, Memory
+from overlay.tables import FAMILY, Chain, Memory
 from overlay.topology import IPNetwork
 
 NAME = "contacts"
@@ -20,7 +20,7 @@ CONTACTS_MAX = 120
 
 def chains(subnets: Iterable[IPNetwork], version: int) -> tuple[Chain, ...]:
     """Return the chain that notes both what was asked for in *subnets*, and where it was sent."""
-    family = "ip" if version == 4 else "ip6"
+    family = FAMILY[version]
     sent, asked = f"{family} daddr", f"ct original {family} daddr"
     rules = tuple(
         f"{address} {subnet} add @{NAME} {{ {address} }}"

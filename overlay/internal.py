@@ -13,7 +13,7 @@ from ipaddress import ip_network
 from overlay import naming, wiring
 from overlay.naming import Naming
 from overlay.resources import HOST, InterfaceAddress, Neighbour, Resource, Route
-from overlay.tables import Chain
+from overlay.tables import FAMILY, Chain
 from overlay.topology import Network, Topology
 
 
@@ -51,7 +51,7 @@ def chains(topology: Topology, names: Naming, version: int) -> Iterator[Chain]:
     networks = [network for network in topology.networks if network.internal_addresses]
     if not networks:
         return
-    family, links = "ip" if version == 4 else "ip6", f'"{names.internal_links}"'
+    family, links = FAMILY[version], f'"{names.internal_links}"'
     allowed = [
         f'iifname "{names.internal_link(network.id)}" '
         f"{family} saddr {subnet} {family} daddr {address} accept"

@@ -57,7 +57,7 @@ from overlay.publishing import (
     port_ranges,
     redirect_rules,
 )
-from overlay.tables import Chain
+from overlay.tables import FAMILY, Chain
 from overlay.topology import (
     NetworkId,
     Sandbox,
@@ -304,7 +304,7 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
 
 def _chosen_sources(topology: Topology, version: int, gateway: str) -> Iterator[str]:
     """Return the rules for networks whose members leave under an address that was chosen."""
-    family = "ip" if version == 4 else "ip6"
+    family = FAMILY[version]
     for network in topology.networks:
         for source, subnet in product(network.sources, network.subnets):
             if source.version == subnet.version == version and version not in network.open:
@@ -371,7 +371,7 @@ def common_chains(
         if vip.version == version
     }
     is_ipv4 = version == 4
-    family = "ip" if is_ipv4 else "ip6"
+    family = FAMILY[version]
     refuse, nobody = (_REFUSE, _NOBODY) if is_ipv4 else (_REFUSE_6, _NOBODY_6)
     resolver = (_RESOLVER,) if is_ipv4 else ()
     stranded = (f"{REFUSAL} ct mark {STRANDED_MARK:#x} drop",) if vips else ()

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from overlay.tables import Chain
+from overlay.tables import FAMILY, Chain
 from overlay.topology import NetworkId, Topology
 
 CHAIN = "senders"
@@ -22,7 +22,7 @@ CHAIN = "senders"
 
 def chains(topology: Topology, version: int, inside: str) -> Iterator[Chain]:
     """Return CHAIN, which drops what is forged; *inside* are the addresses that the host gives."""
-    family = "ip" if version == 4 else "ip6"
+    family = FAMILY[version]
     local = {network.id: network for network in topology.networks if network.host_address}
     own: set[str] = set()
     members: dict[NetworkId, set[str]] = defaultdict(set)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from overlay.naming import DETOURS, Naming
-from overlay.tables import Chain
+from overlay.tables import FAMILY, Chain
 from overlay.topology import Sandbox, Topology
 
 #: The chains that rules are for. The first two come before connections are tracked.
@@ -28,7 +28,7 @@ def vxlan_rules(topology: Topology, naming: Naming, version: int, *, tracks: boo
     numbers = sorted(network.vni for network in topology.networks if network.vni)
     if not numbers or topology.underlay.address.version != version:
         return rules
-    family = "ip" if version == 4 else "ip6"
+    family = FAMILY[version]
     vnis = ", ".join(map(str, numbers))
     vteps = {endpoint.vtep for endpoint in topology.endpoints}
     if topology.ingress:
