@@ -126,7 +126,7 @@ def _with_ipv6(network: Network, first: str) -> Network:
         reason = (
             f"the ingress network has one subnet of IPv6, /{longest} or larger, without a range"
         )
-        raise SpecError("ipam.config[1].subnet", reason)
+        raise SpecError("ipam.config", reason)
     return dataclasses.replace(network, spec=spec, subnet_ipv6=str(subnet), pools_ipv6=pools)
 
 
