@@ -54,6 +54,16 @@ install -d -o 1234 -g 1234 -m 700 /var/tmp/served/own
 exportfs -i -o rw,root_squash,insecure,fsid=0 127.0.0.1:/var/tmp/served
 mount -t nfs -o vers=4 nas.lan:/ /mnt/nfs
 """
+COPIES = r"""
+for name in filled restored; do
+  mkdir /var/tmp/served/$name
+  docker volume create -o type=nfs -o device=:/$name -o o=addr=nas.lan,nfsvers=4 $name
+done
+docker create --name resting -v filled:/etc -v cifs:/ro:ro busybox true
+docker cp resting:/ro/old /var/tmp/old
+docker cp /var/tmp/old resting:/etc/copied
+swarmlet volume backup filled --output - | swarmlet volume restore restored -
+"""
 CREATE = ("volume", "create", "--driver", "local")
 NFS = ("--opt", "type=nfs", "--opt", "device=:/", "--opt")
 CIFS = ("--opt", "type=cifs", "--opt", "device=//nas.lan/data", "--opt")
@@ -90,6 +100,13 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         await run("docker", *web, "--mount", MOUNT, "busybox", "sh", "-c", script)
         logs = ("docker", "service", "logs", "--raw", "web")
         await eventually(lambda: run(*logs), until=lambda said: "kept" in said, within=PATIENCE)
+
+        # A server's folder is filled from the image, copied to and from, saved and restored.
+        await run("sh", "-ec", COPIES)
+        assert await run("cat", "/var/tmp/served/restored/copied") == "kept\n"
+        assert "root:" in await run("cat", "/var/tmp/served/restored/passwd")
+        assert "read-only" in await refused("docker", "cp", "/var/tmp/old", "resting:/ro/no")
+        await run("docker", "rm", "resting")
 
         # Folders and files of what the host itself has mounted can be bound, also read-only.
         await run("sh", "-ec", MOUNT_BOTH)
