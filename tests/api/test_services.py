@@ -465,8 +465,9 @@ async def test_other_work_has_its_turn_while_a_list_is_written(
     assert len(set(turns)) > 1
 
 
-async def test_stack_ps_waits_for_the_first_task_of_a_new_service(
-    api: Api, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("filters", ['{"label":["stack=shop"]}', '{"service":["web"]}'])
+async def test_ps_waits_for_the_first_task_of_a_new_service(
+    api: Api, filters: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await create(api, Labels={"stack": "shop"}, Mode={"Replicated": {"Replicas": 1}})
     late = api.fake.cluster.view
@@ -475,4 +476,4 @@ async def test_stack_ps_waits_for_the_first_task_of_a_new_service(
     early = replace(late, state=state, now=service.created_at)
     views = iter([early] * 5)
     monkeypatch.setattr(Call, "view", property(lambda _: next(views, late)))
-    assert len((await api.call("GET", '/tasks?filters={"label":["stack=shop"]}')).json) == 1
+    assert len((await api.call("GET", f"/tasks?filters={filters}")).json) == 1

@@ -37,7 +37,7 @@ FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runti
 #: As with Docker, also those that are wanted of no task.
 DESIRED_STATES = tuple(map(state_name, TaskState))
 #: Seconds after its creation in which a service's first task is waited for, and between two looks.
-FIRST_TASK_WITHIN, LOOK_EVERY = 1.0, 0.02
+FIRST_TASK_WITHIN, LOOK_EVERY = 1.0, 0.05
 
 
 async def list_tasks(call: Call) -> Answer:
@@ -46,12 +46,8 @@ async def list_tasks(call: Call) -> Answer:
         if state not in DESIRED_STATES:
             known = ", ".join(DESIRED_STATES)
             raise ApiError(400, f"filters.desired-state: {state[:60]!r} is not one of {known}")
-    if "label" in filters:  # `docker stack ps` fails on an empty list, also right after `deploy`
-        with trio.move_on_after(FIRST_TASK_WITHIN):
-            while _expects_first_task(call.view, filters):  # noqa: ASYNC110
-                await trio.sleep(LOOK_EVERY)
-    view = call.view
-    filters = _resolve(filters, view.state)
+    filters = _resolve(filters, call.view.state)
+    view = await _with_first_task(call, filters)
     services = filters.get("service")
     candidates = [
         task
@@ -66,16 +62,26 @@ async def list_tasks(call: Call) -> Answer:
     return await json_list_response(map(writer.write, rows))
 
 
-def _expects_first_task(view: View, filters: Filters) -> bool:
-    """Whether services with these labels were just created, and none of them has a task yet."""
+async def _with_first_task(call: Call, filters: Filters) -> View:
+    """Return the view, after a short wait if the services asked for are new and have no task yet.
+
+    Scripts list tasks right after `create` or `deploy`, and `docker stack ps` fails without any.
+    """
+    view = call.view
+    services = view.state.services.values() if filters.keys() & {"label", "service"} else ()
     new = {
         service.id
-        for service in view.state.services.values()
+        for service in services
         if view.now - service.created_at < FIRST_TASK_WITHIN
         and service.spec.mode != Replicated(0)
+        and matches_exactly(filters, "service", service.id)
         and matches_labels(filters, "label", service.spec.labels)
     }
-    return bool(new) and not any(task.service in new for task in view.state.tasks.values())
+    with trio.move_on_after(FIRST_TASK_WITHIN):
+        while new and not any(task.service in new for task in view.state.tasks.values()):
+            await trio.sleep(LOOK_EVERY)
+            view = call.view
+    return view
 
 
 async def inspect_task(call: Call) -> Answer:
