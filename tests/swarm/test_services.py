@@ -389,3 +389,22 @@ async def test_a_service_grows_by_what_its_tasks_use_on_other_nodes() -> None:
         await s.create("empty", *scaled[:3], "100m", command=("sleep", "1000"))
         await s.wait_running("full", 3)
         assert len(await s.running("empty")) == 1
+
+
+async def test_dockers_client_waits_for_all_nodes_in_the_update_of_a_global_service():
+    async with swarm(2, 1) as s:
+        h1, h2, _ = s.hosts
+        times = [
+            f"--{kind}-{what}"
+            for kind in ("update", "rollback")
+            for what in ("monitor=300ms", "delay=1s")
+        ]
+        await s.create(
+            "web", "--mode=global", "--stop-signal=KILL", *times, command=("sleep", "1000")
+        )
+        await h1.run("docker", "node", "update", "--availability=pause", "h3")  # keeps its task
+        for words, changed in ((("update", "--env-add=A=b"), 2), (("rollback",), 0)):
+            done = await h2.run("docker", "service", *words, "web")
+            envs = [task["Spec"]["ContainerSpec"].get("Env") for task in await s.running("web")]
+            assert (len(envs), envs.count(["A=b"])) == (3, changed)
+            assert "Detected task failure" not in done.stdout
