@@ -94,7 +94,7 @@ def advance(
     if isinstance(service.spec.mode, Global):
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
-        present = [task for task in present if takes_tasks(view, task.node or task.only_node)]
+        present = [task for task in present if _takes_tasks(view, task.node or task.only_node)]
     passed, queues = yield from _passed_over(view, service, present, config)
     present = [task for task in present if place_key(task) not in passed]
     by_place = yield from _places(view, service, present, config)
@@ -106,7 +106,7 @@ def advance(
     if too_many and config.failure_action is not FailureAction.CONTINUE:
         first = min(failures, key=lambda key: (not failures[key].blames_hosts, key))
         return _on_failure(service, config, failures[first])
-    if away and not places:
+    if (away or coming) and not places:
         return Decisions()  # the new version has not been tried anywhere
     decisions = Decisions()
     for place, pause in paced(places):
@@ -405,7 +405,7 @@ def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[in
         yield from pause
         last = last_at_home(mine)
         node = view.state.nodes.get(last.node) if last else None
-        if last is None or node is None or takes_tasks(view, node.id):
+        if last is None or node is None or _takes_tasks(view, node.id):
             continue
         is_old = is_wanted(last) and not is_current(service, last)
         has_time = not view.is_up(node.id) and view.now < node.state_since + patience
@@ -414,7 +414,7 @@ def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[in
     return away
 
 
-def takes_tasks(view: View, id_: NodeId) -> bool:
+def _takes_tasks(view: View, id_: NodeId) -> bool:
     return view.is_up(id_) and view.state.nodes[id_].spec.availability is not Availability.PAUSE
 
 

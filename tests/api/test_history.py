@@ -8,11 +8,14 @@ from typing import Any
 import pytest
 
 from swarmlet.api.calls.exchange import Peer
+from swarmlet.api.cluster.convergence import as_awaited
+from swarmlet.api.cluster.history import rows_of
 from swarmlet.cli.progress import count_failures
 from swarmlet.model import (
     Desired,
     End,
     NodeId,
+    NodeState,
     Object,
     OfflinePolicy,
     Outcome,
@@ -170,6 +173,16 @@ async def test_a_task_whose_node_is_away_does_not_run(api: Api, offline: Offline
     else:
         assert row["Status"]["State"] == "orphaned"
         assert row["Status"]["Err"].startswith("node h1 is down; started elsewhere in ")
+
+
+async def test_dockers_client_is_not_shown_global_tasks_of_nodes_that_are_down(api):
+    await create(api, Mode={"Global": {}})
+    counts = []
+    for node in list(api.fake.cluster.state.nodes.values()):
+        put(api, dataclasses.replace(node, state=NodeState.DOWN))
+        view = api.fake.cluster.view
+        counts.append(len(list(as_awaited(view, rows_of(view, view.state.tasks.values())))))
+    assert counts == [2, 1, 3], "with none it would report success"
 
 
 async def test_a_task_that_was_moved_says_so(api: Api) -> None:

@@ -150,6 +150,16 @@ def test_a_service_scaled_in_a_failing_update_is_rolled_back_at_its_new_size() -
     assert world.changes == before
 
 
+def test_an_update_that_scales_up_from_zero_watches_its_tasks():
+    world = World(3)
+    world.broken.add("busybox:2")
+    web = world.add_service(service_spec(replicas=0))
+    world.tick(6)
+    world.update(web, service_spec(replicas=2, image="busybox:2"))
+    world.tick(30)
+    assert world.phase(web) is UpdatePhase.PAUSED
+
+
 def published(port: int) -> EndpointSpec:
     return EndpointSpec(ports=(PortConfig(target=80, published=port),))
 

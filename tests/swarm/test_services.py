@@ -408,3 +408,7 @@ async def test_dockers_client_waits_for_all_nodes_in_the_update_of_a_global_serv
             envs = [task["Spec"]["ContainerSpec"].get("Env") for task in await s.running("web")]
             assert (len(envs), envs.count(["A=b"])) == (3, changed)
             assert "Detected task failure" not in done.stdout
+        await h1.run("docker", "node", "update", "--availability=drain", "h3")
+        await s.wait_running("web", 2)
+        done = await h1.run("docker", "service", "update", "--label-add=a=b", "web", within=30)
+        assert "2 out of 2 tasks" in done.stdout

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from collections.abc import Sequence
 from itertools import compress
 from typing import Any
 
@@ -21,6 +20,7 @@ from swarmlet.api.calls.filters import (
     wants_true,
 )
 from swarmlet.api.calls.rights import Right
+from swarmlet.api.cluster.convergence import as_awaited
 from swarmlet.api.cluster.history import Row, recent, rows_of
 from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.masking import mask_template
@@ -30,9 +30,8 @@ from swarmlet.api.convert.task import desired_of, state_name, task_name, write_t
 from swarmlet.api.host.turns import in_turns
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.hosts import faults_by_task
-from swarmlet.manager.updater import UNDER_WAY, takes_tasks
 from swarmlet.manager.view import View
-from swarmlet.model import Desired, Global, Observation, Replicated, Task, TaskState
+from swarmlet.model import Replicated, Task, TaskState
 from swarmlet.state import ClusterState
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
@@ -58,11 +57,10 @@ async def list_tasks(call: Call) -> Answer:
     ]
     made = rows_of(view, candidates, masked=call.masked)
     listed = recent(view, await in_turns(lambda row: row, made))
+    if wants_true(filters, "_up-to-date") and call.request.is_of_docker_cli:
+        listed = await in_turns(lambda row: row, as_awaited(view, listed))
     wanted = await in_turns(lambda row: _matches(row.task, filters, view.state), listed)
     rows = list(compress(listed, wanted))
-    if wants_true(filters, "_up-to-date") and call.request.is_of_docker_cli:
-        coming = _coming(view, candidates)
-        rows += [row for row in coming if _matches(row.task, filters, view.state)]
     writer = _Writer(view, [row.task for row in rows], masked=call.masked)
     return await json_list_response(map(writer.write, rows))
 
@@ -87,30 +85,6 @@ async def _with_first_task(call: Call, filters: Filters) -> View:
             await trio.sleep(LOOK_EVERY)
             view = call.view
     return view
-
-
-def _coming(view: View, tasks: Sequence[Task]) -> Iterator[Row]:
-    """Yield a new task for each node that the update of a global service has yet to reach.
-
-    Docker's client counts the nodes by their up-to-date tasks. Without these it would report
-    success while the update still watches its first node.
-    """
-    versions = {
-        service.id: service.spec_version
-        for service in view.state.services.values()
-        if isinstance(service.spec.mode, Global)
-        if service.update is not None and service.update.phase in UNDER_WAY
-    }
-    live = [
-        task
-        for task in tasks
-        if task.service in versions and task.desired <= Desired.RUNNING and task.outcome is None
-    ]
-    reached = {(t.service, t.place) for t in live if t.spec_version == versions[t.service]}
-    seen = Observation(state=TaskState.NEW, message="waits for its turn in the update")
-    for task in live:
-        if (task.service, task.place) not in reached and takes_tasks(view, task.node):
-            yield Row(replace(task, spec_version=versions[task.service]), seen, task.id)
 
 
 async def inspect_task(call: Call) -> Answer:
