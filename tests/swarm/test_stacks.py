@@ -332,3 +332,16 @@ async def test_single_services_come_back_from_their_exports() -> None:
                 assert (file.stderr, re.findall(r"10\.[0-9.]+/24", file.stdout)) == ("", subnets)
                 again = await run(*back.split(), "--plan", stdin=file.stdout)
                 assert again.stdout == "Nothing would change.\n"
+
+
+@pytest.mark.parametrize("used", ["/volumes/data", "/images/busybox"])
+async def test_what_a_service_used_can_be_removed_as_soon_as_its_tasks_are_gone(used):
+    """What scripts do after `stack rm --detach=false`."""
+    async with swarm(1, 0) as s:
+        options = "--replicas=4", "--mount=src=data,dst=/d", "--update-monitor=100ms"
+        await s.create("db", *options, "--stop-signal=KILL")
+        await s.first.api("DELETE", "/services/db")
+        tasks = partial(s.first.api, "GET", "/tasks")
+        await eventually(tasks, until=lambda said: not json.loads(said.body), every=0.001)
+        answer = await s.first.api("DELETE", used)
+        assert answer.status in (200, 204), answer.body

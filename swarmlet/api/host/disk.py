@@ -19,6 +19,7 @@ from swarmlet.api.containers.queries import around_of, sizes_of
 from swarmlet.api.convert.containers import write_row
 from swarmlet.api.convert.disk import Usage, write_lists, write_sums
 from swarmlet.api.convert.images import write_image_row
+from swarmlet.api.host.departing import wait_departed
 from swarmlet.api.host.images import write_removal
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.api.host.turns import in_turns
@@ -144,6 +145,7 @@ async def prune_images(call: Call) -> Answer:
     filters = read_prune_filters(call.request.query, "dangling")
     every = "dangling" in filters and not wants_true(filters, "dangling")
     images = call.node.images
+    await wait_departed(call.node)
     pins = set(call.node.needed_images())
     pins |= {
         image.digest

@@ -34,6 +34,7 @@ from swarmlet.api.convert.images import (
     write_image_row,
     write_manifests,
 )
+from swarmlet.api.host.departing import wait_departed
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
 from swarmlet.api.host.progress import progress
 from swarmlet.api.host.turns import in_turns
@@ -363,6 +364,7 @@ async def tag_image(call: Call) -> Answer:
 
 async def remove_image(call: Call) -> Answer:
     query = call.request.query
+    await wait_departed(call.node)
     users = users_of_images(call.node)
     removal = await call.node.images.remove(
         call.params["name"],

@@ -35,6 +35,7 @@ from swarmlet.api.calls.filters import (
     with_pattern,
 )
 from swarmlet.api.calls.rights import Right
+from swarmlet.api.host.departing import wait_departed
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
 from swarmlet.api.host.turns import in_turns
 from swarmlet.docker.times import timestamp
@@ -123,6 +124,7 @@ async def inspect_volume(call: Call) -> Answer:
 
 
 async def remove_volume(call: Call) -> Answer:
+    await wait_departed(call.node)
     try:
         await call.node.standalone.remove_volume((await _find(call)).name)
     except NoSuch:
@@ -204,6 +206,7 @@ async def prune_volumes(call: Call) -> Answer:
     # Before API 1.42 there was no such filter, and named volumes were pruned, too.
     every = call.request.is_before(1, 42)
     every = every or ("all" in filters and wants_true(filters, "all"))
+    await wait_departed(call.node)
     found = await _all_volumes(call.node)
     volumes, used = call.node.standalone.volumes, call.node.standalone.volume_users.all()
     removed, freed = [], 0

@@ -1,0 +1,37 @@
+"""Containers of removed tasks, which hold their volumes and images for a moment after their end.
+
+The managers drop a task before its node drops the container. Scripts that waited for the first, as
+`stack rm --detach=false` does, go on to remove what it used.
+"""
+
+from __future__ import annotations
+
+import time
+
+import trio
+
+from swarmlet.agent.container import TASK_ID
+from swarmlet.api.backend import LocalNode
+from swarmlet.model import Desired
+from swarmlet.runtime.state import ContainerState
+from swarmlet.session import Kind, TaskAssignment
+
+#: Seconds after its end for which such a container is waited for, and between two looks.
+GONE_WITHIN, LOOK_EVERY = 5.0, 0.02
+
+
+async def wait_departed(node: LocalNode) -> None:
+    """Return when those of this moment are gone, or have had their time."""
+    found = [one.id for one in node.supervisor.containers.values() if _departs(node, one)]
+    with trio.move_on_after(GONE_WITHIN):
+        while found := [id_ for id_ in found if node.supervisor.state_of(id_)]:  # noqa: ASYNC110
+            await trio.sleep(LOOK_EVERY)
+
+
+def _departs(node: LocalNode, state: ContainerState) -> bool:
+    id_ = state.spec.annotations.get(TASK_ID)
+    if not id_ or state.exit is None or time.time() - state.exit.finished_at > GONE_WITHIN:
+        return False
+    task = node.standalone.network.assignment.find(Kind.TASK, id_, TaskAssignment)
+    # A service that was removed has its id for a name.
+    return task is None or task.desired is Desired.REMOVE or task.service_name == task.service
