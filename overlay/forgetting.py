@@ -53,7 +53,10 @@ def end_flows(
         return found is None or not changed.isdisjoint(found)
 
     for namespace, subnets in reached(topology, where).items():
-        versions = {subnet.version for subnet in survivors.concerned & subnets}
+        concerned = survivors.concerned & subnets
+        if namespace == HOST:  # its ports may have led into a network that has been replaced
+            concerned |= survivors.concerned.difference(*(n.subnets for n in topology.networks))
+        versions = {subnet.version for subnet in concerned}
         hosts: dict[int, set[IPAddress]] = {}
         if survivors.opened and namespace == HOST:
             for version in (4, 6) if topology.redirects else (4,):

@@ -258,6 +258,24 @@ async def test_a_task_that_leaves_keeps_its_connections_and_loses_its_datagrams(
     await talk(*pair, b"a")
 
 
+async def test_datagrams_leave_an_ingress_network_that_was_replaced_in_one_change(mesh):
+    """A host that was away hears of it so. The port never closes there."""
+    lab, host, entry = mesh.lab, mesh.lab.hosts[1], (str(ENTRIES[1]), PORT)
+    client, task = [await mesh.bound(at, socket.SOCK_DGRAM) for at in (lab.client, WEB)]
+    await client.sendto(b"?", entry)
+    assert await heard(task)
+    before, plain = wanted(lab, host, WEB), topology_of(lab, host, TASKS)
+    networks = tuple(replace(network, subnet_ipv6=None) for network in plain.networks)
+    ports = tuple(replace(port, backends_ipv6=()) for port in before.published_ports)
+    await host.reconciler.converge(
+        replace(plain, networks=networks, published_ports=ports, redirects=before.redirects)
+    )
+    with socket_in(host.namespace) as proxy:
+        await proxy.bind(("::", next(r.to for r in before.redirects if r.protocol is Protocol.UDP)))
+        await client.sendto(b"?", entry)
+        assert await heard(proxy)
+
+
 async def test_only_published_ports_lead_in_and_nothing_leads_out(mesh: Mesh) -> None:
     lab, web, host = mesh.lab, place(mesh.lab, WEB), SIX[202]
     run_in(lab.client, "ip", "route", "add", str(SIX), "via", str(ENTRIES[1]))
