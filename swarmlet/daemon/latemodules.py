@@ -33,6 +33,7 @@ NOT_OURS = (
     "swarmlet.api.plainhttp",
     "swarmlet.cli",
     "swarmlet.cri",
+    "swarmlet.doctor",
     "swarmlet.functions",
     "swarmlet.ingress",
     "swarmlet.inventory",
