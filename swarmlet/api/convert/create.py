@@ -573,7 +573,9 @@ def _check(config: ContainerConfig) -> None:
         raise SpecError("NetworkingConfig", text)
     for point in config.mounts:
         if plain_path(point.target) == "/":
-            raise SpecError("HostConfig.Mounts", "invalid specification: destination can't be '/'")
+            raise SpecError(
+                "HostConfig.Binds or Mounts", "invalid specification: destination can't be '/'"
+            )
     for attachment in config.attachments:
         if attachment.asked_mac and int(attachment.asked_mac[:2], 16) & 1:
             raise SpecError("MacAddress", f"{attachment.asked_mac} is a group's address")
