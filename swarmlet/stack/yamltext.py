@@ -60,7 +60,7 @@ class Dumper(yaml.SafeDumper):
 
     def represent_number(self, data: Whole | Real) -> yaml.ScalarNode:
         """As it was written. With the tag that PyYAML would guess, it writes no tag or quotes."""
-        tag = self.resolve(yaml.ScalarNode, data.text, (True, False))  # type: ignore[no-untyped-call]
+        tag = self.resolve(yaml.ScalarNode, data.text, (True, False))
         return self.represent_scalar(tag, data.text)
 
 
