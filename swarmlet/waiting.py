@@ -95,14 +95,22 @@ async def run_unless(
 
     That is checked *every* so many seconds, but not in the first *after*.
     """
+
+    async def poll() -> None:
+        await trio.sleep(max(after, every))
+        while not is_pointless():  # noqa: ASYNC110
+            await trio.sleep(every)
+
+    return await run_until(work, poll)
+
+
+async def run_until(work: Callable[[], Awaitable[T]], wait: Callable[[], Awaitable[object]]) -> T:
+    """Return what *work* does, or cancel it and raise Stopped once *wait* returns."""
     failure: Exception = Stopped()
 
     async def watch() -> None:
-        await trio.sleep(max(after, every))
-        while True:
-            if is_pointless():
-                nursery.cancel_scope.cancel()
-            await trio.sleep(every)
+        await wait()
+        nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)

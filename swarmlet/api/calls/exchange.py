@@ -29,7 +29,7 @@ from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.hangups import wait_hung_up
-from swarmlet.waiting import leaf_of, wait_any
+from swarmlet.waiting import Stopped, run_until
 
 #: For the rest of an upload whose client has sent all of it, and waits for no answer.
 LEFT_SECONDS = 2.0
@@ -135,21 +135,15 @@ class Body:
 
     async def unless_left(self, work: Callable[[], Awaitable[Response]]) -> Response:
         """Do *work*, which may hang without reading on. It is cancelled if the client leaves."""
-        answer = error_response(400, "the client has left")
-
-        async def do() -> None:
-            nonlocal answer
-            answer = await work()
 
         async def watch() -> None:
             await wait_hung_up(self._stream)
             await trio.sleep(LEFT_SECONDS)
 
         try:
-            await wait_any((do, watch))
-        except ExceptionGroup as group:
-            raise leaf_of(group) from None
-        return answer
+            return await run_until(work, watch)
+        except Stopped:
+            return error_response(400, "the client has left")
 
     @classmethod
     def of(cls, data: bytes) -> Body:
