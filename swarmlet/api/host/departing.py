@@ -7,6 +7,7 @@ The managers drop a task before its node drops the container. Scripts that waite
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 
 import trio
 
@@ -20,9 +21,10 @@ from swarmlet.session import Kind, TaskAssignment
 GONE_WITHIN, LOOK_EVERY = 5.0, 0.02
 
 
-async def wait_departed(node: LocalNode) -> None:
-    """Return when those of this moment are gone, or have had their time."""
-    found = [one.id for one in node.supervisor.containers.values() if _departs(node, one)]
+async def wait_departed(node: LocalNode, among: Iterable[str] | None = None) -> None:
+    """Return when those of this moment, or those *among* some, are gone or have had their time."""
+    states = map(node.supervisor.state_of, node.supervisor.containers if among is None else among)
+    found = [one.id for one in states if one is not None and _departs(node, one)]
     with trio.move_on_after(GONE_WITHIN):
         while found := [id_ for id_ in found if node.supervisor.state_of(id_)]:  # noqa: ASYNC110
             await trio.sleep(LOOK_EVERY)

@@ -124,9 +124,10 @@ async def inspect_volume(call: Call) -> Answer:
 
 
 async def remove_volume(call: Call) -> Answer:
-    await wait_departed(call.node)
     try:
-        await call.node.standalone.remove_volume((await _find(call)).name)
+        name, engine = (await _find(call)).name, call.node.standalone
+        await wait_departed(call.node, engine.volume_users.of(name))
+        await engine.remove_volume(name)
     except NoSuch:
         if not call.request.query.flag("force"):
             raise
