@@ -149,6 +149,12 @@ def test_other_spellings_of_what_holds_anyway_are_taken(host: dict[str, Any]) ->
     assert read_create({"Image": "box", "HostConfig": host}).as_written.keys() == host.keys()
 
 
+@pytest.mark.parametrize("body", [{"Volumes": {"//": {}}}, {"HostConfig": {"Binds": ["a1://"]}}])
+def test_a_volume_at_the_root_is_refused_in_dockers_words(body):
+    with pytest.raises(SpecError, match="destination can't be '/'"):
+        read_create({"Image": "box", **body})
+
+
 def test_only_a_tmpfs_may_hide_the_hardware_in_proc() -> None:
     validate_mount("mount", runtime.Mount(target="/proc/acpi", type="tmpfs"))
     with pytest.raises(SpecError, match="belongs to the runtime"):

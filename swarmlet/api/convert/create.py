@@ -44,7 +44,6 @@ from swarmlet.api.convert.options import read_options
 from swarmlet.api.convert.security import read_security
 from swarmlet.api.convert.standalone_network import name_of_built_in
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields
 from swarmlet.model import HOST_GATEWAY, Healthcheck, Ulimit
 from swarmlet.model.validation import check_line
@@ -571,11 +570,10 @@ def _check(config: ContainerConfig) -> None:
     ):
         text = "conflicting options: a shared network has no address or alias of its own"
         raise SpecError("NetworkingConfig", text)
-    for point in config.mounts:
-        if plain_path(point.target) == "/":
-            raise SpecError(
-                "HostConfig.Binds or Mounts", "invalid specification: destination can't be '/'"
-            )
+    targets = [point.target for point in config.mounts]
+    for name, paths in (("HostConfig.Binds or Mounts", targets), ("Volumes", config.volumes)):
+        if "/" in map(volume_path, filter(None, paths)):
+            raise SpecError(name, "invalid specification: destination can't be '/'")
     for attachment in config.attachments:
         if attachment.asked_mac and int(attachment.asked_mac[:2], 16) & 1:
             raise SpecError("MacAddress", f"{attachment.asked_mac} is a group's address")
