@@ -50,7 +50,7 @@ def _tasks_of(app: App, service: Mapping[str, Any]) -> list[str]:
     filters = {"service": [service["ID"]], "desired-state": ["running"]}
     tasks = [
         task
-        for task in app.client.get("/tasks", filters=filters)
+        for task in app.client.get("/tasks", brief=True, filters=filters)
         if task["Status"]["State"] == "running"
     ]
     hosts = {}

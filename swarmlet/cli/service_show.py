@@ -169,7 +169,7 @@ def tasks_of(app: App, kind: str, ids: list[str], filters: Any) -> list[Any]:
         query["node"] = [own_or(app, name) for name in query["node"]]
     # Several values of one filter widen it, so one of this *kind* is not joined with the ids.
     narrow = {kind: ids} if len(ids) <= FILTER_IDS_MAX else {}
-    tasks = app.client.get("/tasks", filters={**narrow, **query})
+    tasks = app.client.get("/tasks", brief=True, filters={**narrow, **query})
     return [task for task in tasks if task.get(f"{kind.capitalize()}ID") in ids]
 
 

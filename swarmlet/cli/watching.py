@@ -185,7 +185,7 @@ def _ask_about(client: Client, ids: list[str]) -> tuple[dict[str, tuple[Any, Any
 
 def _tasks_of(client: Client, ids: list[str], filters: dict[str, Any]) -> dict[str, list[Any]]:
     tasks: dict[str, list[Any]] = {id_: [] for id_ in ids}
-    for row in client.get("/tasks", filters={"service": ids, **filters}) if ids else ():
+    for row in client.get("/tasks", brief=True, filters={"service": ids, **filters}) if ids else ():
         if "ContainerOf" not in row:  # a task tells itself how often it was started again
             tasks[row["ServiceID"]].append(row)
     return tasks
@@ -221,7 +221,7 @@ def _watch_tasks(
     deadline = time.monotonic() + REMOVAL_SECONDS
     with Screen(quiet=quiet) as screen:
         while True:
-            tasks = patience.ask(lambda: client.get("/tasks", filters=filters))
+            tasks = patience.ask(lambda: client.get("/tasks", brief=True, filters=filters))
             if tasks is not None:
                 left = sum(_is_alive(task) for task in tasks)
                 if not left:

@@ -260,7 +260,7 @@ class Calls:
         """Learn where the tasks are. Return why there is none, if that is known."""
         # One that ended and is started again later is wanted as `ready` meanwhile.
         filters = {"service": [function.service["ID"]], "desired-state": ["running", "ready"]}
-        found = await self._daemon.ask("GET", "/tasks", filters=filters)
+        found = await self._daemon.ask("GET", "/tasks", brief=True, filters=filters)
         function.tasks = {
             task["ID"]: Place(task["ID"], task["NodeID"], task["Status"]["State"] == "running")
             for task in found
@@ -277,7 +277,7 @@ class Calls:
     async def _last_failure(self, function: Function) -> str:
         """Return why there is none while the swarm waits before it makes another."""
         filters = {"service": [function.service["ID"]], "desired-state": ["shutdown"]}
-        found = await self._daemon.ask("GET", "/tasks", filters=filters)
+        found = await self._daemon.ask("GET", "/tasks", brief=True, filters=filters)
         errors = (task["Status"].get("Err") or "" for task in found)
         return next((error for error in errors if error.startswith(EMPTY_UNTIL)), "")
 

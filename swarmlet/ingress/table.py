@@ -98,7 +98,9 @@ class Table:
             routes += self._read(name, label)
         tasks: dict[str, list[tuple[str, str]]] = {name: [] for name in names.values()}
         filters = {"service": list(names), "desired-state": ["running"]}
-        for task in await self._daemon.ask("GET", "/tasks", filters=filters) if names else ():
+        for task in (
+            await self._daemon.ask("GET", "/tasks", brief=True, filters=filters) if names else ()
+        ):
             if task["Status"]["State"] == "running":
                 tasks[names[task["ServiceID"]]].append((task["ID"], task["NodeID"]))
         self.routes, self._tasks = routes, tasks

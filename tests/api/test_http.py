@@ -19,7 +19,6 @@ import trio.testing
 
 from swarmlet.api.calls import clients, http
 from swarmlet.api.calls.exchange import (
-    LIST_DOCUMENTS_AT_ONCE,
     QUERY_FIELDS_MAX,
     Answer,
     ApiError,
@@ -31,7 +30,6 @@ from swarmlet.api.calls.exchange import (
     Send,
     Streamed,
     Upgraded,
-    json_list_response,
 )
 from swarmlet.api.calls.http import serve_stream, split_version
 from swarmlet.api.calls.listening import serve_tcp, serve_unix
@@ -133,12 +131,6 @@ async def test_chunks_that_came_together_are_one_piece_but_not_without_a_bound(
     await trio.testing.wait_all_tasks_blocked()
     await wire.send(b"1\r\nc\r\n0\r\n\r\n")
     assert (await wire.read_until(b"c.")).endswith(b"\r\nb|c.")
-
-
-async def test_a_long_list_of_small_documents_lets_others_have_turns() -> None:
-    with trio.testing.assert_checkpoints():
-        answer = await json_list_response([1] * LIST_DOCUMENTS_AT_ONCE)
-    assert answer.body.count(b"1") == LIST_DOCUMENTS_AT_ONCE
 
 
 async def test_chunked_body_and_100_continue(nursery: trio.Nursery) -> None:

@@ -1,6 +1,8 @@
-"""What it costs to find and to list tasks that have ended often."""
+"""What it costs to find and to list tasks that have ended often, or have a large spec."""
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 import pytest
 import trio
@@ -8,6 +10,7 @@ import trio
 from swarmlet.api.cluster import history
 from swarmlet.api.host import turns
 from swarmlet.model.identifiers import row_id
+from tests.api.fake import H2
 from tests.api.serving import Api
 from tests.api.test_history import ends, see
 from tests.api.test_services import create
@@ -50,3 +53,26 @@ async def test_other_work_has_its_turn_while_rows_are_made(
             seen.add(made.call_count)
             await trio.lowlevel.checkpoint()
     assert len(seen) > TASKS
+
+
+async def create_large(api):
+    container = {"Image": "busybox:1", "Env": ["A=" + "x" * 100_000]}
+    mode = {"Replicated": {"Replicas": 20}}
+    await create(api, TaskTemplate={"ContainerSpec": container}, Mode=mode)
+
+
+async def test_a_brief_list_has_only_the_image_of_each_spec(api):
+    await create_large(api)
+    whole = (await api.call("GET", "/tasks", node=H2)).json
+    assert [len(row["Spec"]["ContainerSpec"]["Env"][0]) for row in whole] == [100_002] * 20
+    spec = {"ContainerSpec": {"Image": whole[0]["Spec"]["ContainerSpec"]["Image"]}}
+    assert (await api.call("GET", "/tasks?brief=1")).json == [row | {"Spec": spec} for row in whole]
+
+
+async def test_a_long_list_warns_too_while_nobody_can_lead(api):
+    await create_large(api)
+    follower = api.fake.nodes[H2]
+    follower.status = replace(follower.status, leader=None, error="no manager leads")
+    reply = await api.call("GET", "/tasks", node=H2)
+    assert (len(reply.json), reply.headers["transfer-encoding"]) == (20, "chunked")
+    assert "may be old" in reply.headers["warning"]

@@ -9,8 +9,17 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, Body, RawStream, Response, Send, Streamed, Upgraded
-from swarmlet.api.calls.proxy import WHOLE_BYTES_MAX, forward
+from swarmlet.api.calls.exchange import (
+    WHOLE_BYTES_MAX,
+    Answer,
+    Body,
+    RawStream,
+    Response,
+    Send,
+    Streamed,
+    Upgraded,
+)
+from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Broken, Upstream
 from swarmlet.manager.errors import Unavailable

@@ -152,3 +152,7 @@ def test_odd_values_are_taken_or_refused_in_words(shell: Shell) -> None:
         if code == 0:
             for kind in ("service", "network", "volume", "secret", "config"):
                 shell.type(f"swarmlet {kind} rm odd")
+        if code == 0 and line.startswith(("swarmlet service update", "swarmlet service scale")):
+            # Else the changes add up, and all later lines work on thousands of tasks and ports.
+            assert shell.type("swarmlet service rm -d good")[0] == 0, line
+            assert shell.type("swarmlet service create -d --name good busybox:1")[0] == 0, line

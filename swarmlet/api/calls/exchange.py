@@ -14,9 +14,10 @@ from __future__ import annotations
 import json
 import math
 import select
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from functools import cached_property
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 from urllib.parse import parse_qsl
 
 import trio
@@ -39,6 +40,8 @@ REQUEST_HEADER = "swarmlet-request"
 JSON_BYTES_MAX = 4 << 20
 #: Of a list, written before other work has its turn: some milliseconds.
 LIST_BYTES_AT_ONCE, LIST_DOCUMENTS_AT_ONCE = 64 * 1024, 200
+#: An answer up to this size is sent whole, so that the client sees its length.
+WHOLE_BYTES_MAX = 1 << 20
 #: `docker save` has one for each image.
 QUERY_FIELDS_MAX = 1100
 #: The longest text of a refusal.
@@ -253,7 +256,8 @@ class Streamed:
 
     With *reads_body* it reads the request while it answers; until all of that is read the client's
     going away shows as a body that ends too early. With *may_refuse* the head waits for the first
-    chunk, and an ApiError before that is the answer.
+    chunk, and an ApiError before that is the answer. One that *never_waits* for anything but its
+    client also goes to a client that has ended its input, as `nc` does after the request.
     """
 
     status: int
@@ -262,6 +266,7 @@ class Streamed:
     close: Callable[[], Awaitable[None]] | None = None
     reads_body: bool = False
     may_refuse: bool = False
+    never_waits: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,6 +279,7 @@ class Upgraded:
 
 
 Answer: TypeAlias = Response | Streamed | Upgraded
+A = TypeVar("A", bound=Response | Streamed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -362,15 +368,15 @@ class RawStream(trio.abc.HalfCloseableStream):
         await self._stream.aclose()
 
 
-def maybe_old(answer: Response, manager: str, reason: str) -> Response:
+def maybe_old(answer: A, manager: str, reason: str) -> A:
     """*answer* with a warning that no leader has confirmed what *manager* says in it."""
     return with_warning(answer, write_doubt(manager, reason))
 
 
-def with_warning(answer: Response, warning: str) -> Response:
+def with_warning(answer: A, warning: str) -> A:
     plain = warning.encode("ascii", "replace").decode().replace('"', "'")
     headers = (*answer.headers, ("Warning", f'199 swarmlet "{plain}"'))
-    return Response(answer.status, answer.body, headers)
+    return replace(answer, headers=headers)
 
 
 def as_json(document: Any) -> bytes:
@@ -383,17 +389,38 @@ def json_response(document: Any, status: int = 200) -> Response:
     return Response(status, body, (("Content-Type", "application/json"),))
 
 
-async def json_list_response(documents: Iterable[Any]) -> Response:
-    """For a list that may be long: other work has its turn while *documents* are made."""
+async def json_list_response(documents: Iterable[Any]) -> Response | Streamed:
+    """For a list that may be long: other work has its turn while *documents* are made.
+
+    A long one is made as its client reads. It can be far larger than what the daemon holds, since
+    each task repeats the spec of its service.
+    """
+    headers = (("Content-Type", "application/json"),)
+    pieces, first = _list_pieces(documents), bytearray()
+
+    async def produce(send: Send) -> None:
+        await send(bytes(first))
+        first.clear()
+        for piece in pieces:
+            await send(piece)
+
+    for piece in pieces:
+        first += piece
+        if len(first) > WHOLE_BYTES_MAX:
+            return Streamed(200, produce, headers, never_waits=True)
+        await trio.lowlevel.checkpoint()
+    return Response(200, bytes(first), headers)
+
+
+def _list_pieces(documents: Iterable[Any]) -> Iterator[bytes]:
     encode = json.JSONEncoder(separators=(",", ":")).encode
-    parts, written = [b"["], 0
+    piece = bytearray(b"[")
     for number, document in enumerate(documents):
-        parts.append((b"," if number else b"") + encode(document).encode())
-        written += len(parts[-1])
-        if written >= LIST_BYTES_AT_ONCE or (number + 1) % LIST_DOCUMENTS_AT_ONCE == 0:
-            written = 0
-            await trio.lowlevel.checkpoint()
-    return Response(200, b"".join([*parts, b"]\n"]), (("Content-Type", "application/json"),))
+        piece += (b"," if number else b"") + encode(document).encode()
+        if len(piece) >= LIST_BYTES_AT_ONCE or (number + 1) % LIST_DOCUMENTS_AT_ONCE == 0:
+            yield bytes(piece)
+            piece.clear()
+    yield bytes(piece) + b"]\n"
 
 
 def error_response(status: int, message: str) -> Response:

@@ -320,7 +320,8 @@ class _Connection:
             return True
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch, nursery.cancel_scope, answer.reads_body)
+            if not answer.never_waits:
+                nursery.start_soon(self._watch, nursery.cancel_scope, answer.reads_body)
             try:
                 await answer.produce(send)
                 await send(b"")

@@ -14,6 +14,7 @@ import trio
 
 from swarmlet.api.backend import ELECTION_SECONDS, LocalNode, LocalState, LocalStatus
 from swarmlet.api.calls.exchange import (
+    WHOLE_BYTES_MAX,
     Answer,
     ApiError,
     Headers,
@@ -60,8 +61,6 @@ NODE_ANSWER_SECONDS = 3600.0
 UNCLEAR = "the change may have been made or not; look, and repeat it if it is not there"
 #: Nodes of the first release refuse a newer version of the API. What came later is in every answer.
 VERSION_BETWEEN_NODES = (1, 50)
-#: Answers that are no longer are sent on whole, so that the client sees their length.
-WHOLE_BYTES_MAX = 1 << 20
 
 
 async def forward(

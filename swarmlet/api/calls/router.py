@@ -244,9 +244,9 @@ async def _ask_leader(call: Call, handler: Handler, tries: Tries | None) -> Answ
                 raise
     view, reason = memory
     answer = await handler(replace(call, known=view))
-    if not isinstance(answer, Response):
-        return answer
-    return maybe_old(answer, call.node.status.name, reason)
+    if isinstance(answer, Response) or (isinstance(answer, Streamed) and answer.never_waits):
+        return maybe_old(answer, call.node.status.name, reason)
+    return answer
 
 
 def _memory(call: Call) -> tuple[View, str] | None:

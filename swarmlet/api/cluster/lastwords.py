@@ -33,7 +33,8 @@ class LastWords:
     async def find(self, task: Task) -> Observation | None:
         async with self._asking:
             if self._found is None:
-                target = "/tasks?filters=" + quote(json.dumps({"service": {task.service: True}}))
+                filters = quote(json.dumps({"service": {task.service: True}}))
+                target = f"/tasks?brief=1&filters={filters}"
                 status, rows = await look_at_leader(
                     self._node, target, seconds=LEADER_SECONDS, bytes_max=LEADER_BYTES_MAX
                 )

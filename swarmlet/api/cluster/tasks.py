@@ -26,7 +26,7 @@ from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.masking import mask_template
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.service import write_task_template
-from swarmlet.api.convert.task import desired_of, state_name, task_name, write_task
+from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
 from swarmlet.api.host.turns import in_turns
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.hosts import faults_by_task
@@ -47,8 +47,9 @@ async def list_tasks(call: Call) -> Answer:
         if state not in DESIRED_STATES:
             known = ", ".join(DESIRED_STATES)
             raise ApiError(400, f"filters.desired-state: {state[:60]!r} is not one of {known}")
-    filters = _resolve(filters, call.view.state)
-    view = await _with_first_task(call, filters)
+    view = call.view
+    filters = _resolve(filters, view.state)
+    view = await _with_first_task(call, view, filters)
     services = filters.get("service")
     candidates = [
         task
@@ -62,15 +63,16 @@ async def list_tasks(call: Call) -> Answer:
     wanted = await in_turns(lambda row: _matches(row.task, filters, view.state), listed)
     rows = list(compress(listed, wanted))
     writer = _Writer(view, [row.task for row in rows], masked=call.masked)
-    return await json_list_response(map(writer.write, rows))
+    documents = map(writer.write, rows)
+    is_brief = call.request.query.flag("brief")
+    return await json_list_response(map(in_brief, documents) if is_brief else documents)
 
 
-async def _with_first_task(call: Call, filters: Filters) -> View:
-    """Return the view, after a short wait if the services asked for are new and have no task yet.
+async def _with_first_task(call: Call, view: View, filters: Filters) -> View:
+    """Return *view*, or a later one if the services asked for are new and have no task yet.
 
     Scripts list tasks right after `create` or `deploy`, and `docker stack ps` fails without any.
     """
-    view = call.view
     services = view.state.services.values() if filters.keys() & {"label", "service"} else ()
     new = {
         service.id

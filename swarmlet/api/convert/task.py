@@ -98,6 +98,14 @@ def write_task(
     return document
 
 
+def in_brief(document: dict[str, Any]) -> dict[str, Any]:
+    """The record without what it repeats of its service and its networks, except the image."""
+    image = document["Spec"].get("ContainerSpec", {}).get("Image", "")
+    brief = {**document, "Spec": {"ContainerSpec": {"Image": image}}}
+    brief.pop("NetworksAttachments", None)
+    return brief
+
+
 def desired_of(task: Task, service: Service | None) -> str:
     """What is wanted of *task*, as Docker shows it: a task that has ended is not wanted any
     more."""

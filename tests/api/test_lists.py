@@ -1,0 +1,41 @@
+"""Long lists hold up nobody, and take little memory."""
+
+from __future__ import annotations
+
+import json
+from operator import length_hint
+
+import pytest
+import trio
+import trio.testing
+
+from swarmlet.api.calls.exchange import (
+    LIST_DOCUMENTS_AT_ONCE,
+    Response,
+    json_list_response,
+)
+from swarmlet.api.calls.http import serve_stream
+
+
+async def test_a_long_list_of_small_documents_lets_others_have_turns() -> None:
+    with trio.testing.assert_checkpoints():
+        answer = await json_list_response([1] * LIST_DOCUMENTS_AT_ONCE)
+    assert isinstance(answer, Response)
+    assert answer.body.count(b"1") == LIST_DOCUMENTS_AT_ONCE
+
+
+@pytest.mark.parametrize("leaves", [False, True])
+async def test_a_long_list_is_made_as_its_client_reads(leaves):
+    documents = [f"{number:100000}" for number in range(50)]
+    rest = iter(documents)
+    ours, theirs = trio.testing.lockstep_stream_pair()
+    async with trio.open_nursery() as nursery, ours:
+        nursery.start_soon(serve_stream, theirs, lambda _: json_list_response(rest))
+        await ours.send_all(b"GET /a HTTP/1.0\r\n\r\n")
+        await ours.send_eof()  # as nc does
+        await trio.testing.wait_all_tasks_blocked()
+        assert length_hint(rest) > 35
+        if not leaves:
+            text = b"".join([piece async for piece in ours])
+            assert json.loads(text.partition(b"\r\n\r\n")[2]) == documents
+    assert bool(length_hint(rest)) is leaves
