@@ -24,6 +24,7 @@ import operator
 import types
 import typing
 from collections.abc import Callable, Mapping
+from itertools import pairwise
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 import msgpack
@@ -50,6 +51,17 @@ def pack(record: Any) -> bytes:
     """Return the bytes of *record*, an instance of a dataclass made of codable types."""
     body: bytes = msgpack.packb(encoder_of(type(record))(record), buf_size=PACK_BYTES)
     return body
+
+
+def split_fields(body: bytes) -> list[bytes]:
+    """Cut what pack() gave into the head of its array and the bytes of each field."""
+    reader = msgpack.Unpacker(read_size=len(body))
+    reader.feed(body)
+    starts = [0]
+    for _ in range(reader.read_array_header()):
+        starts.append(reader.tell())
+        reader.skip()
+    return [body[start:end] for start, end in pairwise([*starts, len(body)])]
 
 
 def unpack_untrusted(cls: type[T], body: bytes | memoryview) -> T:

@@ -50,6 +50,8 @@ PROTOCOL = 1
 #: Records in one message, and their bytes: a frame holds 1 MiB. What is more comes in several.
 RECORDS_MAX = 500
 RECORDS_BYTES_MAX = 512 * 1024
+#: From this size on it pays to keep once what the items of many tasks repeat.
+LARGE_ITEM_BYTES = 4096
 #: What a message has room for beside the reports of tasks: some three thousand images.
 IMAGES_BYTES_MAX = 448 * 1024
 #: Of each text in the report of a task.

@@ -9,8 +9,7 @@ quorum, which an operator has confirmed, names the epochs that it goes on from.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from functools import cached_property
 from operator import attrgetter
@@ -19,6 +18,7 @@ from typing import Any, TypeVar
 from swarmlet.codec import BadMessage, unpack_untrusted
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
+    LARGE_ITEM_BYTES,
     RECORDS,
     RESTORE_GAP,
     Assign,
@@ -30,6 +30,12 @@ from swarmlet.session import (
 )
 
 R = TypeVar("R")
+
+#: Fields that may be large, and that all tasks of a service's version have alike.
+REPEATED: Mapping[type, tuple[str, ...]] = {
+    TaskAssignment: ("template", "ports", "service_labels"),
+    EndpointView: ("ports",),
+}
 
 
 @dataclass(frozen=True)
@@ -97,16 +103,42 @@ class Difference:
 
 def load(epoch: int, index: int, items: Mapping[ItemKey, bytes]) -> Assignment:
     """The assignment that was stored."""
-    return Assignment(epoch, index, dict(items), _read(items), remembered=bool(items))
+    return Assignment(epoch, index, dict(items), _read(items, ()), remembered=bool(items))
 
 
-def _read(items: Mapping[ItemKey, bytes]) -> dict[ItemKey, Any]:
-    """The records of *items*, without those that this release cannot read."""
+def _read(items: Mapping[ItemKey, bytes], others: Iterable[object]) -> dict[ItemKey, Any]:
+    """The records of *items*, without those that this release cannot read.
+
+    Large ones share what is REPEATED with each other, and with *others*.
+    """
     records: dict[ItemKey, Any] = {}
+    siblings: dict[object, object] | None = None
     for key, body in items.items():
-        with suppress(BadMessage):
-            records[key] = unpack_untrusted(RECORDS[key.kind], body)
+        try:
+            record: object = unpack_untrusted(RECORDS[key.kind], body)
+        except BadMessage:
+            continue
+        if len(body) >= LARGE_ITEM_BYTES and (family := _family(record)):
+            if siblings is None:
+                siblings = {_family(one): one for one in others}
+            siblings[family] = record = _sharing(record, siblings.get(family, record))
+        records[key] = record
     return records
+
+
+def _family(record: object) -> object:
+    """What records have in common that are likely to repeat each other."""
+    if isinstance(record, TaskAssignment):
+        return Kind.TASK, record.service, record.spec_version
+    if isinstance(record, EndpointView):
+        return Kind.ENDPOINT, record.service, len(record.ports)
+    return None
+
+
+def _sharing(record: Any, sibling: object) -> object:
+    theirs = {name: getattr(sibling, name) for name in REPEATED[type(record)]}
+    same = {name: value for name, value in theirs.items() if value == getattr(record, name)}
+    return replace(record, **same)
 
 
 class Receiver:
@@ -157,7 +189,8 @@ class Receiver:
             del items[key]
             records.pop(key, None)
         items.update(changed)
-        records.update({k: _completed(new, records.get(k)) for k, new in _read(changed).items()})
+        for key, new in _read(changed, records.values()).items():
+            records[key] = _completed(new, records.get(key))
         epoch, index = (current.epoch, current.index) if hold else (last.epoch, last.index)
         self.current = Assignment(epoch, index, items, records, hold)
         return Difference(changed, gone)

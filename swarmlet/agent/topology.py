@@ -369,24 +369,24 @@ def _ports_of(service: ServiceView, backends: Collection[EndpointView]) -> Itera
     Its program may listen there all the same, and a port without backends would refuse anyway.
     """
     current = tuple(ip(e.address) for e in backends if not e.ports)
+    # By version, since there may be thousands of ports for each of hundreds of tasks.
     older = [
         (
-            ip(e.address),
-            {(p.published, p.protocol): p.target for p in e.ports},
-            {(p.target, p.protocol) for p in e.ports},
+            tuple(ip(e.address) for e in alike),
+            {(p.published, p.protocol): p.target for p in ports},
+            {(p.target, p.protocol) for p in ports},
         )
-        for e in backends
-        if e.ports
+        for ports, alike in groupby((e for e in backends if e.ports), attrgetter("ports"))
     ]
     for port in service.ports:
         by_target = {port.target: current}
-        for address, targets, listening in older:
+        for addresses, targets, listening in older:
             key = port.published, port.protocol
             if key in targets or (port.target, port.protocol) in listening:
                 target = targets.get(key, port.target)
-                by_target[target] = (*by_target.get(target, ()), address)
+                by_target[target] = by_target.get(target, ()) + addresses
         if not any(by_target.values()):
-            by_target[port.target] = tuple(address for address, _, _ in older)
+            by_target[port.target] = tuple(one for some, _, _ in older for one in some)
         for target, addresses in by_target.items():
             yield PublishedPort(
                 protocol=Protocol(port.protocol.value),

@@ -27,6 +27,7 @@ from swarmlet.manager.fitting import version_id
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.keptlogs import kept_for_their_logs
 from swarmlet.manager.memo import Memo
+from swarmlet.manager.packing import Body, Packer
 from swarmlet.manager.readers import Readers
 from swarmlet.manager.rootrotation import trust_view
 from swarmlet.manager.roster import Roster, Tasks, roster_of
@@ -67,14 +68,13 @@ from swarmlet.session import (
     ItemKey,
     Kind,
     ManagerView,
-    PayloadView,
     TaskAssignment,
 )
 from swarmlet.state import ClusterState
 
-Items = Mapping[ItemKey, bytes]
+Items = Mapping[ItemKey, Body]
 #: What to put and what to remove.
-News: TypeAlias = tuple[dict[ItemKey, bytes], list[ItemKey]]
+News: TypeAlias = tuple[dict[ItemKey, Body], list[ItemKey]]
 #: The endpoints of some tasks on one network, and the services of those.
 _Group: TypeAlias = tuple[Items, set[ServiceId]]
 #: The items of a node's tasks, and the networks that those are on.
@@ -109,10 +109,8 @@ class Plan:
     own: Items
 
     def items(self) -> dict[ItemKey, bytes]:
-        found: dict[ItemKey, bytes] = {}
-        for part in (*self.shared.values(), self.own):
-            found.update(part)
-        return found
+        parts = *self.shared.values(), self.own
+        return {key: bytes(body) for part in parts for key, body in part.items()}
 
 
 NOTHING = Plan({}, {})
@@ -149,6 +147,7 @@ class Assignments:
         self._holders = holders
         self._rings: dict[str, list[NodeId]] = {}  # the nodes that have an image, in order
         self._readers: Readers = Readers(view, before._readers if before is not None else None)
+        self._packer: Packer = Packer(view.state, before._packer if before else None)
         self._files: dict[int, Items] = {}  # secrets and configs, by id() of a template
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
@@ -253,7 +252,7 @@ class Assignments:
         items, networks, images, is_whole = made.find_whole(
             ("tasks",), source, partial(self._placed, placed)
         )
-        lacking: dict[ItemKey, bytes] = {}
+        lacking: dict[ItemKey, Body] = {}
         for digest, task in images.items():
             if digest and node not in self._holders.get(digest, ()):
                 found = self._attempt(task, partial(self._image_items, digest, node))
@@ -269,7 +268,7 @@ class Assignments:
         tasks = [task for task in placed.values() if task.outcome is None]
         networks = {endpoint.network for task in tasks for endpoint in task.endpoints}
         tasks += kept_for_their_logs(self._state, placed.values())
-        items: dict[ItemKey, bytes] = {}
+        items: dict[ItemKey, Body] = {}
         images: dict[str, Task] = {}
         is_whole = True
         for task in tasks:
@@ -287,7 +286,8 @@ class Assignments:
             return []
 
         def pack_own() -> tuple[Items, bool]:
-            return {ItemKey(Kind.TASK, task.id): pack(self._assignment(task, template))}, True
+            body = self._packer.pack(self._assignment(task, template))
+            return {ItemKey(Kind.TASK, task.id): body}, True
 
         edition = self._editions[version_id(task)]
         source = task, edition, self._log_driver, self._leaving.get(task.id)
@@ -359,7 +359,7 @@ class Assignments:
         return {**cluster_items(view, self._images), **nodes}
 
     def _node_items(self, made: Memo) -> tuple[Items, bool]:
-        items: dict[ItemKey, bytes] = {}
+        items: dict[ItemKey, Body] = {}
         nowhere = displaced(self._state.nodes.values())
         for node in self._state.nodes.values():
             view = displaced_view if node.id in nowhere else node_view
@@ -399,7 +399,7 @@ class Assignments:
             id_ = endpoint_id(task.id, network)
             return self._item(task, Kind.ENDPOINT, id_, partial(self._endpoint, task, network))
 
-        items: dict[ItemKey, bytes] = {}
+        items: dict[ItemKey, Body] = {}
         for task in tasks.values():
             ports = self._ipv6_ports(task, network)
             source = task, self._view.is_ready(task), ports, self._editions[version_id(task)]
@@ -409,7 +409,7 @@ class Assignments:
     def _network_items(
         self, network: Network, groups: list[_Group], services: list[Service], made: Memo
     ) -> tuple[Items, bool]:
-        items: dict[ItemKey, bytes] = {}
+        items: dict[ItemKey, Body] = {}
         view = partial(network_view, network)
         is_whole = self._add(made, items, network, Kind.NETWORK, view)
         for endpoints, _ in groups:
@@ -426,7 +426,7 @@ class Assignments:
     def _add(
         self,
         made: Memo,
-        items: dict[ItemKey, bytes],
+        items: dict[ItemKey, Body],
         row: Object,
         kind: Kind,
         view: Callable[[], object],
@@ -441,7 +441,7 @@ class Assignments:
         self, row: Object, kind: Kind, id_: str, view: Callable[[], object]
     ) -> tuple[Items, bool]:
         """For a memo to keep with its key: a new one takes long to make, hash and compare."""
-        body = self._attempt(row, lambda: pack(view()))
+        body = self._attempt(row, lambda: self._packer.pack(view()))
         return (_EMPTY, False) if body is None else ({ItemKey(kind, id_): body}, True)
 
     def _endpoint(self, task: Task, network: NetworkId) -> EndpointView:
@@ -533,7 +533,7 @@ class Assignments:
             [*ring[start : start + SOURCES_MAX], *ring[: min(start, SOURCES_MAX)]][:SOURCES_MAX]
         )
 
-    def _payload_items(self, container: ContainerTemplate) -> Iterator[tuple[ItemKey, bytes]]:
+    def _payload_items(self, container: ContainerTemplate) -> Iterator[tuple[ItemKey, Body]]:
         """The secrets and configs that *container* has as files."""
         for kind, table, references in (
             (Kind.SECRET, Table.SECRET, container.secrets),
@@ -542,10 +542,7 @@ class Assignments:
             for reference in references:
                 row = self._state.find(table, reference.id)
                 if row is not None:
-                    view = PayloadView(
-                        id=reference.id, data=row.data, is_template=bool(row.templating)
-                    )
-                    yield ItemKey(kind, reference.id), pack(view)
+                    yield ItemKey(kind, reference.id), self._packer.pack_payload(table, row)
 
 
 def _by_network(state: ClusterState) -> dict[str, list[ServiceId]]:

@@ -26,6 +26,8 @@ from swarmlet.model import NodeId
 #: numbers).
 FAILURES_MAX = 5
 FAILURES_WINDOW = 300.0
+#: A reason may quote the spec, and is shown for each task that waits.
+REASON_CHARACTERS_MAX = 300
 
 #: How much a node has to do, whoever asks: the part that is reserved, its tasks, and its id.
 _Burden: TypeAlias = tuple[float, int, NodeId]
@@ -144,7 +146,7 @@ class Candidates:
         if not self._refused:
             return "no suitable node: the cluster has none"
         reasons = ", ".join(
-            f"{reason} on {count} node{'s' if count > 1 else ''}"
+            f"{reason[:REASON_CHARACTERS_MAX]} on {count} node{'s' if count > 1 else ''}"
             for reason, count in sorted(self._refused.items(), key=lambda item: (-item[1], item[0]))
         )
         return f"no suitable node ({reasons})"

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import repeat
+
 import trio
 
 from swarmlet.manager.assignments import NOTHING, Assignments
 from swarmlet.manager.draining import Position
+from swarmlet.manager.packing import Body
 from swarmlet.model import Cluster, NodeId
 from swarmlet.session import Assign, Item, ItemKey, in_pieces
 from swarmlet.transport import FrameStream
@@ -39,8 +42,7 @@ class Session:
         if not puts and not removes and not full:
             self.position.told = index
             return
-        records: list[Item | ItemKey] = [Item(key.kind, key.id, body) for key, body in puts.items()]
-        records += removes
+        records: list[tuple[ItemKey, Body | None]] = [*puts.items(), *zip(removes, repeat(None))]
         pieces = list(in_pieces(records, _bytes_max))
         for number, piece in enumerate(pieces, 1):
             self._sequence += 1
@@ -50,13 +52,16 @@ class Session:
                 index=index,
                 full=full,
                 done=number == len(pieces),
-                puts=tuple(one for one in piece if isinstance(one, Item)),
-                removes=tuple(one for one in piece if isinstance(one, ItemKey)),
+                puts=tuple(
+                    Item(key.kind, key.id, bytes(body)) for key, body in piece if body is not None
+                ),
+                removes=tuple(key for key, body in piece if body is None),
                 past_epochs=cluster.past_epochs if cluster is not None else (),
             )
             await self.stream.send(assign)
         self.position.told = self.position.changed = index
 
 
-def _bytes_max(record: Item | ItemKey) -> int:
-    return 64 + len(record.id) + (len(record.body) if isinstance(record, Item) else 0)
+def _bytes_max(record: tuple[ItemKey, Body | None]) -> int:
+    key, body = record
+    return 64 + len(key.id) + len(body or b"")

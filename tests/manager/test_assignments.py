@@ -221,7 +221,7 @@ def test_what_is_kept_of_earlier_views_is_what_would_be_made_anew(seed: int) -> 
             assert plan.items() == anew.of(node).items()
             puts, removes = assignments.news(told[node], plan)
             kept = {key: body for key, body in known[node].items() if key not in removes}
-            known[node] = {**kept, **puts}
+            known[node] = kept | {key: bytes(body) for key, body in puts.items()}
             assert known[node] == plan.items()
             told[node] = plan
 
@@ -309,7 +309,7 @@ def test_nobody_is_left_waiting_for_a_reader_that_reads_no_more(what: str) -> No
 
     def readers(assignments: Assignments) -> list[str]:
         bodies = (
-            assignments.of(task.node).own.get(ItemKey(Kind.IMAGE, DIGEST))
+            assignments.of(task.node).items().get(ItemKey(Kind.IMAGE, DIGEST))
             for task in (second, third)
         )
         return [unpack_untrusted(ImageView, body).reader if body else "itself" for body in bodies]

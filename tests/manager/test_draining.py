@@ -35,7 +35,7 @@ def step(draining: Draining, world: World, agents: list[Position], now: float) -
 
 def told(world: World, task: Task, draining: Draining) -> TaskAssignment:
     plan = Assignments(world.view, {}, leaving=draining.leaving).of(task.node)
-    return unpack_untrusted(TaskAssignment, plan.own[ItemKey(Kind.TASK, task.id)])
+    return unpack_untrusted(TaskAssignment, plan.items()[ItemKey(Kind.TASK, task.id)])
 
 
 def test_it_waits_for_the_slowest_load_balancer() -> None:

@@ -117,7 +117,7 @@ class Leader:
         told = [assignments.of(node) for node in view.state.nodes]
         assert not (strict and (view.failures or attempts.failed)), (view.failures, attempts.failed)
         return [
-            unpack_untrusted(TaskAssignment, body)
+            unpack_untrusted(TaskAssignment, bytes(body))
             for plan in told
             for key, body in plan.own.items()
             if key.kind is Kind.TASK
