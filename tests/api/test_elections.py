@@ -134,3 +134,6 @@ async def test_only_an_idempotent_change_is_made_if_its_first_try_may_be_forgott
         headers = again, ("Swarmlet-After", after)
         assert (await api.call("POST", "/networks/create", SHOP, headers=headers)).status == status
     assert (await api.call("DELETE", "/swarmlet/endpoints?id=a", headers=(again,))).status < 300
+    path, tag = "/swarmlet/registry/app", {"Tag": "1", "Digest": f"sha256:{'a' * 64}", "Size": 1}
+    assert (await api.call("PUT", path, tag, headers=(again,), node=H3)).status == 204
+    assert (await api.call("DELETE", f"{path}?tag=1", headers=(again,), node=H3)).status == 204

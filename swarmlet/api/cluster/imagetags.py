@@ -69,9 +69,13 @@ def _role_of(call: Call) -> Role:
     return peer.role if peer is not None else Role.MANAGER
 
 
+# A worker may know only an old index of the log, by which a new leader of a busy swarm cannot tell
+# whether it has forgotten the first try.
+PUT, REMOVE = Once(put_tag, 204, idempotent=True), Once(remove_tags, 204, idempotent=True)
+
 ROUTES = (
     Route("GET", "/swarmlet/registry", list_tags, Right.READ),
     Route("GET", "/swarmlet/registry/{name...}", list_tags, Right.READ),
-    Route("PUT", "/swarmlet/registry/{name...}", Once(put_tag, 204), Right.OWN),
-    Route("DELETE", "/swarmlet/registry/{name...}", Once(remove_tags, 204), Right.OWN),
+    Route("PUT", "/swarmlet/registry/{name...}", PUT, Right.OWN),
+    Route("DELETE", "/swarmlet/registry/{name...}", REMOVE, Right.OWN),
 )
