@@ -19,6 +19,7 @@ from swarmlet.api.raftstate import RaftPeer
 from swarmlet.manager.view import View
 from swarmlet.model import (
     GlobalJob,
+    NodeId,
     NodeState,
     Observation,
     Outcome,
@@ -158,6 +159,20 @@ async def test_a_task_that_is_listed_as_complete_counts_before_its_end_is_stored
     # Clients add the desired tasks of a global job to those that are complete.
     job = replace(service, spec=replace(service.spec, mode=GlobalJob()))
     assert service_status(job, [replace(task, slot=0)], view)["DesiredTasks"] == 0
+
+
+async def test_a_global_service_wants_its_tasks_before_they_are_made_and_placed(api: Api) -> None:
+    await create(api, Mode={"Global": {}})
+    api.fake.cluster.set_down(H3)
+    view = api.fake.cluster.view
+    (service,) = view.state.services.values()
+    assert service_status(service, [], view)["DesiredTasks"] == 2
+    tasks = [replace(t, only_node=t.node, node=NodeId("")) for t in view.state.tasks.values()]
+    assert service_status(service, tasks, view)["DesiredTasks"] == 3
+    spec = replace(service.spec, mode=GlobalJob())
+    again = replace(service, spec=spec, spec_version=service.spec_version + 1)
+    ended = [replace(task, outcome=Outcome(state=TaskState.COMPLETE, at=NOW)) for task in tasks]
+    assert service_status(again, ended, view)["DesiredTasks"] == 2
 
 
 async def test_status_counts_what_is_wanted_and_up(api: Api) -> None:

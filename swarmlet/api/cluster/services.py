@@ -35,6 +35,7 @@ from swarmlet.api.convert.wording import with_wording, write_as_written
 from swarmlet.docker.placement import spread_faults
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
 from swarmlet.manager.hosts import port_faults
+from swarmlet.manager.placement import may_start
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
@@ -215,14 +216,24 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
             desired = replicas
         case ReplicatedJob(completions=completions, concurrent=concurrent):
             desired = concurrent or completions
+        case Global() | GlobalJob() if _awaits_tasks(service, tasks):
+            desired = sum(may_start(service.spec.task, node) for node in view.state.nodes.values())
         case Global() | GlobalJob():
             # A task is seen to be complete a moment before its outcome is stored.
-            desired = len({task.node for task in wanted if task.place not in completed})
+            desired = len({t.only_node or t.node for t in wanted if t.place not in completed})
     return {
         "RunningTasks": len(running),
         "DesiredTasks": desired,
         "CompletedTasks": len(completed),
     }
+
+
+def _awaits_tasks(service: Service, tasks: Sequence[Task]) -> bool:
+    """Whether the leader has yet to make its tasks. Scripts would take "0/0" for "all run"."""
+    if not service.spec.is_job:
+        return not tasks
+    is_due = service.spec.schedule is None or service.run_version == service.spec_version
+    return is_due and all(task.spec_version != service.spec_version for task in tasks)
 
 
 def _write(
