@@ -149,6 +149,17 @@ sshfs_programs() {
     unpack sshfs usr/bin/sshfs "$PWD/build/sshfs/sshfs" || say "no sshfs to be had: its test is skipped"
 }
 
+# sudo_program: sudo with its plugins, into build/sudo. Installed, it would be setuid root on this machine.
+sudo_program() {
+  [ ! -d build/sudo ] || return 0
+  packages $(apt-cache depends sudo | sed -nE 's/^ *Depends: (lib.*)$/\1/p')
+  local scratch; scratch=$(mktemp -d)
+  say "unpacking sudo"
+  (cd "$scratch" && quietly apt-get -q download sudo && dpkg -x sudo_*.deb tree && chmod -R ug-s tree) &&
+    mv "$scratch/tree" build/sudo || say "no sudo to be had: its test is skipped"
+  rm -rf "$scratch"
+}
+
 # clients_environment: what others wrote for Docker's API, for tests/clients; remade when its lists changed.
 clients_environment() {
   local folder=tests/clients place=build/clients

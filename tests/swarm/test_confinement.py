@@ -30,6 +30,18 @@ su nobody 2>&1 -c "/own/su root -c 'echo uid \\$(id -u)'"
 sleep 1000
 """
 
+DEBIANS_SUDO = Path(__file__).parents[2] / "build/sudo"
+#: Makes an image with it, in which user 7 may do anything. Its libraries are this machine's.
+INSTALL_SUDO = """
+mkdir -p /usr/bin /etc/pam.d
+cp -r /package/usr/libexec /usr/
+cp /package/usr/bin/sudo /usr/bin/
+chmod 4755 /usr/bin/sudo
+echo app:x:7:7::/:/bin/sh >> /etc/passwd
+echo 'app ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers
+printf '%s required pam_permit.so\\n' auth account session > /etc/pam.d/sudo
+"""
+
 
 async def test_a_services_tasks_are_confined_as_it_says() -> None:
     async with swarm(1, 0) as s:
@@ -89,6 +101,23 @@ async def test_a_service_may_gain_privileges_if_it_is_allowed_to() -> None:
         ).status == 200
         privileges = (await _spec(host))["TaskTemplate"]["ContainerSpec"]["Privileges"]
         assert privileges == {"NoNewPrivileges": False}
+
+
+@pytest.mark.skipif(not DEBIANS_SUDO.exists(), reason="scripts/test unpacks sudo")
+async def test_sudo_works_if_the_service_allows_it() -> None:
+    async with swarm(1, 0) as s:
+        host = s.first
+        maker = "--name", "maker", "-v", f"{DEBIANS_SUDO}:/package:ro"
+        await host.run("swarmlet", "run", *maker, "busybox", "sh", "-ec", INSTALL_SUDO)
+        await host.run("swarmlet", "commit", "maker", "busybox")
+        libraries = filter(os.path.exists, ("/lib", "/lib64", "/usr/lib"))
+        mounts = [f"--mount=type=bind,src={path},dst={path},readonly" for path in libraries]
+        script = "echo from $(id -u) to $(sudo id -u); sleep 1000"
+        await s.create("web", "--detach", "--user", "7", *mounts, command=("sh", "-c", script))
+        await _said(host, "from 7 to\n")
+        update = ("swarmlet", "service", "update", "--detach", "--security-opt")
+        await host.run(*update, "no-new-privileges=false", "web")
+        await _said(host, "from 7 to 0\n")
 
 
 async def test_a_file_s_capabilities_count_if_the_service_allows_it() -> None:
