@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import field, fields, replace
-from pathlib import PurePosixPath
 from typing import Literal, TypeAlias
 
 from swarmlet.agent import building
@@ -100,26 +99,6 @@ def part_of(task: TaskAssignment, companion: Companion, users: Users) -> TaskAss
     return replace(task, template=template, part=companion.name)
 
 
-def with_volumes_of(task: TaskAssignment, image: ImageConfig) -> TaskAssignment:
-    """Return *task* with a volume for each VOLUME of *image* to which it could not write else.
-
-    That is only with a read-only root, and where it mounts nothing at or above that path: a new
-    volume there would hide the data of the one that it asks for.
-    """
-    container = task.template.container
-    if not container.read_only:
-        return task
-    taken = {PurePosixPath(plain_path(mount.target)) for mount in container.mounts}
-    paths = dict.fromkeys(PurePosixPath(building.volume_path(path)) for path in image.volumes)
-    more = (
-        Mount(type=MountType.VOLUME, target=str(path))
-        for path in paths
-        if path.name and taken.isdisjoint((path, *path.parents))
-    )
-    container = replace(container, mounts=(*container.mounts, *more))
-    return replace(task, template=replace(task.template, container=container))
-
-
 def configure(task: TaskAssignment, image: ImageConfig, host: Host) -> ContainerConfig:
     """Return the configuration of the task's containers, with what *image* says.
 
@@ -142,7 +121,7 @@ def recall(
     users: Users = "host" if spec.namespaces.user == "host" else "private"
     task = fill_in(task, place, lenient=True)
     image = find_image(task.template.container.image)
-    return building.merge(config_of(with_volumes_of(task, image), users), image)
+    return building.merge(config_of(task, users), image)
 
 
 def config_in(spec: runtime.ContainerSpec) -> ContainerConfig:

@@ -55,16 +55,18 @@ async def wait_for_binds(asked: Iterable[Mount]) -> None:
 
 
 async def clear_volumes(volumes: Volumes, supervisor: Supervisor, task: str) -> None:
-    """Leave the volumes of a task that is gone, and remove those that were its alone.
-
-    Not from under a container that has them by `--volumes-from`, and may be saving them.
-    """
+    """Leave the volumes of a task that is gone, and remove those that were its alone."""
     volumes.leave(task)
+    await remove_unused(volumes, supervisor, _own_volumes(volumes, task))
+
+
+async def remove_unused(volumes: Volumes, supervisor: Supervisor, names: Iterable[str]) -> None:
+    """Not from under a container that has them by `--volumes-from`, and may be saving them."""
 
     def users(name: str) -> list[str]:
         return ["another container"] if name in all_in_use(supervisor, volumes) else []
 
-    for name in _own_volumes(volumes, task):
+    for name in names:
         with suppress(OSError, LocalError):  # `volume prune` takes what is left
             await remove_volume(volumes, name, partial(users, name))
 
@@ -148,15 +150,21 @@ def _fill(
                 make_part(str(data), wish.subpath)
         if no_copy:
             continue
-        view = volumes.folder / VIEW_FOLDER
-        view.mkdir(mode=0o700, parents=True, exist_ok=True)
-        stored = Stored(layers=spec.root.layers, place=str(view))
+        stored = view_of(spec.root.layers, volumes)
         stored = with_directory(stored, spec.process.cwd, mount.target)
         is_mounted = volumes.is_mounted(data.parent.name)
         with refusing_to_be_filled() if is_mounted else nullcontext():
             fill_volume(stored, mount.target, data, go_on, wish.subpath)
         if access:  # the image has a say in it, too
             _open_to(data, access)
+
+
+def view_of(layers: tuple[str, ...], volumes: Volumes) -> Stored:
+    """Return an image, with a place to look at it in. Raises OSError."""
+    volumes.folder.mkdir(mode=0o711, parents=True, exist_ok=True)
+    place = volumes.folder / VIEW_FOLDER
+    place.mkdir(mode=0o700, exist_ok=True)
+    return Stored(layers=layers, place=str(place))
 
 
 def _open_to(data: Path, access: str) -> None:

@@ -11,7 +11,7 @@ from functools import partial
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent import filling, templates
+from swarmlet.agent import filling, imagevolumes, templates
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.doors import Doors, doors_of
 from swarmlet.agent.entry import Entry
@@ -23,11 +23,11 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.protocols import check_protocols
 from swarmlet.agent.standalone.devices import device_paths, handed_to
 from swarmlet.agent.standalone.errors import Invalid
-from swarmlet.agent.standalone.records import ContainerConfig, MountKind
+from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.agent.standalone.servers import touch, wait_for_servers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
-from swarmlet.model import HOST_NETWORK, Desired, PortConfig
+from swarmlet.model import HOST_NETWORK, Desired, Mount, MountType, PortConfig
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
@@ -101,7 +101,8 @@ class Making:
     def recall(self, task: TaskAssignment, state: ContainerState) -> ContainerConfig:
         """From what an earlier daemon made the container of *state*."""
         try:
-            return containers.recall(task, self._place, self._images.config, state.spec)
+            config = containers.recall(task, self._place, self._images.config, state.spec)
+            return replace(config, mounts=(*config.mounts, *imagevolumes.of_container(state)))
         except Exception as exc:
             # The image is gone, say: `inspect` shows less, and the container runs on.
             logger.warning("configuration not recalled id=%s reason=%s", state.id, exc)
@@ -143,8 +144,15 @@ class Making:
     ) -> ContainerConfig:
         """Make the container *id_* up to its start. Raises UnusableTemplate, RuntimeFailure, …"""
         check_protocols((port.target, port.protocol) for port in self.published_of(task))
-        task = containers.with_volumes_of(task, image.config)
         config = containers.configure(task, image.config, host)
+        own, declared = task.template.container, image.config.volumes
+        asked = list(own.mounts)
+        more: list[MountPoint] = []
+        if declared:
+            view = await trio.to_thread.run_sync(filling.view_of, image.layers, self._volumes)
+            more = await trio.to_thread.run_sync(imagevolumes.plan, id_, own, declared, view)
+            config = replace(config, mounts=(*config.mounts, *more))
+            asked += [Mount(type=MountType.VOLUME, target=point.target) for point in more]
         if config.devices or config.privileged:
             paths = device_paths(config)
             await wait_for_servers(paths)
@@ -157,12 +165,16 @@ class Making:
                 advice = "keep the service to nodes that have it with a constraint"
                 raise UnusableTemplate(f"{exc}; {advice}") from None
             host = replace(host, handed=handed)
-        asked = task.template.container.mounts
         try:
             spec = containers.build(task, host.handed.added_to(config), image.layers, host)
             if asked:
                 await filling.fill_volumes(asked, spec, self._volumes, id_)
             await self._supervisor.create(id_, spec)
+        except Exception:
+            # Without a manager the task is tried again and again, each time with new volumes.
+            self._volumes.leave(id_)
+            await filling.remove_unused(self._volumes, self._supervisor, (p.source for p in more))
+            raise
         finally:
             self._chosen.pop(id_, None)
             self._volumes.leave(id_)

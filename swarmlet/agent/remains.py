@@ -12,9 +12,11 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import aclosing
 
+from swarmlet.agent import filling, imagevolumes
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import Entry, attempt_of, exit_of
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit
+from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.model import (
     ENDS_KEPT,
     LOG_TAIL_LINE_CHARACTERS,
@@ -32,8 +34,11 @@ logger = logging.getLogger(__name__)
 class Remains:
     """*why* puts a failure into words (Worker._why)."""
 
-    def __init__(self, supervisor: Supervisor, why: Callable[[str, BaseException], str]) -> None:
+    def __init__(
+        self, supervisor: Supervisor, volumes: Volumes, why: Callable[[str, BaseException], str]
+    ) -> None:
         self._supervisor = supervisor
+        self._volumes = volumes
         self._why = why
 
     async def lay_aside(self, entry: Entry, exited: Exit) -> None:
@@ -67,6 +72,7 @@ class Remains:
             return
         try:
             await self._supervisor.keep_log(container)
+            await self._remove_volumes(state)
         except* Exception as failures:
             reason = self._why(f"container/{container}", failures)
             logger.warning("log of a container not kept id=%s reason=%s", container, reason)
@@ -80,10 +86,17 @@ class Remains:
 
     async def remove(self, container: str) -> None:
         try:
+            state = self._supervisor.state_of(container)
             await self._supervisor.remove(container, force=True)
+            if state is not None:
+                await self._remove_volumes(state)
         except* Exception as failures:
             reason = self._why(f"container/{container}", failures)
             logger.warning("container not removed id=%s reason=%s", container, reason)
+
+    async def _remove_volumes(self, state: ContainerState) -> None:
+        names = (point.source for point in imagevolumes.of_container(state))
+        await filling.remove_unused(self._volumes, self._supervisor, names)
 
     async def tail(self, container: str) -> tuple[str, ...]:
         """The last lines that a container wrote."""

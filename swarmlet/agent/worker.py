@@ -102,7 +102,7 @@ class Worker:
         self._connected = connected
         self._report = report
         self._boundary = boundary
-        self._remains = Remains(supervisor, self._why)
+        self._remains = Remains(supervisor, volumes, self._why)
         self._making = Making(supervisor, images, place, volumes, network, lambda: self._assignment)
         self._companions = Companions(
             supervisor, self._making, self._remains, why=self._why, tell=self._tell

@@ -225,3 +225,51 @@ async def test_a_read_only_task_writes_to_the_volumes_of_its_image() -> None:
         names = "swarmlet", "volume", "ls", "--quiet"
         await eventually(lambda: h1.run(*names), until=lambda done: done.stdout == "kept\n")
         await h1.run("swarmlet", "run", "--rm", "-v", "kept:/k", "busybox", "ls", "/k/db/new")
+
+
+async def test_each_container_of_a_task_has_new_volumes_where_its_image_says() -> None:
+    async with swarm(1, 0) as s:
+        h1 = s.first
+
+        async def said(*words: str) -> list[str]:
+            return (await h1.run("docker", *words)).stdout.split()
+
+        async def running() -> list[str]:
+            return await said("ps", "--quiet", "--no-trunc")
+
+        async def volumes() -> dict[str, str]:
+            (container,) = await eventually(running)
+            shown = json.loads((await h1.api("GET", f"/containers/{container}/json")).body)
+            assert [mount["Target"] for mount in shown["HostConfig"]["Mounts"]] == ["/link"]
+            return {mount["Destination"]: mount["Name"] for mount in shown["Mounts"]}
+
+        script = "mkdir -p /data /lib/db; touch /data/old /file; ln -s lib/db /link"
+        await said("run", "--name", "maker", "busybox", "sh", "-c", script)
+        await said("tag", "busybox", "localhost/plain")
+        await said("commit", "-c", "VOLUME /data /etc /run /lib/db /file", "maker", "busybox")
+        await said("rm", "maker")
+        await h1.run("sh", "-c", "echo hush | swarmlet secret create key -")
+        mount = "--mount", "source=kept,target=/link"
+        await s.create("db", "--detach", *mount, "--secret", "key", "--restart-delay", "10ms")
+        first = await volumes()
+        assert list(first) == ["/data", "/etc", "/link", "/run"]
+        script = "touch /data/new /lib/db/new; grep -q $(hostname) /etc/hosts; cat /run/secrets/key"
+        assert await said("exec", *await running(), "sh", "-ec", script) == ["hush"]
+        (container,) = await running()
+        borrow = "run", "--rm", "--volumes-from", container, "localhost/plain", "sh", "-c"
+        assert await said(*borrow, "cat /run/secrets/key; ls /data") == ["new", "old"]
+
+        await h1.stop_daemon()
+        await h1.start_daemon()
+        await h1.wait_ready()
+        assert await volumes() == first
+        assert set(await said("volume", "ls", "--quiet")) == set(first.values())
+
+        await said("kill", container)
+        await eventually(running, until=lambda ids: ids not in ([], [container]))
+        second = await volumes()
+        script = "ls /data; ls /lib/db"
+        assert await said("exec", *await running(), "sh", "-c", script) == ["old", "new"]
+        assert set(await said("volume", "ls", "--quiet")) == set(second.values())
+        await said("service", "rm", "db")
+        await eventually(lambda: said("volume", "ls", "-q"), until=lambda names: names == ["kept"])
