@@ -49,6 +49,13 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
             assert "networks that this node knows" in said.stderr
             twin = await host.run("docker", "network", "create", "ingress", check=False)
             assert "already exists" in twin.stderr
+            look = "network", "inspect", "ingress", "--format", "{{.Id}} {{len .Containers}}"
+            said = await host.run("swarmlet", *look)
+            id_, containers = said.stdout.split()
+            assert containers == "1"
+            assert ("no manager leads" if host is h1 else "no leader answers") in said.stderr
+            await host.run("docker", "network", "inspect", id_[:12])
+        assert (await h4.api("GET", "/networks/other")).status == 503
 
 
 async def test_dockers_client_follows_a_log_while_the_leader_hands_over() -> None:

@@ -25,6 +25,7 @@ from swarmlet.api.calls.exchange import (
     Body,
     Response,
     Upgraded,
+    error_response,
     gathered,
     json_response,
     with_warning,
@@ -63,9 +64,10 @@ from swarmlet.api.convert.standalone_network import (
 )
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.errors import Conflicting, NotFound
+from swarmlet.manager.errors import Conflicting, NotFound, Unavailable
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
+from swarmlet.numerals import SHORT_ID
 from swarmlet.session import Kind, NetworkView
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
@@ -75,6 +77,7 @@ LEADER_SECONDS = 5.0
 #: Each network may have hundreds of KB of labels.
 LEADER_BYTES_MAX = 256 << 20
 ONLY_KNOWN = "the leader's list did not arrive: these are the networks that this node knows"
+ONLY_ASSIGNED = "no leader answers: the network is shown without its labels, options and peers"
 
 
 async def list_networks(call: Call) -> Answer:
@@ -175,16 +178,15 @@ async def inspect_network(call: Call) -> Answer:
             return json_response(document)
         if scope == "local" or call.node.status.state is LocalState.INACTIVE:
             raise NotFound("network", name)
-    from swarmlet.api.cluster import networks as swarm
+    if call.request.query.flag("brief") or call.request.peer is not None:
+        from swarmlet.api.cluster import networks as swarm
 
-    answer = await answer_as(call, Right.READ, swarm.inspect_network)
-    if call.request.query.flag("brief"):
-        return answer
+        return await answer_as(call, Right.READ, swarm.inspect_network)
+    answer = await _inspect_in_swarm(call, name)
     tasks = [task for task in call.node.task_containers().values() if task.config.attachments]
     here = [c.record.config.attachments for c in call.node.standalone.containers.values()]
     others = any(attachment.swarm for attachments in here for attachment in attachments)
-    is_peer = call.request.peer is not None
-    if is_peer or isinstance(answer, Upgraded) or not (tasks or others):
+    if isinstance(answer, Upgraded) or not (tasks or others):
         return answer
     found = await gathered(answer)
     if found.status != 200:
@@ -192,7 +194,27 @@ async def inspect_network(call: Call) -> Answer:
     document = json.loads(found.body)
     subnets = [config["Subnet"] for config in document["IPAM"]["Config"]]
     document["Containers"] = _containers_on(call.node, document["Id"], *subnets)
-    return json_response(document)
+    return replace(found, body=json_response(document).body)  # with its warning, if it has one
+
+
+async def _inspect_in_swarm(call: Call, name: str) -> Answer:
+    """Return the leader's answer, or without one what this node was told of the network."""
+    from swarmlet.api.cluster import networks as swarm
+
+    try:
+        answer = await answer_as(call, Right.READ, swarm.inspect_network)
+    except (ApiError, Unavailable) as exc:
+        answer = error_response(exc.status, str(exc))
+    if not isinstance(answer, Response) or answer.status != Unavailable.status:
+        return answer
+    assigned = list(call.node.standalone.network.assignment.all(Kind.NETWORK, NetworkView))
+    found = [network for network in assigned if name in (network.id, network.name)]
+    # A shorter beginning of an id may well be the name of a network that this node is not on.
+    if not found and len(name) >= SHORT_ID:
+        found = [network for network in assigned if network.id.startswith(name)]
+    if len(found) != 1:
+        return answer
+    return with_warning(json_response(write_assigned(found[0])), ONLY_ASSIGNED)
 
 
 def _by_family(address: str, address_ipv6: str) -> dict[str, str]:
