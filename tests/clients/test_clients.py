@@ -31,6 +31,7 @@ COMMANDS = {
     "node": (PROGRAMS / "node", HERE / "node_clients.js"),
     "discovery": (PROGRAMS / "python", "-m", "tests.clients.discovery"),
     "lazydocker": (PROGRAMS / "python", "-m", "tests.clients.lazy"),
+    "imitations": (PROGRAMS / "python", "-m", "tests.clients.imitations"),
     # The one in PATH, the distribution's, which may be years older, and the newest.
     "docker": ("sh", HERE / "docker_cli.sh", "docker"),
     "older_docker": ("sh", HERE / "docker_cli.sh", PROGRAMS / "docker"),

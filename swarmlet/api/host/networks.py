@@ -16,7 +16,7 @@ from typing import Any
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.errors import NoSuch, not_connected
-from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK
+from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -378,6 +378,8 @@ def _is_among(reference: str, rows: Iterable[Mapping[str, Any]]) -> bool:
 async def _disconnect(node: LocalNode, found: Found, network: str) -> None:
     amendments = node.standalone.amendments
     if found.standalone is not None:
+        if network == found.config.network == HOST_NETWORK and not found.is_up:
+            return  # Portainer asks before it replaces a container; a start goes by the mode anyway
         await node.standalone.disconnect(found.standalone, network)
         return
     network = _in_full(node, found, network)
