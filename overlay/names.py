@@ -92,16 +92,22 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
     networks = _networks(topology)
     known = {network.id: network for network in topology.networks}
     lans = {network.id for network in known.values() if network.parent and not network.internal}
+    starting = {(name.network, address) for name in topology.names for address in name.starting}
+    at_start = _with_starting(topology, networks) if starting else networks
     shared: dict[object, NameView] = {}  # hundreds of sandboxes see the same
 
     def view_of(sandbox: Sandbox) -> NameView:
         on = [(a.network, a.priority) for a in sandbox.attachments]
         is_shut_in = not (sandbox.gateway or any(network in lans for network, _ in on))
-        key = *on, sandbox.aliases, sandbox.name_servers, is_shut_in
+        starts = bool(starting) and any(
+            (a.network, a.address) in starting for a in sandbox.attachments
+        )
+        key = *on, sandbox.aliases, sandbox.name_servers, is_shut_in, starts
         if key not in shared:
             # Told to ask itself, the resolver asks the host's.
             servers = tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS)
-            shared[key] = NameView(_seen_by(sandbox, known, networks), servers, is_shut_in)
+            seen = _seen_by(sandbox, known, at_start if starts else networks)
+            shared[key] = NameView(seen, servers, is_shut_in)
         return shared[key]
 
     return {sandbox.id: view_of(sandbox) for sandbox in topology.sandboxes}
@@ -168,6 +174,18 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
         )
         for network in topology.networks
     }
+
+
+def _with_starting(
+    topology: Topology, networks: Mapping[NetworkId, NetworkNames]
+) -> dict[NetworkId, NetworkNames]:
+    tables = {id_: dict(names.addresses) for id_, names in networks.items()}
+    for entry in topology.names:
+        if entry.starting:
+            table, name = tables[entry.network], entry.name.lower()
+            more = _to_name(topology, entry.network, entry.starting)
+            table[name] = tuple(dict.fromkeys(table.get(name, ()) + more))
+    return {id_: replace(names, addresses=tables[id_]) for id_, names in networks.items()}
 
 
 def _to_name(

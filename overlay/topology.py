@@ -314,6 +314,9 @@ class Name:
 
     A *canonical* name is also the answer to the reverse question for its addresses. One with
     *outside* stands for that name of the world outside, and has no addresses itself.
+
+    Those that are *starting* do not listen yet, and are told only to others that start. Members of
+    a cluster look for each other before they listen; a client would be refused.
     """
 
     network: NetworkId
@@ -321,6 +324,7 @@ class Name:
     addresses: tuple[IPAddress, ...]
     canonical: bool = False
     outside: str = ""
+    starting: tuple[IPAddress, ...] = ()
 
     def __post_init__(self) -> None:
         most = NAME_LENGTH_MAX if self.canonical else ALIAS_LENGTH_MAX

@@ -480,6 +480,7 @@ class EndpointView:
     address_ipv6: str = ""  # "": the one that is paired with *address*, if any
     takes_ipv6: bool = True  # not a task that has turned it off
     ipv6_ports: tuple[str, ...] | None = ()  # on the ingress network: as in Observation
+    opening: bool = False  # as in Observation; not on the ingress network, which has no names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from ipaddress import IPv6Address
 from typing import Any, TypeAlias, cast
 
@@ -60,12 +60,16 @@ def _addresses_of(endpoint: EndpointView, network: NetworkView) -> tuple[IPAddre
 
 
 def ready_addresses(endpoints: Iterable[EndpointView], networks: Networks) -> _Ready:
-    ready: dict[tuple[ServiceId, str], list[IPAddress]] = {}
+    return _by_service((e for e in endpoints if e.ready), networks)
+
+
+def _by_service(endpoints: Iterable[EndpointView], networks: Networks) -> _Ready:
+    found: dict[tuple[ServiceId, str], list[IPAddress]] = {}
     # The same order on every host and at every look.
-    for endpoint in sorted((e for e in endpoints if e.ready), key=lambda e: int(ip(e.address))):
+    for endpoint in sorted(endpoints, key=lambda e: int(ip(e.address))):
         key = (endpoint.service, str(endpoint.network))
-        ready.setdefault(key, []).extend(_addresses_of(endpoint, networks[endpoint.network]))
-    return ready
+        found.setdefault(key, []).extend(_addresses_of(endpoint, networks[endpoint.network]))
+    return found
 
 
 def _served(
@@ -129,15 +133,16 @@ def _endpoints(endpoint: EndpointView, network: NetworkView, vtep: IPAddress) ->
 def names(
     services: Iterable[ServiceView],
     networks: Networks,
-    endpoints: Iterable[EndpointView],
+    endpoints: Collection[EndpointView],
     ready: _Ready,
     drafts: Drafts,
 ) -> Iterable[Name]:
     service_names = {service.id: service.name for service in services}
+    starting = _by_service((e for e in endpoints if e.opening), networks)
     of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
     for service, entry, network, tasks in _entries(services, networks, ready):
         key, basis = (service.id, network.id), (service.name, entry, network, tasks)
-        yield from drafts.each((key, "names"), _names_of_service, *basis)
+        yield from drafts.each((key, "names"), _names_of_service, *basis, starting.get(key, []))
         of_tasks.setdefault(key, []).extend(
             name for name in (service.name, *entry.aliases) if ORDINAL in name
         )
@@ -153,25 +158,31 @@ def names(
 
 
 def _names_of_service(
-    service: str, entry: ServiceNetwork, view: NetworkView, ready: Sequence[IPAddress]
+    service: str,
+    entry: ServiceNetwork,
+    view: NetworkView,
+    ready: Sequence[IPAddress],
+    starting: Sequence[IPAddress],
 ) -> Iterator[Name]:
     network = NetworkId(view.id)
-    meaning = tasks = tuple(ready)
-    if entry.address:
-        meaning = tuple(_served(view, entry, tasks))
+    tasks = tuple(ready)
+    virtual = tuple(_served(view, entry, tasks)) if entry.address else None
+    of_tasks = partial(Name, network=network, addresses=tasks, starting=tuple(starting))
     for name in (service, *entry.aliases):
         if ORDINAL in name:
             continue  # one for each task
         if OUTSIDE in name:
             known_as, _, outside = name.partition(OUTSIDE)
             if outside == f"tasks.{service}":
-                yield Name(network=network, name=known_as, addresses=tasks)
+                yield of_tasks(name=known_as)
             else:
                 yield Name(network=network, name=known_as, addresses=(), outside=outside)
             continue
-        canonical = bool(entry.address) and name == service
-        yield Name(network=network, name=name, addresses=meaning, canonical=canonical)
-        yield Name(network=network, name=f"tasks.{name}", addresses=tasks)
+        if virtual is None:
+            yield of_tasks(name=name)
+        else:
+            yield Name(network=network, name=name, addresses=virtual, canonical=name == service)
+        yield of_tasks(name=f"tasks.{name}")
 
 
 def _names_of_endpoint(

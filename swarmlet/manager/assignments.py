@@ -402,7 +402,8 @@ class Assignments:
         items: dict[ItemKey, Body] = {}
         for task in tasks.values():
             ports = self._ipv6_ports(task, network)
-            source = task, self._view.is_ready(task), ports, self._editions[version_id(task)]
+            seen = self._view.is_ready(task), self._view.is_opening(task), ports
+            source = task, *seen, self._editions[version_id(task)]
             items.update(made.find(task.id, source, partial(make, task)))
         return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
 
@@ -461,6 +462,7 @@ class Assignments:
             takes_ipv6=template is None or template.takes_ipv6(network),
             address_ipv6=endpoint.address_ipv6,
             ipv6_ports=self._ipv6_ports(task, network),
+            opening=network not in self._ingress and self._view.is_opening(task),
         )
 
     def _ipv6_ports(self, task: Task, network: NetworkId) -> tuple[str, ...] | None:

@@ -164,6 +164,13 @@ class View:
             return seen.ready
         return self._ran_before(task)
 
+    def is_opening(self, task: Task) -> bool:
+        """Whether *task* runs, and is not ready only because it does not listen yet."""
+        seen = self.observations.get(task.id)
+        if seen is None or not seen.opening or seen.restarts_at:
+            return False
+        return task.outcome is None and task.desired <= Desired.RUNNING and self.is_up(task.node)
+
     def is_seen_ready(self, task: Task) -> bool:
         """Whether its node has told this leader so: only then may it take another one's place."""
         return task.id in self.observations and self.is_ready(task)
