@@ -21,6 +21,7 @@ from overlay.faults import Faults
 from overlay.handshakes import keep_out_of_zones
 from overlay.indexes import index_in_order, new_index
 from overlay.linklocal import follow_mac
+from overlay.localroutes import mark_lost
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
 from overlay.plan import Create, Delete, Operation, link_of
 from overlay.resources import (
@@ -159,6 +160,8 @@ class Pass:
         for namespace in [*host, *(name for name, mounted in there.items() if mounted)]:
             try:
                 table = netlink.read(self._visits.socket(namespace), namespace, self._naming)
+                if namespace == HOST:
+                    table = mark_lost(self._visits.socket(HOST), table)
                 here: set[Resource] = set()
                 here.update(self._read_sysctls(namespace, sysctls.get(namespace, []), table))
                 if holds_bridge(namespace):

@@ -174,7 +174,7 @@ class Shaper:
 
 @dataclass(frozen=True, slots=True)
 class InterfaceAddress:
-    """One that has lost the kernel's route to its subnet is another one, and so is made again."""
+    """One that has lost a route that the kernel made for it is another one, and is made again."""
 
     namespace: str
     link: str

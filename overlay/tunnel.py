@@ -38,6 +38,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from overlay import netns
+from overlay.localroutes import read_local_routes
+from overlay.rtnetlink import NetlinkSocket
 
 PROGRAM = "wireguard-go"
 #: Where it listens for its configuration, in the text format of WireGuard's user-space API.
@@ -396,6 +398,11 @@ def _connect(tunnel: Tunnel) -> None:
             length = ip_address(device.address).max_prefixlen
             routes.addr("replace", index=index, address=device.address, prefixlen=length)
             routes.link("set", index=index, mtu=tunnel.mtu_bytes, state="up")
+            with NetlinkSocket() as sock:
+                has_route = (ip_address(device.address).packed, index) in read_local_routes(sock)
+            if not has_route:  # another program has flushed it
+                for step in "del", "add":
+                    routes.addr(step, index=index, address=device.address, prefixlen=length)
         for first in tunnel.devices[:1]:
             routes.route(
                 "replace",

@@ -16,10 +16,12 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
+from ipaddress import ip_address
 from pathlib import Path
 
 import trio
 
+from overlay.localroutes import read_local_routes
 from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, Naming
 from overlay.netlink import RTA_OIF, RTM_GETROUTE, RTMSG
@@ -244,13 +246,16 @@ def new_key_pair() -> tuple[str, str]:
 
 
 def is_made(tunnel: Tunnel) -> bool:
-    """Whether the devices are there, and the route, which goes with its link or its address."""
+    """Whether the devices are there, and the routes, which go with their link or its address."""
 
     def look() -> bool:
-        first, *_ = (socket.if_nametoindex(device.link) for device in tunnel.devices)
+        links = [socket.if_nametoindex(device.link) for device in tunnel.devices]
         static = RTMSG.pack(socket.AF_INET, 0, 0, 0, 0, RTPROT_STATIC, 0, 0, 0)
         with NetlinkSocket() as sock:
-            return bool(sock.dump(RTM_GETROUTE, static + u32(RTA_OIF, first)))
+            local = read_local_routes(sock)
+            own = (ip_address(device.address).packed for device in tunnel.devices)
+            leads_out = bool(sock.dump(RTM_GETROUTE, static + u32(RTA_OIF, links[0])))
+            return leads_out and local.issuperset(zip(own, links, strict=True))
 
     try:
         return run_in_netns(Path(tunnel.namespace), look)

@@ -141,6 +141,7 @@ async def test_what_somebody_breaks_is_healed(
         "ip link set swl-gw down",
         "ip address flush dev swl-ingress",
         "ip route flush dev swl-ingress",
+        "ip route flush table local dev swl-gw",
         "ip link set swl-gw address 02:99:00:00:00:01",
         "sysctl -qw net.ipv4.ip_forward=0",
     ],

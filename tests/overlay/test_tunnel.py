@@ -303,7 +303,12 @@ async def test_a_route_that_another_program_has_taken_is_missed(tmp_path: Path) 
         async with reconciling(member.host):
             await member.host.reconciler.converge(member.topology(lab, lab.hosts[1], 0))
             try:
-                for harm in f"link set {link} down", f"address flush {link}", "route del default":
+                for harm in (
+                    f"link set {link} down",
+                    f"address flush {link}",
+                    f"route flush table local dev {link}",
+                    "route del default",
+                ):
                     await member.make()
                     assert is_made(tunnel)
                     run_in(Path(tunnel.namespace), "ip", *harm.split())
