@@ -29,6 +29,8 @@ NETWORKS = [
     f"tests/overlay/test_{name}.py" for name in ("tunnel", "sctp", "clashes", "lan", "mesh_by_ipv6")
 ]
 DEFAULT = ["tests/runtime", "tests/standalone/test_one_truth.py", *NETWORKS, "-m", "level4"]
+#: Of level 5 only what needs this kernel: daemons are slow there.
+WITH_DAEMONS = ["tests/standalone/test_ipvlan.py"]
 STORIES = ["tests", "-m", "level6"]
 #: Seconds for the tests of one file: the slowest takes a tenth on an idle core.
 FILE_SECONDS = 3600.0
@@ -204,7 +206,7 @@ def main() -> int:
         if not tests:
             sys.exit("vm: the last run is complete, and all of it passed")
     else:
-        tests = collect(arguments or DEFAULT)
+        tests = collect(arguments) if arguments else [*collect(DEFAULT), *collect(WITH_DAEMONS)]
     results |= dict.fromkeys(tests, "")
     RESULTS.write_text(json.dumps(results, indent=1))
     progress = Progress(tests, results)
