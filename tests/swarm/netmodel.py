@@ -520,6 +520,16 @@ def goes_out_by_ipv6(world: World, member: Member) -> bool:
     return goes_out(world, member) and (has_ipv6 or is_in_mesh_by_ipv6(world, member))
 
 
+def see_ipv6(world: World, servers: Iterable[Member]) -> bool:
+    """Whether the *servers* of a published port see the addresses of their clients of IPv6."""
+    for member in servers:
+        service = world.services.get(member.owner)
+        if service and not service.in_host_mode:
+            return world.ingress_has_ipv6
+        return goes_out_by_ipv6(world, member)
+    return False
+
+
 def behind_port(world: World, members: Sequence[Member], host: str, port: int) -> set[Member]:
     """Who answers at that *port* of *host*, by IPv4 and by IPv6."""
     found = set()

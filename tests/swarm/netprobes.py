@@ -59,6 +59,7 @@ class Scene:
     hosts: Mapping[str, str]  # their addresses
     lan: Path
     client: str  # the address there
+    client_ipv6: str
 
 
 @dataclass
@@ -70,21 +71,33 @@ class _Datagram:
     heard_by: list[Member] = field(default_factory=list)
 
 
-def faults_of(scene: Scene) -> list[str]:
+class Ears(ExitStack):
+    """A server of UDP in each namespace. They outlast a look, so that the daemons find them."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._sockets: dict[int, socket.socket] = {}
+
+    def here(self) -> socket.socket:
+        namespace = Path("/proc/thread-self/ns/net").stat().st_ino
+        if namespace not in self._sockets:
+            ear = self.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_DGRAM))
+            ear.bind(("::", TARGETS["udp"]))
+            ear.setblocking(False)
+            self._sockets[namespace] = ear
+        return self._sockets[namespace]
+
+
+def faults_of(scene: Scene, ears: Ears) -> list[str]:
     """Return what does not hold. Raises Leak, and OSError if a container has just ended."""
-
-    def look() -> list[str]:
-        with ExitStack() as stack:
-            return list(_Look(scene, stack).faults())
-
-    return netns.run_in_thread(look)
+    return netns.run_in_thread(lambda: list(_Look(scene, ears).faults()))
 
 
 class _Look:
     """Its thread goes from one namespace to the other."""
 
-    def __init__(self, scene: Scene, stack: ExitStack) -> None:
-        self._scene, self._stack = scene, stack
+    def __init__(self, scene: Scene, ears: Ears) -> None:
+        self._scene, self._ear_here = scene, ears.here
         self._places = {**scene.namespaces, _OUTSIDE: scene.lan}
         self._ears: dict[socket.socket, Member] = {}
         self._links: dict[Member, list[Link]] = {}
@@ -99,10 +112,7 @@ class _Look:
         for member in self._places:
             netns.enter(self._places[member])
             self._links[member] = list(_links())
-            ear = self._stack.enter_context(socket.socket(socket.AF_INET6, socket.SOCK_DGRAM))
-            ear.bind(("::", TARGETS["udp"]))
-            ear.setblocking(False)
-            self._ears[ear] = member
+            self._ears[self._ear_here()] = member
         # What must not arrive is sent first.
         for speak in (self._forge, self._to_addresses, self._to_services, self._to_ports):
             for member in members:
@@ -214,8 +224,11 @@ class _Look:
             tasks = {task for task in self._scene.members if task.owner == service and is_there}
             for address in both:
                 about, to = f"{member} to {service} at {address}", (address, TARGETS["udp"])
-                self._to_each(about, tasks, to, "")
-                lasting = _Datagram(f"{about}, as ever", tasks, is_secret=not is_there)
+                # A task that is given its own datagram sees another sender.
+                is_seen = is_there and member not in tasks
+                source = member.addresses[network][":" in address] if is_seen else ""
+                self._to_each(about, tasks, to, source)
+                lasting = _Datagram(f"{about}, as ever", tasks, source, is_secret=not is_there)
                 self._send(lasting, *to, own_port=LASTING)
 
     def _to_ports(self, member: Member, *, by_ipv6: bool = False) -> None:
@@ -228,8 +241,11 @@ class _Look:
             behind = netmodel.behind_port(scene.world, scene.members, host, port) if can else set()
             about = f"{member} to port {port} of {host} at {address}"
             if is_outside:
-                self._to_each(about, behind, (address, port), "" if by_ipv6 else scene.client)
-            lasting = _Datagram(f"{about}, as ever", behind)
+                seen = scene.client_ipv6 if netmodel.see_ipv6(scene.world, behind) else ""
+                self._to_each(about, behind, (address, port), seen if by_ipv6 else scene.client)
+            # A flow of IPv6 that began before the daemon found the server stays with the proxy.
+            source = scene.client if is_outside and not by_ipv6 else ""
+            lasting = _Datagram(f"{about}, as ever", behind, source)
             self._send(lasting, address, port, own_port=LASTING + 1 + number)
 
     def _forge(self, member: Member) -> None:
@@ -277,7 +293,7 @@ class _Look:
         netns.enter(scene.lan)
         for (host, address), port in product(scene.hosts.items(), PORTS):
             behind = netmodel.behind_port(scene.world, scene.members, host, port)
-            by_kernel = any(netmodel.is_in_mesh_by_ipv6(scene.world, one) for one in behind)
+            by_kernel = netmodel.see_ipv6(scene.world, behind)
             for one, is_seen in (address, True), (netmodel.ipv6_of(host), by_kernel):
                 yield from _wrong_page(f"the LAN at {host}", one, port, behind, is_seen=is_seen)
 

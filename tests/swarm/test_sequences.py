@@ -41,7 +41,7 @@ from tests.swarm.netmodel import (
     ipv6_of,
     misplaced,
 )
-from tests.swarm.netprobes import Scene, faults_of
+from tests.swarm.netprobes import Ears, Scene, faults_of
 
 pytestmark = pytest.mark.level5
 
@@ -125,15 +125,16 @@ class Story:
 
         async def look() -> str:
             try:
-                last.append("\n".join((await self._faults())[:20]))
+                last.append("\n".join((await self._faults(ears))[:20]))
             except OSError as exc:
                 last.append(repr(exc))
             return last[-1]
 
-        await eventually(look, until=lambda faults: not faults, within=SETTLES_WITHIN)
+        with Ears() as ears:
+            await eventually(look, until=lambda faults: not faults, within=SETTLES_WITHIN)
         self.say(f"settled in {trio.current_time() - began:.1f} s, after: {last[-2][:200]!r}")
 
-    async def _faults(self) -> list[str]:
+    async def _faults(self, ears: Ears) -> list[str]:
         s = self.swarm
         nodes = await s.nodes()
         known = {n: row["Status"]["Addr"] for n, row in nodes.items() if _is_ready(row)}
@@ -160,8 +161,9 @@ class Story:
             here = [member for member in members if member.host == host.name]
             if spare := _spare_namespaces(host, here, overlays.values()):
                 return [f"{host.name} still has {spare}"]
-        scene = Scene(self.world, members, virtual, places, hosts, s.lab.lan, s.lab.client_address)
-        return await trio.to_thread.run_sync(faults_of, scene)
+        client = s.lab.client_address, ipv6_of(f"h{CLIENT}")
+        scene = Scene(self.world, members, virtual, places, hosts, s.lab.lan, *client)
+        return await trio.to_thread.run_sync(faults_of, scene, ears)
 
 
 def _is_ready(node: dict[str, Any]) -> bool:
