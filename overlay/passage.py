@@ -30,6 +30,10 @@ BRIDGE_CHAINS = (
     "DOCKER-BRIDGE",
     "DOCKER-INTERNAL",
 )
+#: A rule without a condition. Some builds of nft cannot put a target of iptables into words.
+_STOPS = re.compile(
+    r'^\s*(counter |log (prefix "[^"]*" )?)*(drop|reject|xt target "?REJECT)\b', re.MULTILINE
+)
 
 
 def is_open(nft: Nft, links: str) -> bool | None:
@@ -66,15 +70,18 @@ def shut_to_ipv6(nft: Nft, links: str) -> list[str]:
     opening = re.compile(rf'"{links.rstrip("*")}|ct stat\w+ \S*dnat', re.IGNORECASE)
     return [
         chain
-        for chain in dropping(nft("list chains\n"), ("forward",))
+        for chain in dropping(nft("list chains\n"), ("forward",), nft)
         if chain.startswith(("ip6 ", "inet "))
         and not opening.search(nft(f"list table {chain.rpartition(' ')[0]}\n"))
     ]
 
 
-def dropping(listing: str, hooks: Container[str] = ("input", "forward")) -> list[str]:
-    """Base chains of those *hooks* whose policy is to drop, in `list chains`. Pure.
+def dropping(
+    listing: str, hooks: Container[str] = ("input", "forward"), nft: Nft | None = None
+) -> list[str]:
+    """Base chains of those *hooks* whose policy is to drop, in `list chains`.
 
+    With *nft*, which reads their rules, also those with a rule that stops whatever comes to it.
     Docker's is none of them: the daemon's interfaces pass by its chain for others.
     """
     found: list[tuple[str, str, str]] = []
@@ -88,8 +95,9 @@ def dropping(listing: str, hooks: Container[str] = ("input", "forward")) -> list
                 chain = name
                 if name == CHAIN:
                     passable.add(table)
-            case ["type", _, "hook", hook, *_, "policy", "drop;"] if hook in hooks:
-                found.append((table, chain, hook))
+            case ["type", _, "hook", hook, *_, "policy", policy] if hook in hooks:
+                if policy == "drop;" or (nft and _STOPS.search(_listing(nft, table, chain) or "")):
+                    found.append((table, chain, hook))
     return [f"{t} {c}" for t, c, hook in found if hook == "input" or t not in passable]
 
 

@@ -16,7 +16,7 @@ from overlay import netlink
 from overlay.naming import Naming
 from overlay.resources import HOST
 from overlay.rtnetlink import NetlinkSocket
-from overlay.topology import IPNetwork
+from overlay.topology import IPAddress, IPNetwork
 
 #: Shorter prefixes lead everywhere. The largest private network is a /8.
 LENGTH_MIN = 8
@@ -57,15 +57,23 @@ def read_own_subnet(naming: Naming) -> IPNetwork | None:
     return None
 
 
-def read_overlap(subnet: IPNetwork, naming: Naming) -> Surrounding | None:
-    """Return the addresses of a link of this host that *subnet*, of IPv6, overlaps."""
+def read_links_ipv6(naming: Naming) -> frozenset[Surrounding]:
+    """Return the subnets of IPv6 in which this host has an address."""
     with NetlinkSocket() as sock:
         names = _links_of_others(sock, naming)
-        for index, length, address, _ in netlink.read_addresses(sock, AF_INET6):
-            own = ip_network((address, length), strict=False)
-            if index in names and own.overlaps(subnet):
-                return Surrounding(own, names[index])
-    return None
+        return frozenset(
+            Surrounding(ip_network((address, length), strict=False), names[index])
+            for index, length, address, _ in netlink.read_addresses(sock, AF_INET6)
+            if index in names
+        )
+
+
+def read_ipv6_beside(address: IPAddress) -> IPAddress | None:
+    """Return an address of IPv6 of the interface that has *address*, of IPv4."""
+    with NetlinkSocket() as sock:
+        cards = {index for index, _, own, _ in netlink.read_addresses(sock) if own == address}
+        found = netlink.read_addresses(sock, AF_INET6)
+        return next((own for index, _, own, _ in found if index in cards), None)
 
 
 def _links_of_others(sock: NetlinkSocket, naming: Naming) -> dict[int, str]:

@@ -27,6 +27,7 @@ from overlay.naming import overlay_namespace
 from overlay.nftables import open_nft
 from overlay.passage import shut_to_ipv6
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
+from overlay.surroundings import read_ipv6_beside
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from swarmlet.agent.cards import source_toward
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
@@ -58,6 +59,8 @@ HOPS: Mapping[type[Resource], str] = {
     PortEntry: "forwarding entry",
     Neighbour: "ARP",
 }
+#: Nobody's (RFC 3849), so the default route leads there. Nothing is sent to it.
+FAR_AWAY = ip_address("2001:db8:ffff::1")
 MEDDLING = "another program changes the host's network"
 
 
@@ -65,12 +68,14 @@ MEDDLING = "another program changes the host's network"
 class Checked:
     """What one node has found: how many ways it tried, and which of them end too early.
 
-    *notes* say what it has not tried, or cannot judge.
+    *notes* say what it has not tried, or cannot judge. At *ipv6* another node can try this one's
+    published ports (check_by_ipv6): no node knows that address of another.
     """
 
     ways: int
     faults: tuple[Fault, ...]
     notes: tuple[str, ...] = ()
+    ipv6: IPAddress | None = None
 
 
 class NetCheck:
@@ -118,10 +123,39 @@ class NetCheck:
         once = dict.fromkeys(self._faults)  # a container may have an address of each version
         in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
         notes = *sorted(local.notes), *await self._notes_on_ipv6()
-        return Checked(self._ways, (*of_hosts, *in_order), notes)
+        return Checked(self._ways, (*of_hosts, *in_order), notes, self._own_ipv6())
+
+    def _own_ipv6(self) -> IPAddress | None:
+        """None unless the mesh is made for clients of IPv6: else a firewall may be meant so."""
+        topology, underlay = self._topology, self._topology.underlay
+        if self._only or 6 not in topology.ingress_subnets or underlay.address.version == 6:
+            return None
+        with suppress(OSError):
+            return read_ipv6_beside(underlay.card or underlay.address) or source_toward(FAR_AWAY)
+        return None
+
+    async def run_by_ipv6(self, address: IPAddress) -> Checked:
+        ports = self._mesh_ports()
+        failures: dict[int, str] = {}
+
+        async def ask(port: int) -> None:
+            if failure := await connect(str(address), port, lines=2):
+                failures[port] = failure
+
+        await self._at_once(partial(ask, port) for port in ports)
+        if ports and len(failures) == len(ports) and not await ping(HOST, address):
+            # Nodes need no IPv6 between them.
+            return Checked(0, (), (f"{address} answers neither at published ports nor to pings",))
+        advice = (
+            f"if it works by IPv4, let the firewall there forward IPv6 from and to "
+            f"{NAMING.ingress_link}, and take in what is redirected (`ct status dnat accept`)"
+        )
+        for port, failure in sorted(failures.items()):
+            self._fault("", f"[{address}]:{port}", "published port", f"{failure}: {advice}")
+        return Checked(self._ways, tuple(self._faults))
 
     async def _notes_on_ipv6(self) -> list[str]:
-        """What is in the way of the mesh's clients of IPv6: no node knows where to ask as one."""
+        """What is in the way of the mesh's clients of IPv6, as far as this host can see."""
         ingress = self._topology.ingress
         if not (ingress and any(n.id == ingress.network and n.subnet_ipv6 for n in self._networks)):
             return []
@@ -409,13 +443,16 @@ class NetCheck:
             advice = "no task behind it answers: see `swarmlet service ps`"
             self._fault(network.name, to, "virtual IP", advice)
 
-    def _port_checks(self) -> Iterator[Callable[[], Awaitable[None]]]:
-        """Published ports, as a client on this host's LAN sees them on each node."""
-        ports = {
+    def _mesh_ports(self) -> set[int]:
+        return {
             p.port
             for p in self._topology.published_ports
             if p.protocol is Protocol.TCP and p.backends and p.within is None and not p.interface
         }
+
+    def _port_checks(self) -> Iterator[Callable[[], Awaitable[None]]]:
+        """Published ports, as a client on this host's LAN sees them on each node."""
+        ports = self._mesh_ports()
         for vtep, node in self._nodes.items():
             if vtep not in self._silent:
                 for port in sorted(ports):
@@ -452,6 +489,13 @@ async def check(
     return await NetCheck(host, topology, only, records).run()
 
 
+async def check_by_ipv6(host: HostNetwork, address: IPAddress) -> Checked:
+    """Try the published ports of the node that has *address*, as its clients do."""
+    if host.topology is None:
+        return Checked(0, ())
+    return await NetCheck(host, host.topology, "", ()).run_by_ipv6(address)
+
+
 def write_checked(checked: Checked) -> Mapping[str, object]:
     """As the API has it."""
     return {
@@ -461,4 +505,5 @@ def write_checked(checked: Checked) -> Mapping[str, object]:
             for f in checked.faults
         ],
         "Notes": list(checked.notes),
+        "IPv6": str(checked.ipv6 or ""),
     }

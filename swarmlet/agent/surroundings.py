@@ -18,7 +18,7 @@ import trio
 
 from overlay.naming import Naming
 from overlay.sockets import read_listeners
-from overlay.surroundings import Surrounding, read_overlap, read_surroundings
+from overlay.surroundings import Surrounding, read_links_ipv6, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.gateways import ports_without_address
@@ -68,6 +68,8 @@ class Surroundings:
         self._present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
         self.networks: frozenset[Surrounding] = frozenset()
+        # Apart from those: a bridge may well have a piece of its LAN's prefix of IPv6.
+        self._links_ipv6: frozenset[Surrounding] = frozenset()
         self._ingress_ipv6: IPNetwork | None = None
         self.overlap: Surrounding | None = None  # this host's own addresses in that subnet
         self._devices: tuple[str, ...] = ()
@@ -81,7 +83,6 @@ class Surroundings:
         while True:
             began = trio.current_time()
             await self.look_at_networks()
-            self._look_at_overlap()
             self._disk_fault = await trio.to_thread.run_sync(
                 disk_fault, self._state_dir, self._disk_fault
             )
@@ -145,27 +146,31 @@ class Surroundings:
     async def look_at_networks(self) -> None:
         try:
             found = await trio.to_thread.run_sync(read_surroundings, NAMING)
+            self._links_ipv6 = await trio.to_thread.run_sync(read_links_ipv6, NAMING)
         except OSError as exc:
             logger.warning("addresses of the host not read reason=%s", exc)
             return
+        self._find_overlap()
         if found != self.networks:
             self.networks = found
             self.changed.ring()
 
     def watch_ingress(self, subnet_ipv6: IPNetwork | None) -> None:
-        """Keep *overlap* up to date for that subnet. The leader knows only hosts' IPv4."""
+        """Keep *overlap* up to date for that subnet. A host may get its addresses later."""
         if subnet_ipv6 != self._ingress_ipv6:
             self._ingress_ipv6 = subnet_ipv6
-            self._look_at_overlap()
+            with suppress(OSError):  # look_at_networks() says why
+                self._links_ipv6 = read_links_ipv6(NAMING)
+            self._find_overlap()
 
-    def _look_at_overlap(self) -> None:
-        with suppress(OSError):  # look_at_networks() says why
-            found = read_overlap(self._ingress_ipv6, NAMING) if self._ingress_ipv6 else None
-            if found != self.overlap:
-                if found:
-                    logger.warning("ingress network overlaps the host's IPv6 own=%s", found)
-                self.overlap = found
-                self.changed.ring()
+    def _find_overlap(self) -> None:
+        ingress = self._ingress_ipv6
+        within = (one for one in self._links_ipv6 if ingress and one.subnet.overlaps(ingress))
+        if (found := min(within, key=str, default=None)) != self.overlap:
+            if found:
+                logger.warning("ingress network overlaps the host's IPv6 own=%s", found)
+            self.overlap = found
+            self.changed.ring()
 
     async def _tell(self) -> None:
         """Make the leader's view of this host, with the names of programs that are in the way."""
@@ -198,7 +203,8 @@ class Surroundings:
         ]
         own = Surrounding(self._gateway, NAMING.gateway_link)
         networks = sorted(
-            {own, *self.networks}, key=lambda one: (one.subnet.prefixlen, str(one.subnet))
+            {own, *self.networks, *self._links_ipv6},
+            key=lambda one: (one.subnet.prefixlen, str(one.subnet)),
         )
         view = HostView(
             ports=tuple(ports[:PORTS_MAX]),

@@ -44,23 +44,56 @@ def check(app: App, network: str | None, format_: str) -> None:
     """
     if network:
         network = app.client.get(f"/networks/{network}")["Name"]  # or refuse it
-    faults = []
+    faults, with_ipv6 = [], []
     for name, found in _ask_nodes(app, "check", network=network or None):
-        for note in found.get("Notes", ()):
-            progress(f"{name}: {note}")
-        count = len(found["Faults"])
-        if not found["Ways"]:
-            progress(f"{name}: nothing to try{f' on network {network}' if network else ''}")
-        elif found["Ways"] == 1:
-            progress(f"{name}: one way tried, it {'does not work' if count else 'works'}")
-        else:
-            verdict = f"{count} do not work" if count > 1 else "one does not work"
-            progress(f"{name}: {found['Ways']} ways tried, {verdict if count else 'all work'}")
+        _tell(name, found, network)
+        if found.get("IPv6"):
+            with_ipv6.append((found["IPv6"], found["NodeID"], name))
         faults += [{"From": name, **fault} for fault in found["Faults"]]
+    if len(with_ipv6) > 1:
+        faults += _check_by_ipv6(app, sorted(with_ipv6))
     if faults or format_:
         show(faults, FAULTS, format_)
     if faults:
         raise Failure("not everything works: above is where each way ends")
+
+
+def _tell(name: str, found: Any, network: str | None = None) -> None:
+    for note in found.get("Notes", ()):
+        progress(f"{name}: {note}")
+    count = len(found["Faults"])
+    if not found["Ways"]:
+        progress(f"{name}: nothing to try{f' on network {network}' if network else ''}")
+    elif found["Ways"] == 1:
+        progress(f"{name}: one way tried, it {'does not work' if count else 'works'}")
+    else:
+        verdict = f"{count} do not work" if count > 1 else "one does not work"
+        progress(f"{name}: {found['Ways']} ways tried, {verdict if count else 'all work'}")
+
+
+def _check_by_ipv6(app: App, nodes: list[tuple[str, str, str]]) -> Any:
+    """Have each node try the published ports of the next, and yield the faults.
+
+    A host's own connections do not meet its firewall as clients do. *nodes* are address, id and
+    name; in that order most have a neighbour on their LAN.
+    """
+    from swarmlet.api.client import Refused
+
+    pairs = list(zip(nodes, [*nodes[1:], nodes[0]], strict=True))
+    answers = _ask_each(app, "check", {id_: {"ipv6": to[0]} for (_, id_, _), to in pairs})
+    for (_, id_, name), (_, _, other) in pairs:
+        way = f"{name} to {other} by IPv6"
+        try:
+            found = answers[id_].result()
+        except Refused as exc:
+            progress(f"{way}: not asked: {exc}")
+            continue
+        if found["Ways"]:
+            _tell(way, found)
+        elif found["Notes"]:
+            progress(f"{way}: {found['Notes'][0]}")
+        for fault in found["Faults"]:
+            yield {"From": name, **fault, "To": f"{other} {fault['To']}"}
 
 
 @command()
@@ -86,32 +119,38 @@ def _ports_of(row: dict[str, Any]) -> str:
     return f"{row['Port']}{last}/{row['Protocol']}" if row["Port"] else "all"
 
 
+def _ask_each(app: App, what: str, queries: dict[str, dict[str, Any]]) -> Any:
+    """Return the future answer of each node, by its id as in *queries*."""
+    from concurrent.futures import Future
+    from contextlib import closing
+    from threading import Semaphore, Thread
+
+    def ask(node: str, answer: Future[Any]) -> None:
+        with turns, closing(App(app.host)) as own:
+            try:
+                found = own.client.get(f"/swarmlet/net/{what}", node=node, **queries[node])
+                answer.set_result(found)
+            except Exception as exc:
+                answer.set_exception(exc)
+
+    turns = Semaphore(NODES_AT_ONCE)
+    answers: dict[str, Future[Any]] = {node: Future() for node in queries}
+    for asked in answers.items():
+        Thread(target=ask, args=asked, daemon=True).start()  # Ctrl-C would wait for a pool
+    return answers
+
+
 def _ask_nodes(app: App, what: str, **query: Any) -> Any:
     """Yield each node's name with its answer, in the order of the list."""
     info = app.client.get("/info")
     if not info["Swarm"].get("ControlAvailable"):
         yield info["Name"], app.client.get(f"/swarmlet/net/{what}", **query)
         return
-    from concurrent.futures import Future
-    from contextlib import closing
-    from threading import Semaphore, Thread
-
     from swarmlet.api.client import Refused
 
-    def ask(node: str, answer: Future[Any]) -> None:
-        with turns, closing(App(app.host)) as own:
-            try:
-                answer.set_result(own.client.get(f"/swarmlet/net/{what}", node=node, **query))
-            except Exception as exc:
-                answer.set_exception(exc)
-
-    turns = Semaphore(NODES_AT_ONCE)
     nodes = app.client.get("/nodes")
-    answers: dict[str, Future[Any]] = {
-        node["ID"]: Future() for node in nodes if node["Status"]["State"] == "ready"
-    }
-    for asked in answers.items():
-        Thread(target=ask, args=asked, daemon=True).start()  # Ctrl-C would wait for a pool
+    ready = (node["ID"] for node in nodes if node["Status"]["State"] == "ready")
+    answers = _ask_each(app, what, dict.fromkeys(ready, query))
     for node in nodes:
         name = node["Description"]["Hostname"]
         if node["ID"] not in answers:

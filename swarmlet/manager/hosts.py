@@ -237,7 +237,7 @@ def address_faults(view: View, network: Network) -> list[Used]:
     """Return of each node by which host's own addresses *network* has."""
     if network.spec.is_lan:
         return []  # it is meant to have theirs
-    subnets = [ipaddress.ip_network(one.subnet) for one in network.subnets]
+    subnets = [ipaddress.ip_network(one.subnet) for one in network.all_subnets]
     found: dict[NodeId, Used] = {}
     for used in used_addresses(view.state, view.hosts):
         same_kind = (subnet for subnet in subnets if subnet.version == used.subnet.version)

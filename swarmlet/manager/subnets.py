@@ -83,15 +83,12 @@ def choose_subnet(
         if node.facts.address
     ]
     for position, asked in enumerate(spec.subnets):
-        wanted, path = ipaddress.ip_network(asked.subnet), f"ipam.config[{position}].subnet"
-        for one in () if spec.is_lan else used:
-            if hides(wanted, one.subnet, is_link=one.is_link):
-                raise SpecError(
-                    path,
-                    f"{wanted} is in use outside of the swarm: {one}. Tasks would not reach "
-                    "the hosts there; choose another",
-                )
+        path = f"ipam.config[{position}].subnet"
+        _refuse_used(asked.subnet, () if spec.is_lan else used, path)
         _refuse_shared(spec, asked, state.networks.values(), path)
+    # Hosts are on no other overlay, so those may have a piece of a host's prefix of IPv6.
+    if spec.ingress and spec.subnet_ipv6:
+        _refuse_used(spec.subnet_ipv6, used, f"ipam.config[{len(spec.subnets)}].subnet")
     if spec.subnet:
         return spec.subnet, gateway_of(spec.subnets[0], spec)
     pools = cluster.spec.pools
@@ -108,6 +105,17 @@ def choose_subnet(
         f"the address pools ({', '.join(pools)}) have no free subnet; give the network one "
         "with --subnet that no node's host uses itself"
     )
+
+
+def _refuse_used(subnet: str, used: Iterable[Used], path: str) -> None:
+    wanted = ipaddress.ip_network(subnet)
+    for one in used:
+        if hides(wanted, one.subnet, is_link=one.is_link):
+            raise SpecError(
+                path,
+                f"{wanted} is in use outside of the swarm: {one}. Tasks would not reach "
+                "the hosts there; choose another",
+            )
 
 
 def unique_ipv6(rng: random.Random) -> str:

@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from itertools import groupby
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -44,6 +45,15 @@ def routes(monkeypatch):
         return made.gateway_address if to in made.gateway else made.own_ingress.address
 
     monkeypatch.setattr(netcheck, "source_toward", source)
+
+
+@pytest.mark.parametrize("is_reached", [True, False])
+async def test_silent_ports_are_no_fault_between_nodes_without_ipv6(monkeypatch, is_reached):
+    monkeypatch.setattr(netcheck.NetCheck, "_mesh_ports", lambda _: {8080})
+    monkeypatch.setattr(netcheck, "connect", AsyncMock(return_value=netprobes.SILENT))
+    monkeypatch.setattr(netcheck, "ping", AsyncMock(return_value=is_reached))
+    found = await netcheck.check_by_ipv6(Host(), ip_address("fd77::2"))
+    assert (bool(found.faults), bool(found.notes)) == (is_reached, not is_reached)
 
 
 @pytest.mark.parametrize("ends", [True, False])

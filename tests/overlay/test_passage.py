@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from overlay import Reconciler
+from overlay.netns import run_in_netns
+from overlay.nftables import open_nft
+from overlay.passage import shut_to_ipv6
 from overlay.topology import Protocol, PublishedPort
 from tests.lab import eventually
 from tests.overlay.lab import (
@@ -70,6 +73,19 @@ async def test_ports_and_the_way_out_work_beside_docker(tmp_path: Path) -> None:
                 assert await host.reconciler.heal() == 0
         await host.reconciler.remove_all()
         assert run_in(host.namespace, "sh", "-c", TABLES) == before
+
+
+def test_a_last_rule_that_stops_all_counts_as_a_policy(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        host = lab.hosts[0].namespace
+        for rule, expected in (
+            ("-A FORWARD -i eth9 -j DROP", []),
+            ("-A FORWARD -j REJECT", ["ip6 filter FORWARD"]),
+            ("-R FORWARD 2 -j DROP", ["ip6 filter FORWARD"]),
+            ("-I FORWARD -o swl-+ -j ACCEPT", []),
+        ):
+            run_in(host, "ip6tables-nft", *rule.split())
+            assert run_in_netns(host, lambda: shut_to_ipv6(open_nft(), "swl-*")) == expected, rule
 
 
 NAT = (

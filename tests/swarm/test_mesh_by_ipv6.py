@@ -58,15 +58,56 @@ async def _what_is_in_the_way_is_named(s: Swarm, host: Host) -> None:
     assert await eventually(partial(seen, s, host, 8080)) == CLIENT
 
 
+async def _a_firewall_of_any_kind_is_found_by_trying(s: Swarm, host: Host) -> None:
+    shut = "chain last { type filter hook forward priority 0; meta nfproto ipv6 reject; };"
+    await host.run("nft", f"table inet own {{ {shut} }}")
+    done = await s.first.run("swarmlet", "net", "check", "--format={{.From}} {{.To}}", check=False)
+    assert (done.code, done.stdout) == (1, f"h1 {host.name} [{ipv6_of(host.name)}]:8080\n")
+    await host.run("nft", "delete table inet own")
+
+
+async def _flushed_local_routes_come_back(s: Swarm, host: Host) -> None:
+    routes = partial(host.run, "ip", "-6", "route")
+    await routes("flush", "table", "local", "dev", "swl-ingress")
+    await eventually(
+        partial(routes, "show", "table", "local", "dev", "swl-ingress"),
+        until=lambda said: "local fd01::" in said.stdout and "ff00::/8" in said.stdout,
+    )
+    assert await eventually(partial(seen, s, host, 8080)) == CLIENT
+
+
+async def test_no_subnet_of_ipv6_is_given_twice() -> None:
+    async with swarm(1, 0) as s:
+        create = partial(s.first.run, "swarmlet", "network", "create", "--ipv6", check=False)
+        await s.first.run("sh", "-ec", GIVE_IPV6.format(link="eth0", address=ipv6_of("h1")))
+        await create("-d", "overlay", "--subnet=fd02::/64", "shop")
+        await create("-d", "bridge", "--subnet=fd01::/80", "early")
+        for subnet, why in ("fd02::/48", "network shop"), ("fd77::/80", "h1 has fd77::/64 (eth0)"):
+            done = await create("-d", "overlay", "--ingress", f"--subnet={subnet}", "ingress")
+            assert why in done.stderr
+        await create("-d", "overlay", "--ingress", f"--subnet={SUBNET}", "ingress")
+        await eventually(
+            partial(s.first.run, "swarmlet", "network", "inspect", "early"),
+            until=lambda said: f"{SUBNET} (network ingress)" in said.stdout + said.stderr,
+        )
+        done = await create("-d", "bridge", "--subnet=fd01::1:0:0:0/80", "late")
+        assert "ingress" in done.stderr
+
+
 async def test_a_host_keeps_its_lan_when_the_ingress_network_has_those_addresses() -> None:
     async with swarm(1, 0) as s:
-        await give_ipv6(s, "--subnet=fd77::/64")
+        await give_ipv6(s, f"--subnet={SUBNET}")
+        await s.first.run("ip", "address", "add", "fd01::ffff/64", "dev", "eth0", "nodad")
         await s.create("web", "-p", "8080:80", "--detach", command=server())
         assert "." in await eventually(partial(seen, s, s.first, 8080))
         assert "swl-ingress" not in (await s.first.run("ip", "-6", "route")).stdout
         said = await checked(s.first)
-        assert "overlaps this host's fd77::/64 (eth0)" in said
+        assert f"overlaps this host's {SUBNET} (eth0)" in said
         assert "all work" in said
+        await eventually(
+            partial(s.first.run, "swarmlet", "network", "inspect", "ingress"),
+            until=lambda shown: f"h1 has {SUBNET} (eth0)" in shown.stdout + shown.stderr,
+        )
 
 
 async def test_a_server_of_ipv6_sees_its_clients_and_others_still_answer() -> None:
@@ -82,7 +123,10 @@ async def test_a_server_of_ipv6_sees_its_clients_and_others_still_answer() -> No
             assert await eventually(partial(seen, s, host, 8080)) == CLIENT, "from the first on"
             for port in 8081, 8082:
                 assert "." in await eventually(partial(seen, s, host, port))
-        await h1.run("swarmlet", "net", "check")
+        said = (await h1.run("swarmlet", "net", "check")).stderr
+        await _a_firewall_of_any_kind_is_found_by_trying(s, h2)
+        assert "h2 to h1 by IPv6: 3 ways tried, all work" in said
+        await _flushed_local_routes_come_back(s, h2)
         await _what_is_in_the_way_is_named(s, h2)
         for host in h2, h1:
             await host.stop_daemon()

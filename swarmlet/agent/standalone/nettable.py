@@ -216,7 +216,7 @@ class NetworkTable:
             asked = Pool(subnet, gateway, ip_range)
             on_wire = is_lan and options.get(PARENT_OPTION)
             ranges = [pool.ip_range for pool in (asked, ipv6, *more) if pool and on_wire]
-            taken = taken_by(self.table.values(), ranges)
+            taken = taken_by(self.table.values(), ranges) | self._of_swarm()
             if ipv4:
                 chosen = await self._subnet(subnet, taken, is_lan=is_lan)
             else:
@@ -273,15 +273,19 @@ class NetworkTable:
                     f"{other.wire}: {network.wire} cannot be there at the same time"
                 )
 
+    def _of_swarm(self) -> dict[IPNetwork, str]:
+        """The subnets of the swarm's networks that this host knows, with their names."""
+        return {
+            ipaddress.ip_network(text): view.name
+            for view in self._host.assignment.all(Kind.NETWORK, NetworkView)
+            for text in filter(None, (view.subnet, view.subnet_ipv6, *view.more_subnets))
+        }
+
     async def _subnet(
         self, asked: str, beside: Mapping[IPNetwork, str], *, is_lan: bool
     ) -> IPNetwork:
         """Of a LAN they are the addresses that the host and others have there."""
         taken = {**beside, self._host.gateway: DEFAULT_NETWORK}
-        cluster = self._host.assignment.all(Kind.NETWORK, NetworkView)
-        taken |= {
-            ipaddress.ip_network(s): v.name for v in cluster for s in (v.subnet, *v.more_subnets)
-        }
         surroundings = self._host.surroundings
         await surroundings.look_at_networks()
         size = size_in(asked) if ":" not in asked else 0
@@ -309,24 +313,20 @@ class NetworkTable:
     def faults(self, reference: str) -> list[str]:
         """Return what this host uses of the network's addresses: a card may have come later."""
         if reference == DEFAULT_NETWORK:
-            subnet, name = self._host.gateway, reference
+            subnets = {self._host.gateway: reference}
             way_out = "give the daemon another --gateway-subnet"
         elif reference in self.table and self.table[reference].driver not in LAN_MODES:
-            network = self.table[reference]
-            subnet, name = ipaddress.ip_network(network.subnet), network.name
+            subnets = taken_by([self.table[reference]], ())
             way_out = "make the network again with other addresses"
         else:
             return []
         # The managers do not know of a host's bridges when they give an overlay its subnets.
-        overlays = (
-            Surrounding(ipaddress.ip_network(text), f"network {view.name}")
-            for view in self._host.assignment.all(Kind.NETWORK, NetworkView)
-            for text in (view.subnet, *view.more_subnets)
-        )
+        overlays = (Surrounding(one, f"network {name}") for one, name in self._of_swarm().items())
         return sorted(
             f"this host has {one}, and network {name} {subnet}: its containers do not reach what "
             f"is there; {way_out}"
             for one in (*self._host.surroundings.networks, *overlays)
+            for subnet, name in subnets.items()
             if one.subnet.version == subnet.version and one.subnet.overlaps(subnet)
         )
 

@@ -1,6 +1,7 @@
 """/swarmlet/net: whether networks work, seen from one node, and what of a node the world can reach.
 
 GET /swarmlet/net/check?network=shop&node=ID
+GET /swarmlet/net/check?ipv6=ADDRESS&node=ID  only the published ports of the node with that address
 GET /swarmlet/net/exposed?node=ID
 
 A manager hands on what is asked of another node.
@@ -8,7 +9,8 @@ A manager hands on what is asked of another node.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from ipaddress import IPv6Address
 from urllib.parse import urlencode
 
 from swarmlet.api.backend import LocalNode
@@ -19,30 +21,38 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.model import NodeId
 
 
-def _of_node(look: Callable[[LocalNode, str], Awaitable[object]]) -> Handler:
+def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) -> Handler:
     """A handler that answers with what *look* finds on the node that is asked for."""
 
     async def handle(call: Call) -> Answer:
         query = call.request.query
-        node, network = NodeId(query.text("node")), query.text("network")
+        node = NodeId(query.text("node"))
+        asked = {name: query.text(name) for name in ("network", "ipv6")}
         if node and node != call.node.status.node_id:
             if call.request.peer is not None:
                 raise ApiError(400, f"node {node} was asked for, and this is another one")
-            target = f"{call.request.path}?{urlencode({'network': network})}"
+            target = f"{call.request.path}?{urlencode(asked)}"
             return await forward(call.request, call.node, to=node, target=target)
-        return json_response(await look(call.node, network))
+        return json_response(await look(call.node, asked))
 
     return handle
 
 
-async def _check(node: LocalNode, network: str) -> object:
-    from swarmlet.agent.netcheck import check, write_checked  # rarely asked for
+async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
+    from swarmlet.agent.netcheck import check, check_by_ipv6, write_checked  # rarely asked for
 
+    if asked["ipv6"]:
+        try:
+            address = IPv6Address(asked["ipv6"])
+        except ValueError as exc:
+            raise ApiError(400, f"ipv6: {exc}") from exc
+        return write_checked(await check_by_ipv6(node.standalone.network, address))
     records = list(node.standalone.table.records())
-    return write_checked(await check(node.standalone.network, network, records))
+    checked = await check(node.standalone.network, asked["network"], records)
+    return {**write_checked(checked), "NodeID": node.status.node_id}
 
 
-async def _expose(node: LocalNode, _: str) -> object:
+async def _expose(node: LocalNode, _: Mapping[str, str]) -> object:
     from swarmlet.agent.exposure import exposed, write_exposed
 
     return write_exposed(await exposed(node.standalone.network, node.standalone.table.records()))
