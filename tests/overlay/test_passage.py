@@ -13,6 +13,7 @@ from overlay.netns import run_in_netns
 from overlay.nftables import open_nft
 from overlay.passage import shut_to_ipv6
 from overlay.topology import Protocol, PublishedPort
+from swarmlet.setup.doctor.firewalls import firewall
 from tests.lab import eventually
 from tests.overlay.lab import (
     INGRESS,
@@ -86,6 +87,14 @@ def test_a_last_rule_that_stops_all_counts_as_a_policy(tmp_path: Path) -> None:
         ):
             run_in(host, "ip6tables-nft", *rule.split())
             assert run_in_netns(host, lambda: shut_to_ipv6(open_nft(), "swl-*")) == expected, rule
+
+
+def test_the_doctor_names_such_a_rule_too(tmp_path):
+    with laboratory(tmp_path, hosts=1) as lab:
+        host = lab.hosts[0].namespace
+        run_in(host, "iptables-nft", "-A", "INPUT", "-j", "REJECT")
+        found = run_in_netns(host, partial(firewall, "network", 2377, 4789))
+        assert "drops by default in ip filter INPUT" in found.detail
 
 
 NAT = (

@@ -43,6 +43,7 @@ def _look(nft: Nft, *ports: int) -> tuple[str, str | None]:
     elif "chain ufw-user-input " in listing and chains:
         name, table = "ufw", "ip filter"
     else:
+        chains = dropping(listing, nft=nft)  # rules by hand often end with one that stops the rest
         return "", f"drops by default in {', '.join(chains)}" if chains else None
     rules = nft(f"list table {table}\n")
     lacking = [f"port {port}" for port in ports if not names_port(rules, port)]
