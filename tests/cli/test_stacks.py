@@ -479,6 +479,13 @@ def test_what_is_external_has_to_be_there_only_if_it_is_used(shell: Shell, kind:
     assert f"{kind} key is external and not there" in said
 
 
+def test_an_option_that_is_on_against_its_word_says_so(shell):
+    create = "swarmlet network create -d overlay -o"
+    assert shell.type(f"{create} multicast=false one")[::2] == (0, "")
+    assert shell.type(f"{create} multicast=true two")[::2] == (0, "")
+    assert "to turn it off, write false" in shell.type(f"{create} multicast=no three")[2]
+
+
 def test_a_misspelt_option_does_not_pass_for_encryption(shell: Shell) -> None:
     hint = "has no effect: did you mean encrypted?"
     create = "swarmlet network create -d overlay -o"

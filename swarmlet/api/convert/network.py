@@ -118,7 +118,18 @@ def read_network_options(fields: Fields, *, has_ipv6: bool) -> dict[str, str]:
 def without_effect(spec: NetworkSpec) -> list[str]:
     """Warnings of what was asked for, and is passed over as by Docker."""
     unused = () if spec.ipv6 else spec.subnets_ipv6
-    return [*(f"{one.subnet} {NEEDS_IPV6}" for one in unused), *_misspelt_options(spec)]
+    of_options = *_misspelt_options(spec), *_unclear_options(spec)
+    return [*(f"{one.subnet} {NEEDS_IPV6}" for one in unused), *of_options]
+
+
+def _unclear_options(spec: NetworkSpec) -> list[str]:
+    """All values but a few turn a switch on, also `no` and `off`."""
+    return [
+        f"option {name}={spec.options[name][:20]} of network {spec.name} turns it on; "
+        "to turn it off, write false"
+        for name, is_on in (("encrypted", spec.encrypted), ("multicast", spec.multicast))
+        if is_on and spec.options[name].lower() not in ("", "1", "t", "true", "yes", "on")
+    ]
 
 
 def _misspelt_options(spec: NetworkSpec) -> list[str]:
