@@ -16,7 +16,7 @@ from typing import Any, cast
 
 import trio
 
-from swarmlet.api.calls.exchange import Body, Peer, Query, Request, Response
+from swarmlet.api.calls.exchange import Body, Peer, Query, Request, Response, Streamed, gathered
 from swarmlet.codec import unpack_untrusted
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import orchestrator, reaper, scheduler
@@ -95,7 +95,8 @@ class Leader:
         )
         with trio.fail_after(PATIENCE):
             answer = await self._router.respond(request)
-        assert isinstance(answer, Response)
+        assert isinstance(answer, Response | Streamed)
+        answer = await gathered(answer)
         return answer.status, json.loads(answer.body) if answer.body else None
 
     async def work(self, *, strict: bool = True) -> list[TaskAssignment]:
