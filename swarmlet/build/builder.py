@@ -282,6 +282,7 @@ class Builder:
                     offers=offers,
                     first=first,
                 )
+                stack.callback(solver.close)
                 made.append(await solver.run())
                 for blob in made[-1].content:
                     hold(blob.digest)

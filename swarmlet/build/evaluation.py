@@ -18,11 +18,13 @@ from swarmlet.build.reading import Instruction, read_instructions
 from swarmlet.images.changes import SHELL, apply_change, said_by, variables_of
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import BadChange
-from swarmlet.images.words import Words
+from swarmlet.images.words import Budget, Words
 from swarmlet.quickclass import dataclass
 
 #: Words that a chain of ONBUILD could go on with for ever.
 NO_TRIGGERS = ("FROM", "MAINTAINER", "ONBUILD")
+#: What a step spends of the budget for each variable that it keeps: about the bytes of an entry.
+VARIABLE_COST = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +38,8 @@ class Folder:
 class Step:
     """One instruction that makes a layer, or only history if *work* is None.
 
-    *config* is the image's as it is then, *arguments* are the build's that its command is given.
+    *config* has what the work needs of the image's as it is then: user, folder, shell, and for a
+    command the environment. *arguments* are the build's that its command is given.
     """
 
     work: Run | Copy | Folder | None
@@ -71,13 +74,17 @@ class Evaluated:
 
 
 def evaluate(
-    plan: Plan, stage: Stage, base: ImageConfig, arguments: Mapping[str, str] | None = None
+    plan: Plan,
+    stage: Stage,
+    base: ImageConfig,
+    arguments: Mapping[str, str] | None = None,
+    budget: Budget | None = None,
 ) -> Evaluated:
     """Return the steps of *stage* on *base*, a stage with these *arguments* or an image.
 
-    Raises DockerfileError.
+    The stages of a build share one *budget*. Raises DockerfileError.
     """
-    reader = _Stage(plan, replace(base, on_build=()), dict(arguments or {}))
+    reader = _Stage(plan, replace(base, on_build=()), dict(arguments or {}), budget or Budget())
     head = stage.source.source
     for trigger in base.on_build:
         for instruction in _read_trigger(trigger, plan.escape, head):
@@ -97,7 +104,10 @@ def _read_trigger(text: str, escape: str, head: Instruction) -> Iterator[Instruc
 class _Stage:
     """Mutable: takes the instructions in order."""
 
-    def __init__(self, plan: Plan, config: ImageConfig, arguments: dict[str, str]) -> None:
+    def __init__(
+        self, plan: Plan, config: ImageConfig, arguments: dict[str, str], budget: Budget
+    ) -> None:
+        self._budget = budget
         self._plan = plan
         self.config = config
         self.steps: list[Step] = []
@@ -112,12 +122,12 @@ class _Stage:
                 run = self._placed(read_run(instruction, self._words()))
                 step = Step(
                     work=run,
-                    config=self.config,
+                    config=replace(self._for_step(), env=self.config.env),
                     created_by="",
                     source=instruction,
                     arguments=dict(self.arguments),
                 )
-                self.steps.append(replace(step, created_by=_run_text(step)))
+                self._keep(replace(step, created_by=_run_text(step)))
             case "COPY" | "ADD":
                 copy = read_copy(instruction, self._words())
                 if copy.target.startswith("/"):
@@ -151,10 +161,24 @@ class _Stage:
 
     def _words(self) -> Words:
         # No copy of the arguments: in `ARG A=1 B=$A` the second one sees the first.
-        return Words(ChainMap(self.arguments, variables_of(self.config)), self._plan.escape)
+        variables = ChainMap(self.arguments, variables_of(self.config))
+        return Words(variables, self._plan.escape, budget=self._budget)
 
     def _add(self, work: Copy | Folder | None, source: Instruction, text: str) -> None:
-        self.steps.append(Step(work=work, config=self.config, created_by=text, source=source))
+        self._keep(Step(work=work, config=self._for_step(), created_by=text, source=source))
+
+    def _for_step(self) -> ImageConfig:
+        """Without the lists that grow: kept for each step, they would cost their square."""
+        return replace(self.config, env=(), labels={}, exposed_ports=(), volumes=(), on_build=())
+
+    def _keep(self, step: Step) -> None:
+        variables = len(step.config.env) + len(step.arguments)
+        texts = len(step.created_by) + len(step.config.working_dir)
+        try:
+            self._budget.spend(texts + variables * VARIABLE_COST)
+        except BadChange as error:
+            raise step.source.fail(str(error)) from None
+        self.steps.append(step)
 
     def _declare(self, instruction: Instruction) -> None:
         plan = self._plan

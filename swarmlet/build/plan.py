@@ -107,10 +107,11 @@ def make_plan(
     outer = platform_arguments(platform, host) | {"TARGETSTAGE": target or last or "default"}
     asked: set[str] = set()
     stages: list[Stage] = []
+    words = Words(outer, dockerfile.escape)
     for head, *body in _stages(dockerfile, outer, arguments, asked):
         if len(stages) >= STAGES_MAX:
             raise head.fail(f"it has more than {STAGES_MAX} stages")
-        stage = _read_stage(stages, head, body, Words(outer, dockerfile.escape), platform, host)
+        stage = _read_stage(stages, head, body, words, platform, host)
         if stage.name in contexts:
             stage = replace(stage, image=stage.name, base=None, instructions=(), needs=frozenset())
         stages.append(stage)
@@ -144,6 +145,7 @@ def _stages(
 ) -> Iterator[list[Instruction]]:
     """Yield the instructions of each stage, and fill *outer* with the ARGs before them."""
     stage: list[Instruction] = []
+    words = Words(outer, dockerfile.escape)
     for instruction in dockerfile.instructions:
         if instruction.word == "FROM":
             if stage:
@@ -152,7 +154,6 @@ def _stages(
         elif stage:
             stage.append(instruction)
         elif instruction.word == "ARG":
-            words = Words(outer, dockerfile.escape)
             for name, default in read_arguments(instruction, words, arguments):
                 asked.add(name)
                 if name in arguments:

@@ -18,7 +18,7 @@ from swarmlet.build.hints import Hint, find_hints
 from swarmlet.build.instructions import MountKind, read_run
 from swarmlet.build.plan import Plan, Stage, read_arguments
 from swarmlet.build.reading import Dockerfile, Instruction
-from swarmlet.images.words import Words
+from swarmlet.images.words import Budget, Words
 from swarmlet.quickclass import dataclass
 
 #: The questions in BuildKit's words, and what they are about.
@@ -145,10 +145,11 @@ def _outline(dockerfile: Dockerfile, plan: Plan) -> Answer:
     used = _behind(dockerfile, plan, used)
     arguments = {name: one for name, one in outer.items() if name in used}
     scopes = dict[int | None, dict[str, str]]()
+    budget = Budget()
     for stage in plan.needed:
         values = scopes[stage.number] = dict(scopes.get(stage.base, {}))
         for instruction in stage.instructions:
-            words = Words(values, plan.escape)
+            words = Words(values, plan.escape, budget=budget)
             if instruction.word == "ARG":
                 for one in _read_arguments(dockerfile, instruction, plan, words):
                     values[one.name] = one.value
@@ -204,10 +205,10 @@ def _behind(dockerfile: Dockerfile, plan: Plan, names: set[str]) -> set[str]:
 
 
 def _outer_arguments(dockerfile: Dockerfile, plan: Plan) -> Iterator[Parameter]:
+    words = Words(plan.outer, plan.escape)
     for instruction in dockerfile.instructions:
         if instruction.word == "FROM":
             return
-        words = Words(plan.outer, plan.escape)
         yield from _read_arguments(dockerfile, instruction, plan, words)
 
 

@@ -51,6 +51,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor, Platform, plain_platform
 from swarmlet.images.results import no_claim
 from swarmlet.images.transfer import Turns
+from swarmlet.images.words import Budget
 
 if TYPE_CHECKING:
     from swarmlet.build.caching import Offers
@@ -88,6 +89,7 @@ class Solver:
         self._bases = bases
         self._first = first
         self._evaluated: dict[int, Evaluated] = {}
+        self._budget = Budget()
         self._built: dict[int, Snapshot] = {}
         self._ended = {stage.number: trio.Event() for stage in plan.stages}
         self._vertices: dict[tuple[int, int], Vertex] = {}
@@ -149,6 +151,10 @@ class Solver:
         return await self._images.make(
             config, snapshot.layers, names, extras, self._request.annotations, is_kept, claim
         )
+
+    def close(self) -> None:
+        """Free the steps now: these two refer back to it, and cycles are collected rarely."""
+        del self.recipes, self._mounter
 
     @property
     def count(self) -> int:
@@ -220,7 +226,8 @@ class Solver:
         if not any(entry.startswith("PATH=") for entry in base.env):
             base = replace(base, env=(DEFAULT_PATH, *base.env))
         # Each instruction reads all variables so far: thousands of them take seconds.
-        evaluated = await trio.to_thread.run_sync(evaluate, self._plan, stage, base, arguments)
+        given = (self._plan, stage, base, arguments, self._budget)
+        evaluated = await trio.to_thread.run_sync(evaluate, *given)
         evaluated = await with_devices(evaluated, self._request.allowed, self._site.note)
         allows_host = HOST_NETWORK in self._request.allowed or self._request.network == "host"
         for step in evaluated.steps:

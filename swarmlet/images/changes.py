@@ -19,7 +19,7 @@ from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.images.errors import BadChange
-from swarmlet.images.words import Words
+from swarmlet.images.words import Budget, Words
 from swarmlet.numerals import parse_duration
 
 SHELL = ("/bin/sh", "-c")
@@ -51,13 +51,14 @@ def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
     Raises:
         BadChange: Names the instruction and what is wrong with it.
     """
-    command = config.cmd
+    command, budget = config.cmd, Budget()
     if any(change.strip().partition(" ")[0].upper() == "ENTRYPOINT" for change in changes):
         config = replace(config, cmd=None)  # as in a Dockerfile: it was for the one before
     for change in changes:
         word, _, rest = change.strip().partition(" ")
         try:
-            config = apply_change(config, word, rest.strip(), Words(variables_of(config)))
+            words = Words(variables_of(config), budget=budget)
+            config = apply_change(config, word, rest.strip(), words)
         except BadChange as error:
             if word.upper() not in INSTRUCTIONS:
                 raise
@@ -93,12 +94,13 @@ def _entrypoint(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
 
 
 def _env(config: ImageConfig, rest: str, words: Words) -> ImageConfig:
-    env = dict(variable.partition("=")[::2] for variable in config.env)
+    # The entries stay the very same texts: a build keeps the environment of each command.
+    env = {one.partition("=")[0]: one if "=" in one else f"{one}=" for one in config.env}
     for key, value in _pairs(rest, words):
         if not key:
             raise BadChange("a variable needs a name")
-        env[key] = value
-    return replace(config, env=tuple(f"{key}={value}" for key, value in env.items()))
+        env[key] = f"{key}={value}"
+    return replace(config, env=tuple(env.values()))
 
 
 def _expose(config: ImageConfig, rest: str, words: Words) -> ImageConfig:

@@ -17,6 +17,8 @@ from swarmlet.images.errors import BadChange
 DEPTH_MAX = 20
 #: Characters that come of one text: a variable in itself must not fill the memory.
 EXPANDED_MAX = 1 << 20
+#: Characters that come of all texts of a build: each use of a variable is a copy of its value.
+BUDGET_MAX = 32 << 20
 #: Characters of a value in which a pattern with wildcards is replaced: the time is their square.
 REPLACED_MAX = 4096
 
@@ -24,6 +26,22 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*|[0-9]+")
 _OWN = re.compile(r"[0-9]+|[@*#?$!-]")
 #: One character of a pattern; a wildcard behind a backslash is a character like others.
 _SIGN = re.compile(r"\\[*?\\]|.", re.DOTALL)
+
+
+@dataclass(slots=True)
+class Budget:
+    """Counts the characters that instructions come to, for all who share it."""
+
+    spent: int = 0
+
+    def spend(self, characters: int) -> None:
+        """Raises BadChange."""
+        self.spent += characters
+        if self.spent > BUDGET_MAX:
+            raise BadChange(
+                f"with their variables the instructions come to more than {BUDGET_MAX} characters;"
+                " put long values into files"
+            )
 
 
 @dataclass(slots=True)
@@ -37,6 +55,7 @@ class Words:
     escape: str = "\\"
     used: set[str] = field(default_factory=set)
     is_strict: bool = True  # whether ${NAME:?} fails
+    budget: Budget = field(default_factory=Budget)
 
     def split(self, text: str, given: Container[str] = ()) -> Iterator[str]:
         """Yield the words of *text* without their quotes. Raises BadChange.
@@ -100,10 +119,10 @@ class Words:
                 piece = char
             out.append(piece)
             size += len(piece)
-            if size > EXPANDED_MAX:
-                raise BadChange(f"the text is longer than {EXPANDED_MAX} characters")
+            _check_length(size)
         if quote:
             raise BadChange(f"a {quote} is not closed: {text[opened - 1 : opened + 20]}")
+        self.budget.spend(size)
         return "".join(out), at
 
     def _variable(self, text: str, at: int, depth: int) -> tuple[str, int]:
@@ -162,6 +181,11 @@ class Words:
         return found, at + 1
 
 
+def _check_length(characters: int) -> None:
+    if characters > EXPANDED_MAX:
+        raise BadChange(f"the text is longer than {EXPANDED_MAX} characters")
+
+
 def _prefix(pattern: Sequence[str], text: str, *, longest: bool) -> int:
     """Return how many characters the shortest or longest beginning has that *pattern* matches."""
     found = 0
@@ -204,10 +228,10 @@ def _replace(text: str, pattern: Sequence[str], other: str, *, every: bool) -> s
     if not pattern:
         return text
     if not set(pattern) & set("*?"):
-        found = text.replace("".join(char[-1] for char in pattern), other, -1 if every else 1)
-        if len(found) > EXPANDED_MAX:
-            raise BadChange(f"the text is longer than {EXPANDED_MAX} characters")
-        return found
+        plain = "".join(char[-1] for char in pattern)
+        count = text.count(plain) if every else int(plain in text)
+        _check_length(len(text) + count * (len(other) - len(plain)))
+        return text.replace(plain, other, count)
     if len(text) > REPLACED_MAX:
         raise BadChange(f"a pattern is replaced in at most {REPLACED_MAX} characters")
     out, at = [], 0
@@ -221,4 +245,5 @@ def _replace(text: str, pattern: Sequence[str], other: str, *, every: bool) -> s
             break
         out.append(text[at])
         at += 1
+    _check_length(sum(map(len, out)))
     return "".join(out) + text[at:]

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+import gc
 import os
+import weakref
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -16,6 +18,7 @@ from swarmlet.build.kit.protocol import control
 from swarmlet.build.request import BuildRequest
 from swarmlet.grpc.connection import Status
 from swarmlet.images.layers import Layers
+from tests.build.test_memory import LONG
 from tests.build.yard import archive
 
 pytestmark = pytest.mark.level4
@@ -104,3 +107,25 @@ async def test_on_a_full_disk_caches_go_and_buildx_is_told_why_it_fails(yard, mo
     with pytest.raises(Status, match="No space left"):
         await yard.builder.kit.handle(Mock(), call)
     assert not cache.exists()
+
+
+async def test_the_steps_of_a_build_leave_the_memory_at_its_end(yard, monkeypatch):
+    solvers, run = [], solver.Solver.run
+
+    async def noted(self):
+        solvers.append(weakref.ref(self))
+        return await run(self)
+
+    monkeypatch.setattr(solver.Solver, "run", noted)
+    gc.disable()
+    try:
+        await yard.build("FROM busybox\nENV a=1\n")
+        assert [one() for one in solvers] == [None]
+    finally:
+        gc.enable()
+
+
+async def test_the_bound_on_long_values_is_for_all_stages_together(yard):
+    stages = "".join(f"FROM s{number} AS s{number + 1}\nARG b=$a\n" for number in range(100))
+    with pytest.raises(BuildError, match="put long values into files"):
+        await yard.build(f"FROM scratch AS s0\n{LONG}{stages}")
