@@ -6,7 +6,8 @@ written again; encode_config is for images that are made here.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import sys
+from collections.abc import Callable, Mapping
 from dataclasses import field
 from datetime import datetime
 from typing import Any
@@ -21,6 +22,9 @@ from swarmlet.quickclass import dataclass
 WASM_FILE = "module.wasm"
 #: Entries of the history: one an instruction, with and without a layer.
 HISTORY_MAX = 5_000
+
+#: Images repeat the texts of their base, which are kept once. Python 3.12 would never free them.
+_shared: Callable[[str], str] = str if sys.version_info[:2] == (3, 12) else sys.intern
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +48,7 @@ class History:
     empty_layer: bool = False
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class ImageConfig:
     """What the image's maker said; the user's spec may override all but the platform.
 
@@ -112,7 +116,7 @@ def decode_config_untrusted(data: bytes) -> ImageConfig:
         entrypoint=_texts_or_none(inner["Entrypoint"]),
         cmd=_texts_or_none(inner["Cmd"]),
         working_dir=inner["WorkingDir"].text(""),
-        labels=inner["Labels"].text_map(),
+        labels={_shared(key): _shared(text) for key, text in inner["Labels"].text_map().items()},
         exposed_ports=tuple(sorted(inner["ExposedPorts"].members())),
         volumes=tuple(sorted(inner["Volumes"].members())),
         stop_signal=inner["StopSignal"].text(""),
@@ -145,7 +149,7 @@ def _read_env(entry: Field) -> tuple[str, ...]:
     for variable in entry.items():
         if variable.text("").startswith("="):
             variable.refuse("a variable without a name")
-    return entry.texts()
+    return tuple(map(_shared, entry.texts()))
 
 
 def _read_healthcheck(entry: Field) -> Healthcheck:
@@ -179,7 +183,7 @@ def _read_history(history: Field) -> tuple[History, ...]:
     return tuple(
         History(
             entry["created"].text(""),
-            entry["created_by"].text(""),
+            _shared(entry["created_by"].text("")),
             entry["author"].text(""),
             entry["comment"].text(""),
             entry["empty_layer"].value is True,

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from swarmlet.files.durable import is_damage, write_atomically
 from swarmlet.images.blobs import Blobs
@@ -35,6 +36,9 @@ logger = logging.getLogger(__name__)
 
 #: A rank behind every platform that the host can run.
 LAST = 1_000
+
+#: The configurations in memory: hundreds of small manifests may name the same large one.
+_configs: WeakValueDictionary[Digest, ImageConfig] = WeakValueDictionary()
 
 
 def read_image(
@@ -139,7 +143,9 @@ def _entries(blobs: Blobs, index: Index, seen: set[Digest], depth: int = 0) -> I
 
 def read_config(blobs: Blobs, manifest: Manifest) -> ImageConfig:
     """Return the configuration that *manifest* names, checked against it."""
-    config = decode_config_untrusted(blobs.read(manifest.config.digest, DOCUMENT_BYTES_MAX))
+    digest = manifest.config.digest
+    data = blobs.read(digest, DOCUMENT_BYTES_MAX)  # also of a known one, which may be lost here
+    config = _configs[digest] = _configs.get(digest) or decode_config_untrusted(data)
     if len(config.diff_ids) != len(manifest.layers):
         raise BadManifest(
             f"rootfs.diff_ids: {len(config.diff_ids)} for the {len(manifest.layers)} layers"

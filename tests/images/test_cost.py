@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -178,3 +179,18 @@ async def test_steps_are_encoded_once_and_may_come_while_they_are_written(
     again = ImageStore(tmp_path)
     await again.open()
     assert len(again.builds) == MANY + 1
+
+
+async def test_images_keep_once_what_they_repeat(tmp_path):
+    store = ImageStore(tmp_path)
+    await store.open()
+    for name, user, compress in (("a", "1", True), ("b", "1", False), ("c", "2", True)):
+        config = {"User": user, "Env": ["A=long"], "Labels": {"a": "long"}}
+        image = make_image(tar_of(("a", b"1")), compress=compress, config=config)
+        await store.load(stream(oci_archive(image, f"app:{name}")))
+    a, b, c = (store.resolve(f"app:{name}") for name in "abc")
+    assert a.digest != b.digest
+    assert a.config is b.config
+    if sys.version_info[:2] != (3, 12):
+        assert a.config.env[0] is c.config.env[0]
+        assert a.config.labels["a"] is c.config.labels["a"]
