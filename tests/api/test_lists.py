@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from operator import length_hint
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 import trio.testing
 
+from swarmlet.api.calls import exchange
 from swarmlet.api.calls.exchange import (
     LIST_DOCUMENTS_AT_ONCE,
     Response,
@@ -39,3 +41,14 @@ async def test_a_long_list_is_made_as_its_client_reads(leaves):
             text = b"".join([piece async for piece in ours])
             assert json.loads(text.partition(b"\r\n\r\n")[2]) == documents
     assert bool(length_hint(rest)) is leaves
+
+
+@pytest.mark.parametrize("path", ["/system/df?type=image&verbose=1", "/volumes", "/nodes"])
+async def test_an_answer_in_pieces_is_the_same(api, monkeypatch, path):
+    monkeypatch.setattr("swarmlet.api.host.volumes._all_volumes", AsyncMock(return_value={}))
+    whole = await api.call("GET", path)
+    monkeypatch.setattr(exchange, "WHOLE_BYTES_MAX", 5)
+    monkeypatch.setattr(exchange, "LIST_BYTES_AT_ONCE", 2)
+    pieces = await api.call("GET", path)
+    assert (pieces.status, pieces.headers.get("transfer-encoding")) == (200, "chunked")
+    assert pieces.text == whole.text == exchange.json_response(whole.json).body

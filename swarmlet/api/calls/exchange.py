@@ -17,6 +17,7 @@ import select
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
+from itertools import chain
 from typing import Any, TypeAlias, TypeVar
 from urllib.parse import parse_qsl
 
@@ -395,12 +396,22 @@ async def json_list_response(documents: Iterable[Any]) -> Response | Streamed:
     A long one is made as its client reads. It can be far larger than what the daemon holds, since
     each task repeats the spec of its service.
     """
+    return await _in_pieces(_list_pieces(documents))
+
+
+async def json_object_response(document: dict[str, Any]) -> Response | Streamed:
+    """As json_list_response(), for an object with lists in it."""
+    return await _in_pieces(_pieces_of(document))
+
+
+async def _in_pieces(text: Iterator[bytes]) -> Response | Streamed:
     headers = (("Content-Type", "application/json"),)
-    pieces, first = _list_pieces(documents), bytearray()
+    pieces, first = chain(text, [b"\n"]), bytearray()
 
     async def produce(send: Send) -> None:
-        await send(bytes(first))
-        first.clear()
+        while first:  # in parts: what is being sent is copied twice, for as long as that takes
+            await send(bytes(first[:LIST_BYTES_AT_ONCE]))
+            del first[:LIST_BYTES_AT_ONCE]
         for piece in pieces:
             await send(piece)
 
@@ -412,6 +423,18 @@ async def json_list_response(documents: Iterable[Any]) -> Response | Streamed:
     return Response(200, bytes(first), headers)
 
 
+def _pieces_of(value: Any) -> Iterator[bytes]:
+    if isinstance(value, list):
+        yield from _list_pieces(value)
+    elif isinstance(value, dict) and value:
+        for number, (name, member) in enumerate(value.items()):
+            yield (b"," if number else b"{") + as_json(name) + b":"
+            yield from _pieces_of(member)
+        yield b"}"
+    else:
+        yield as_json(value)
+
+
 def _list_pieces(documents: Iterable[Any]) -> Iterator[bytes]:
     encode = json.JSONEncoder(separators=(",", ":")).encode
     piece = bytearray(b"[")
@@ -420,7 +443,7 @@ def _list_pieces(documents: Iterable[Any]) -> Iterator[bytes]:
         if len(piece) >= LIST_BYTES_AT_ONCE or (number + 1) % LIST_DOCUMENTS_AT_ONCE == 0:
             yield bytes(piece)
             piece.clear()
-    yield bytes(piece) + b"]\n"
+    yield bytes(piece) + b"]"
 
 
 def error_response(status: int, message: str) -> Response:

@@ -12,6 +12,7 @@ from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
     Query,
+    json_list_response,
     json_response,
 )
 from swarmlet.api.calls.filters import (
@@ -44,7 +45,7 @@ from swarmlet.numerals import SHORT_ID
 
 
 async def list_networks(call: Call) -> Answer:
-    return json_response(rows_of(call.view, call.request.query))
+    return await json_list_response(rows_of(call.view, call.request.query))
 
 
 def rows_of(view: View, query: Query) -> list[dict[str, Any]]:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from swarmlet.api.backend import NO_NODE
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
     Filters,
     check_values,
@@ -34,7 +34,7 @@ async def list_nodes(call: Call) -> Answer:
     peers = _peers(call)
     nodes = [node for node in view.state.nodes.values() if _matches(node, filters)]
     nodes.sort(key=lambda node: (node.facts.hostname, node.id))
-    return json_response([write_node(node, view, leader, peers) for node in nodes])
+    return await json_list_response([write_node(node, view, leader, peers) for node in nodes])
 
 
 async def inspect_node(call: Call) -> Answer:

@@ -11,7 +11,7 @@ from typing import Any
 from swarmlet.agent.standalone.errors import LocalError, NoSuch
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.api.calls.filters import wants_true
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import all_containers, users_of_images
@@ -44,7 +44,7 @@ async def disk_usage(call: Call) -> Answer:
     is_verbose = request.query.flag("verbose")
     # Docker drops the lists with 1.53. Programs that read them often take the newest version.
     lists = write_lists(usages) if request.is_before(1, 52) or not is_verbose else {}
-    return json_response(lists | write_sums(usages, with_items=is_verbose))
+    return await json_object_response(lists | write_sums(usages, with_items=is_verbose))
 
 
 async def _of_images(node: LocalNode) -> Usage:

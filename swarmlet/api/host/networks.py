@@ -27,6 +27,7 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     error_response,
     gathered,
+    json_list_response,
     json_response,
     with_warning,
 )
@@ -95,7 +96,7 @@ async def list_networks(call: Call) -> Answer:
     rows = with_pattern(filters, "name", rows, lambda row: (row["Name"],))
     rows = with_pattern(filters, "id", rows, lambda row: (row["Id"],))
     rows.sort(key=lambda row: str(row["Name"]))
-    answer = json_response(rows)
+    answer = await json_list_response(rows)
     return with_warning(answer, ONLY_KNOWN) if of_cluster is None else answer
 
 

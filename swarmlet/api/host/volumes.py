@@ -23,6 +23,7 @@ from swarmlet.api.calls.exchange import (
     Response,
     Send,
     Streamed,
+    json_object_response,
     json_response,
     with_warning,
 )
@@ -65,7 +66,7 @@ async def list_volumes(call: Call) -> Answer:
         if dangling is not (record.name in used) and _matches(record, filters)
     ]
     rows = await in_turns(partial(write_volume, call.node), chosen)
-    return json_response({"Volumes": rows, "Warnings": None})
+    return await json_object_response({"Volumes": rows, "Warnings": None})
 
 
 def _matches(record: VolumeRecord, filters: Filters) -> bool:
