@@ -13,6 +13,7 @@ import trio
 from swarmlet.agent.building import MARK
 from swarmlet.agent.container import TASK_NAME
 from swarmlet.agent.health import OF_CHECK
+from swarmlet.agent.standalone.records import event_attributes
 from swarmlet.api.backend import Event
 from swarmlet.boundary import Boundary
 from swarmlet.runtime.state import ContainerState, Status
@@ -145,7 +146,7 @@ class TaskEvents:
             self._tell_changes(container)
             if action and container in self._known:
                 _, attributes = self._known[container]
-                self._publish(action, container, {**attributes, **more})
+                self._publish(action, container, attributes, more)
         except Exception as exc:
             self._boundary.explain(f"events of container/{container}", exc)
 
@@ -154,7 +155,7 @@ class TaskEvents:
         before, attributes = self._known.get(container, (None, {}))
         if state is None:
             if self._known.pop(container, None) is not None:
-                self._publish("destroy", container, attributes)
+                self._publish("destroy", container, attributes, {})
             return
         if MARK in state.spec.annotations or state is before:
             return
@@ -164,11 +165,15 @@ class TaskEvents:
         self._known[container] = state, attributes
         for action in _actions(before, state):
             more = _of_end(state) if action == "die" else {}
-            self._publish(action, container, {**attributes, **more})
+            self._publish(action, container, attributes, more)
 
-    def _publish(self, action: str, container: str, attributes: Mapping[str, str]) -> None:
-        name = self._renamed(container) or attributes["name"]
-        self._bus.tell("container", action, container, {**attributes, "name": name})
+    def _publish(
+        self, action: str, container: str, attributes: Mapping[str, str], more: dict[str, str]
+    ) -> None:
+        name = self._renamed(container) or more.get("name", attributes["name"])
+        self._bus.tell(
+            "container", action, container, event_attributes(attributes, more | {"name": name})
+        )
 
 
 def _actions(before: ContainerState | None, state: ContainerState) -> Iterator[str]:

@@ -48,3 +48,11 @@ async def test_there_is_a_bound() -> None:
         table.find(first.id)
     with pytest.raises(ApiError, match="execs run at once"):
         add(table)
+
+
+async def test_an_ended_exec_keeps_no_environment() -> None:
+    table = ExecTable()
+    one = add(table)
+    one.process = Process(args=("true",), env=("A=1",))
+    table.note_end(one)
+    assert table.find(one.id).process == Process(args=("true",), env=())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tracemalloc
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -65,3 +67,28 @@ async def test_finding_one_container_describes_no_other(tmp_path, monkeypatch):
         for reference in (one.id, one.id[:12], "one"):
             assert found.find_container(node, reference).standalone is one
         assert described.call_count == 3
+
+
+async def test_loaded_containers_keep_once_what_they_repeat(tmp_path):
+    async with open_engine(tmp_path) as (engine, _images, _nursery):
+        for name in ("one", "two"):
+            await engine.create(replace(CONFIG, labels={"a": "long"}), name=name)
+        await engine.load()
+        one, two = (container.record.config for container in engine.containers.values())
+        assert one.labels["a"] is two.labels["a"]
+        assert one.env[0] is two.env[0]
+
+
+async def test_events_that_wait_have_no_copy_of_the_labels(tmp_path):
+    labels, told = dict.fromkeys(["name", *map(str, range(5000))], ""), []
+    async with open_engine(tmp_path, lambda *event: told.append(event[-1])) as (engine, *_):
+        container = await engine.create(replace(CONFIG, labels=labels), name="one")
+        tracemalloc.start()
+        try:
+            for number in range(20):
+                await engine.rename(container, f"c{number}")
+            assert tracemalloc.get_traced_memory()[0] < 1 << 20
+        finally:
+            tracemalloc.stop()
+    assert told[-1]["name"] == "c19"
+    assert told[-1].keys() > labels.keys()

@@ -34,6 +34,7 @@ from swarmlet.agent.standalone.records import (
     OF_CONTAINER,
     ContainerRecord,
     MountKind,
+    event_attributes,
 )
 from swarmlet.agent.standalone.rootfs import has_runtimes_mtab
 from swarmlet.agent.standalone.sandboxes import Sandboxes
@@ -285,10 +286,6 @@ class Holdings:
     def tell(self, container: Container, action: str, **more: str) -> None:
         """Publish an event about what was done to the container."""
         record = container.record
-        attributes = {
-            **record.config.labels,
-            "image": record.config.image,
-            "name": record.name,
-            **more,
-        }
+        names = {"image": record.config.image, "name": record.name}
+        attributes = event_attributes(record.config.labels, names | more)
         self.publish("container", action, record.id, attributes)

@@ -152,6 +152,7 @@ class Loops:
         if not self._own.folder.is_dir():
             return [], {}
         found, damaged = [], {}
+        texts: dict[str, str] = {}
         for place in sorted(self._own.folder.iterdir()):
             try:
                 record = recordfiles.find(place)
@@ -164,7 +165,7 @@ class Loops:
                 # The record is removed last, or was never written: no container has what is left.
                 self._own.starter.remove_remains(place)
             else:
-                found.append(record)
+                found.append(recordfiles.sharing(record, texts))
         return found, damaged
 
     async def _stand_in(self, id_: str, damage: str) -> None:

@@ -8,6 +8,7 @@ cannot be read is damage, and its files stay.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 from swarmlet.agent.standalone.records import ContainerRecord
@@ -47,6 +48,28 @@ def find(place: Path) -> ContainerRecord | None:
         return read_record(place / FLEETING, ContainerRecord)
     except DamagedRecord:
         return None
+
+
+def sharing(record: ContainerRecord, texts: dict[str, str]) -> ContainerRecord:
+    """Return *record* with the *texts* of other records in place of equal ones; add the rest.
+
+    Each file repeats what its image says. Containers that fitted into memory when they were made
+    must fit when they are read again.
+    """
+
+    def one(text: str) -> str:
+        return texts.setdefault(text, text)
+
+    config = record.config
+    config = replace(
+        config,
+        labels={one(key): one(value) for key, value in config.labels.items()},
+        env=tuple(map(one, config.env)),
+        entrypoint=config.entrypoint and tuple(map(one, config.entrypoint)),
+        command=config.command and tuple(map(one, config.command)),
+        exposed=tuple(map(one, config.exposed)),
+    )
+    return replace(record, config=config)
 
 
 def forget(place: Path) -> None:

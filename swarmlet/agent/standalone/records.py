@@ -10,10 +10,12 @@ from __future__ import annotations
 import enum
 import ipaddress
 import re
+from collections import ChainMap
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import field, replace
 from hashlib import sha256
+from typing import cast
 
 from swarmlet.fields.paths import plain_path
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
@@ -469,3 +471,8 @@ class Places:
     """The one file of the places on the host's bridge: sandbox -> offset in its subnet."""
 
     offsets: Mapping[str, int] = field(default_factory=dict)
+
+
+def event_attributes(labels: Mapping[str, str], own: dict[str, str]) -> Mapping[str, str]:
+    """*own* over *labels*, which are not copied: thousands of events may wait for a listener."""
+    return ChainMap(own, cast("dict[str, str]", labels))  # it writes only to the first

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -90,6 +90,7 @@ class ExecTable:
     def note_end(self, exec_: Exec) -> None:
         """It is the last to be forgotten now, however long it ran."""
         exec_.changed_at = trio.current_time()
+        exec_.process = replace(exec_.process, env=())  # may be large, and nothing shows it
         self._execs.pop(exec_.id, None)
         self._execs[exec_.id] = exec_
 

@@ -17,6 +17,7 @@ from swarmlet.agent.standalone.records import (
     ContainerConfig,
     ContainerRecord,
     Ended,
+    event_attributes,
 )
 from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
 from swarmlet.images.errors import ImageError
@@ -192,7 +193,9 @@ def _places_of(here: LocalStatus, state: ContainerState) -> tuple[str, str]:
 def tell(node: LocalNode, found: Found, action: str, **more: str) -> None:
     """Send an event that says what was done to the container."""
     names = {"image": found.config.image, "name": found.name}
-    node.events.tell("container", action, found.id, {**found.config.labels, **names, **more})
+    node.events.tell(
+        "container", action, found.id, event_attributes(found.config.labels, names | more)
+    )
 
 
 def _name_of(state: ContainerState) -> str:
