@@ -27,9 +27,9 @@ _NUMBER: Final = struct.Struct("<Q")
 class Read:
     """Callers whose reads one round confirms; *index* is 0 until it has."""
 
+    asked_at: float = 0.0
     waiting: set[trio.Event] = field(default_factory=set)
     index: int = 0
-    asked_at: float = 0.0
     hurry_at: float = math.inf
 
 

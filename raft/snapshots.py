@@ -209,6 +209,14 @@ class SnapshotWriter:
         )
         self._draft.write(self._sealer.header)
 
+    @property
+    def state_bytes(self) -> int:
+        return self._sealer.state_bytes
+
+    @property
+    def sha256(self) -> bytes:
+        return self._sealer.sha256
+
     def add_untrusted(self, chunk: bytes) -> None:
         """Take the next compressed chunk, which another server has sent.
 
@@ -216,7 +224,7 @@ class SnapshotWriter:
         """
         self.sound = False
         state = expand_untrusted(chunk)
-        if self._sealer.state_bytes + len(state) > STATE_BYTES_MAX:
+        if self.state_bytes + len(state) > STATE_BYTES_MAX:
             raise SnapshotDamaged(f"the state is larger than {STATE_BYTES_MAX} bytes")
         self._draft.write(self._sealer.chunk(state, chunk))
         self.chunk_count += 1
@@ -230,10 +238,9 @@ class SnapshotWriter:
             SnapshotDamaged: it is not what was announced.
         """
         self.sound = False
-        sealer = self._sealer
-        if self.announced[1:] != (sealer.state_bytes, sealer.sha256):
+        if self.announced[1:] != (self.state_bytes, self.sha256):
             raise SnapshotDamaged("what arrived is not what was announced")
-        self._draft.write(sealer.end())
+        self._draft.write(self._sealer.end())
         self._draft.publish()
 
     def discard(self) -> None:
@@ -281,9 +288,11 @@ class SnapshotStore:
         names = [name for name in self.directory.names() if SNAPSHOT_NAME.fullmatch(name)]
         return sorted(names, reverse=True)
 
-    def write(self, snapshot: SnapshotMeta, state: Iterable[bytes]) -> None:
-        """Make the file of *snapshot*, durable when this returns. Raises: DiskFull."""
-        self.keep(snapshot, self.content(snapshot, state))
+    def write(self, snapshot: SnapshotMeta, pieces: Iterable[bytes]) -> int:
+        """Make the durable file of *snapshot*; return the bytes of its state. Raises: DiskFull."""
+        sealer = Sealer(self.keys, self.cluster, snapshot)
+        self.keep(snapshot, Content(sealer, pieces))
+        return sealer.state_bytes
 
     def content(self, snapshot: SnapshotMeta, state: Iterable[bytes]) -> Content:
         """Return what the file of *snapshot* will hold."""

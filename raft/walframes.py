@@ -235,10 +235,10 @@ class LooseFrame:
 
     kind: Kind
     number: int
-    previous: bytes  # what it holds of the tag before it
     body: bytes
-    start: int
     end: int
+    start: int = 0
+    previous: bytes = b""  # what it holds of the tag before it
 
 
 def loose_frames(data: bytes, cipher: AESGCM) -> Iterator[LooseFrame]:
@@ -253,12 +253,12 @@ def loose_frames(data: bytes, cipher: AESGCM) -> Iterator[LooseFrame]:
         head = _read_header(data, found) if found % 8 == 0 else None
         if head is not None and head.kind is Kind.SEAL:
             after = found + FRAME_HEADER_BYTES
-            yield LooseFrame(head.kind, head.number, head.previous, b"", found, after)
+            yield LooseFrame(head.kind, head.number, b"", after, found, head.previous)
         elif head is not None:
             opened = _open(data, found, head, cipher)
             if opened is not None:
                 after = found + frame_bytes(head.length)
-                yield LooseFrame(head.kind, head.number, head.previous, opened[0], found, after)
+                yield LooseFrame(head.kind, head.number, opened[0], after, found, head.previous)
         found = data.find(magic, after)
 
 

@@ -108,13 +108,13 @@ class NodeCertificate:
 
 
 def load_untrusted(
-    data: bytes, load: Callable[[bytes], x509.Certificate] = x509.load_der_x509_certificate
+    der: bytes, load: Callable[[bytes], x509.Certificate] = x509.load_der_x509_certificate
 ) -> x509.Certificate:
-    """Return *data* as a certificate of any kind, or raise BadCertificate."""
-    if len(data) > CERTIFICATE_BYTES_MAX:
-        raise BadCertificate(f"{len(data)} bytes; at most {CERTIFICATE_BYTES_MAX} are read")
+    """Return *der* (or what else *load* reads) as a certificate, or raise BadCertificate."""
+    if len(der) > CERTIFICATE_BYTES_MAX:
+        raise BadCertificate(f"{len(der)} bytes; at most {CERTIFICATE_BYTES_MAX} are read")
     try:
-        certificate = load(data)
+        certificate = load(der)
         # These are parsed at their first use, which would be the caller's error.
         _ = certificate.subject, certificate.public_key()
     except (*UNREADABLE, Warning) as exc:

@@ -166,7 +166,8 @@ class Own:
         self, spec: ContainerSpec, process: Process, place: Place
     ) -> tuple[list[BirthStep], list[LaunchStep]]:
         filter_ = await self._filter(spec, process)
-        return exec_plan(process, spec, self._zygote.host, self._zygote.driver, place, filter_)
+        host, driver = self._zygote.host, self._zygote.driver
+        return exec_plan(process, spec, host, driver, place.id, filter_, place.state)
 
     async def delete(self, place: Place) -> None:
         """There is nothing beside what the supervisor removes."""

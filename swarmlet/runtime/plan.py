@@ -430,13 +430,15 @@ def exec_plan(
     spec: ContainerSpec,
     host: Host,
     driver: Driver,
-    place: Place,
+    container_id: str,
     seccomp: bytes | None,
+    state: str = "",
 ) -> tuple[list[BirthStep], list[LaunchStep]]:
     """Return birth and launch of a further *process* in the running container of *spec*.
 
     The zygote bears it in the container's PID namespace and cgroup2 and passes it its streams;
-    the rest of the confinement is the same as the container's own.
+    the rest of the confinement is the same as the container's own. A process that is a module of
+    WebAssembly needs *state*, the container's folder.
     """
     validate_process(process)
     own = spec.process
@@ -447,7 +449,8 @@ def exec_plan(
         apparmor=own.apparmor,
         landlock=own.landlock,
     )
-    joins = driver.joins(place.id, spec.resources, more=controllers(spec))
+    place = Place(container_id, state, "")
+    joins = driver.joins(container_id, spec.resources, more=controllers(spec))
     birth = module(process, spec.root, host, place) + entry(process, spec.namespaces, host, joins)
     if not process.stdin and not process.terminal:
         birth.append(OpenNull(as_input=True))

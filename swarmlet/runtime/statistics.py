@@ -28,16 +28,16 @@ class CgroupStats:
     cpu_usage_us: int
     cpu_user_us: int
     cpu_system_us: int
-    cpu_periods: int  # in which it had a limit
+    cpu_periods: int = 0  # in which it had a limit
     throttled_periods: int
     throttled_us: int
     memory_usage_bytes: int  # with page cache
-    memory_peak_bytes: int | None  # the most of that; cgroup v2 knows it since Linux 5.19
+    memory_peak_bytes: int | None = None  # the most of that; cgroup v2 knows it since Linux 5.19
     memory_inactive_file_bytes: int  # page cache that goes first
-    memory_anonymous_bytes: int  # of no file: heaps and stacks
-    page_faults: int
-    major_page_faults: int  # for which the disk was read
-    memory_counters: tuple[tuple[str, int], ...]  # all of memory.stat, by the kernel's names
+    memory_anonymous_bytes: int = 0  # of no file: heaps and stacks
+    page_faults: int = 0
+    major_page_faults: int = 0  # for which the disk was read
+    memory_counters: tuple[tuple[str, int], ...] = ()  # all of memory.stat, by the kernel's names
     memory_limit_bytes: int | None
     oom_kills: int
     pids: int  # threads, as the pids controller counts
@@ -82,7 +82,7 @@ class ContainerStats:
     read_at: float
     group: CgroupStats
     interfaces: tuple[InterfaceStats, ...]
-    host_cpu_ns: int
+    host_cpu_ns: int = 0
 
 
 def parse_processors(text: str, ticks_per_second: int) -> int:

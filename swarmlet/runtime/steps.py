@@ -461,7 +461,7 @@ class SetCapabilities:
     permitted: int
     inheritable: int
     ambient: tuple[int, ...]
-    until_execve: int
+    until_execve: int = 0
 
 
 @value

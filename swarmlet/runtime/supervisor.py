@@ -84,7 +84,7 @@ class Supervisor:
         runtimes: Mapping[str, str] | None = None,
     ) -> None:
         """*runtimes* are the programs of other OCI runtimes, by name (others/)."""
-        self.state_dir = state_dir
+        self.run_dir, self.state_dir = run_dir, state_dir
         self.host = host or probe()
         self.driver = cgroups.driver(self.host, cgroup_parent)
         self.table = ContainerTable(run_dir, state_dir, self.host, self.driver)

@@ -264,8 +264,8 @@ class Swim:
             case Sending(size):
                 self._budget.owe(size)
                 return []
-            case Verified(member, address, record):
-                return self._moves.verified(member, address, record)
+            case Verified(member, address, genuine, record):
+                return self._moves.verified(member, address, record, genuine=genuine)
             case Broadcast(name, payload):
                 user_event = self._user_events.create(self._membership.short, name, payload)
                 return self._tell_users([user_event])

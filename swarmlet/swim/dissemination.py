@@ -34,8 +34,8 @@ class Pending:
     size: int
     #: What goes first has the lowest: times sent, then its turn. One number, for speed.
     rank: int
-    until: float  # see Queue.put
     transmits: int = 0
+    until: float = math.inf  # see Queue.put
 
 
 #: Above twice the rumours that a queue sees in its life.
@@ -77,7 +77,7 @@ class Queue:
             self.dropped += 1
         rank = self._count if isinstance(rumour, UserEvent) else -self._count
         self._pending[subject] = self._by_rank[rank] = Pending(
-            subject, rumour, size_of(rumour), rank, until
+            subject, rumour, size_of(rumour), rank, until=until
         )
         bisect.insort(self._ranks, rank)
 

@@ -117,11 +117,15 @@ class SyncFailed:
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """Answers Verify: what *member* says of itself at *address*; None if it proved nothing."""
+    """Answers Verify: whether *member* proved at *address* that it is itself.
+
+    *record* is what it said of itself. Without it, one process at two addresses looks like two.
+    """
 
     member: MemberId
     address: Address
-    record: Record | None
+    genuine: bool
+    record: Record | None = None
 
 
 @dataclass(frozen=True, slots=True)

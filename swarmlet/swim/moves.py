@@ -45,7 +45,7 @@ class Move:
     held_refuses: bool = False
     new_answers: bool = False
     verifying: bool = False
-    said: dict[Address, Record | None] = field(default_factory=dict)  # as Verified has it
+    said: dict[Address, tuple[bool, Record | None]] = field(default_factory=dict)  # of Verified
 
 
 class Moves:
@@ -92,18 +92,26 @@ class Moves:
             outcomes += self._end_early(move)
         return outcomes
 
-    def verified(self, member: MemberId, address: Address, record: Record | None) -> list[Outcome]:
+    def verified(
+        self, member: MemberId, address: Address, record: Record | None = None, *, genuine: bool
+    ) -> list[Outcome]:
         move = self._moves.get(member)
         if move is None or not move.verifying:
             return []
         claim = move.alive
-        move.said[address] = record
+        move.said[address] = genuine, record
         if move.held not in move.said or claim.address not in move.said:
             return []
-        at_held, at_new = move.said[move.held], move.said[claim.address]
-        if at_held is None or at_new is None:
-            return self._end(move, moved=at_new is not None)
-        if at_held.address == at_new.address and at_held.incarnation >= claim.incarnation:
+        held_genuine, at_held = move.said[move.held]
+        new_genuine, at_new = move.said[claim.address]
+        if not (held_genuine and new_genuine):
+            return self._end(move, moved=new_genuine)
+        if (
+            at_held
+            and at_new
+            and at_held.address == at_new.address
+            and at_held.incarnation >= claim.incarnation
+        ):
             # One process. If it names another address than the claim, the claim is old news.
             return self._end(move, moved=at_held.address == claim.address)
         del self._moves[member]

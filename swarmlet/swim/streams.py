@@ -124,7 +124,7 @@ def failure(action: Conversation) -> Event:
         case OpenSync():
             return SyncFailed()
         case Verify(member, address):
-            return Verified(member, address, None)
+            return Verified(member, address, genuine=False)
         case _:
             assert_never(action)
 
@@ -176,7 +176,7 @@ async def verify(streams: Streams, action: Verify) -> Event:
             pass
         else:
             if record.member == action.member:
-                return Verified(action.member, action.address, record)
+                return Verified(action.member, action.address, genuine=True, record=record)
     return failure(action)
 
 

@@ -122,7 +122,9 @@ def explain_silence(address: tuple[str, int], error: BaseException) -> ConnectFa
     )
 
 
-def explain_timeout(address: tuple[str, int], seconds: float, *, stalled: bool) -> Unreachable:
+def explain_timeout(
+    address: tuple[str, int], seconds: float, *, stalled: bool = False
+) -> Unreachable:
     """*stalled*: the connection came about, and nothing came over it."""
     if stalled:
         return Stalled(

@@ -109,7 +109,9 @@ class Census:
             return f"{STRANGERS_PER_ADDRESS_MAX} connections from there that are not admitted yet"
         return None
 
-    def node_full(self, node: str, role: Role, protocol: Protocol) -> str | None:
+    def node_full(
+        self, node: str, role: Role = Role.WORKER, protocol: Protocol = Protocol.SESSION
+    ) -> str | None:
         """Return why *node* may not have another stream of *protocol*, None if it may."""
         if protocol is Protocol.API and self.calls.total() >= CALLS_MAX:
             return f"this node answers {CALLS_MAX} calls of others already"

@@ -127,7 +127,7 @@ def test_an_exec_has_no_init_of_its_own() -> None:
     spec = changed(spec_of(), process=process)
     assert "become_init" in kinds(make(spec, HYBRID, FILTER).launch)
     driver = cgroups.driver(HYBRID, "swarmlet")
-    _, launch = exec_plan(process, spec, HYBRID, driver, PLACE, FILTER)
+    _, launch = exec_plan(process, spec, HYBRID, driver, PLACE.id, FILTER)
     assert "become_init" not in kinds(tuple(launch))
 
 

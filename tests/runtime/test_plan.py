@@ -241,7 +241,7 @@ def test_files_lie_on_a_tmpfs_that_holds_them() -> None:
 def test_exec_enters_everything_and_is_as_confined() -> None:
     spec = spec_of(resources=Resources(pids_max=5))
     driver = cgroups.driver(HYBRID, "swarmlet")
-    birth, launch = exec_plan(spec.process, spec, HYBRID, driver, PLACE, FILTER)
+    birth, launch = exec_plan(spec.process, spec, HYBRID, driver, PLACE.id, FILTER)
     assert [step.path for step in birth if isinstance(step, steps.JoinCgroup)] == [
         "/cg/memory/swarmlet/c",
         "/cg/pids/swarmlet/c",

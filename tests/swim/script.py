@@ -311,8 +311,8 @@ class Script:
             case "verified" | "unverified":
                 where, _, said = rest.partition(": ")
                 name, _, place = where.split()
-                own = parse_record(said) if command == "verified" else None
-                return Verified(MemberId(name), address_of(place), own)
+                own = parse_record(said) if said else None
+                return Verified(MemberId(name), address_of(place), command == "verified", own)
             case "join":
                 return Join(tuple(address_of(word) for word in words))
             case "leave":

@@ -189,7 +189,7 @@ async def test_errors_of_a_stream_are_evidence(
     )
     assert await converse(
         streams, Verify(B, NOWHERE), core=core, step=lambda event: None
-    ) == Verified(B, NOWHERE, None)
+    ) == Verified(B, NOWHERE, genuine=False)
 
 
 async def test_bug_of_ours_is_no_evidence() -> None:
@@ -210,7 +210,7 @@ async def test_who_answers_for_another_is_not_genuine(verified: MemberId) -> Non
             step=lambda event: None,
         )
         own = Record(B, 1 << 32, State.ALIVE, NOWHERE)
-        assert outcome == Verified(verified, NOWHERE, own if verified == B else None)
+        assert outcome == Verified(verified, NOWHERE, verified == B, own if verified == B else None)
 
 
 async def test_hanging_exchange_is_given_up(autojump_clock: trio.testing.MockClock) -> None:

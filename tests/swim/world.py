@@ -320,7 +320,7 @@ class World:
                 said = None
                 if took is not None and peer is not None and peer.name == member:
                     said = peer.core._own_record()
-                self._later(node, Verified(member, address, said), max(1, took or 0))
+                self._later(node, Verified(member, address, bool(said), said), max(1, took or 0))
             case Changed(member, before, after):
                 self.verdicts.append(
                     Verdict(self.now, node.name, member, before, after, self.healthy(member))

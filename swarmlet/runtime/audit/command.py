@@ -217,7 +217,7 @@ def of_running(host: Host, state: ContainerState, folder: Path) -> list[Finding]
     spec = state.spec
     filter_ = Filters(host).program(spec.seccomp, spec.process.capabilities.bounding)
     process = changed(spec.process, args=AUDIT)
-    first, launch = exec_plan(process, spec, host, driver, Place(name, "", ""), filter_)
+    first, launch = exec_plan(process, spec, host, driver, name, filter_)
     # In the container's group: short of memory, the kernel shall choose the auditor.
     auditor = SetOomScore(OOM_SCORE_MAX)
     births = [*(auditor if isinstance(s, SetOomScore) else s for s in first), Isolate()]
