@@ -104,6 +104,10 @@ Example
         case Unknown(reason): ...                        # maybe: look at the state
 """
 
+import sys
+
+from raft import loglines as telling
+from raft import walframes as frames
 from raft.boot import bootstrap, create
 from raft.config import EDGE, LAN, WAN, Config
 from raft.disk import DirectoryLocked, DiskFull
@@ -169,3 +173,6 @@ __all__ = [
     "bootstrap",
     "create",
 ]
+
+# The names that these modules had in the first release.
+sys.modules.update({"raft.frames": frames, "raft.telling": telling})

@@ -23,7 +23,7 @@ import trio
 from raft import boot
 from raft.appending import Appender, Work, work_of
 from raft.applying import SNAPSHOT_ENTRIES, Applier
-from raft.asking import Asking
+from raft.asking import Asking, Read  # noqa: F401 (the first release had Read here)
 from raft.config import LAN, Config
 from raft.core import ProposalDropped, Raft
 from raft.disk import Directory, DurableDir

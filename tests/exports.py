@@ -1,32 +1,75 @@
-"""What the packages export, and the flags of all commands. As a program it prints them as JSON.
+"""The packages' public names, and the flags of all commands. As a program it prints them as JSON.
 
 It is also run with the packages of a release, so it may use only what that has.
 """
 
 from __future__ import annotations
 
+import ast
 import dataclasses
+import dis
 import importlib
 import inspect
 import json
+import re
 import sys
+from pathlib import Path
 
 import click
 
 from swarmlet.cli.main import cli
 
 
-def exports(packages):
-    """Return the parameters of each exported name and of its public members, by dotted name."""
+def public_names(root):
+    """Return, by module, the public functions and classes that it defines, and its `__all__`."""
     found = {}
-    for package in map(importlib.import_module, packages):
-        for name in package.__all__:
-            thing, path = getattr(package, name), f"{package.__name__}.{name}"
-            found[path] = parameters(thing)
-            for member in dir(thing) if isinstance(thing, type) else ():
-                if not member.startswith("_"):
-                    found[f"{path}.{member}"] = parameters(getattr(thing, member, None))
+    for path in sorted(root.rglob("*.py")):
+        if path.stem != "__main__":
+            module = ".".join(path.relative_to(root).with_suffix("").parts)
+            module = module.removesuffix(".__init__")
+            defined = [getattr(node, "name", "_") for node in ast.parse(path.read_text()).body]
+            exported = getattr(importlib.import_module(module), "__all__", [])
+            found[module] = [name for name in (*defined, *exported) if not name.startswith("_")]
     return found
+
+
+def exports(names):
+    """Return the shape of each of *names* that can be imported, and of its public members."""
+    found = {}
+    for module in names:
+        for name in names[module]:
+            try:
+                thing = getattr(importlib.import_module(module), name)
+            except (ImportError, AttributeError):
+                continue
+            found[f"{module}:{name}"] = shape(thing)
+            for member in members(thing) if isinstance(thing, type) else ():
+                found[f"{module}:{name}.{member}"] = shape(getattr(thing, member, None))
+    return found
+
+
+def members(cls):
+    """Return the public names in *cls*, and those that its instances get when they are made."""
+    names = set(getattr(cls, "__dataclass_fields__", ()))
+    for base in cls.__mro__:
+        if base.__module__.startswith(("overlay", "raft", "swarmlet")):
+            names |= vars(base).keys()
+            if inspect.isfunction(init := vars(base).get("__init__")):
+                names |= {i.argval for i in dis.get_instructions(init) if i.opname == "STORE_ATTR"}
+    return sorted(name for name in names if not name.startswith("_"))
+
+
+def shape(thing):
+    """Return how *thing* is used, its parameters, and the type of its result if it names one."""
+    if isinstance(thing, click.Command):
+        return "a command of click", [], ""
+    function = thing.fget if isinstance(thing, property) else thing
+    result = getattr(function, "__annotations__", {}).get("return") or ""
+    result = re.sub(r"\w+\.", "", getattr(result, "__name__", str(result)))
+    if not callable(thing):
+        return "a value", [], result
+    kind = "awaited" if inspect.iscoroutinefunction(thing) else "a plain call"
+    return kind, parameters(thing), result
 
 
 def parameters(thing):
@@ -41,10 +84,12 @@ def parameters(thing):
         signature = inspect.signature(thing)
     except (TypeError, ValueError):
         return []
+    stars = {inspect.Parameter.VAR_POSITIONAL: "*", inspect.Parameter.VAR_KEYWORD: "**"}
     return [
-        (p.name, p.kind is not p.KEYWORD_ONLY, p.default is p.empty)
+        (stars[p.kind], False, False)
+        if p.kind in stars
+        else (p.name, p.kind is not p.KEYWORD_ONLY, p.default is p.empty)
         for p in signature.parameters.values()
-        if p.kind not in (p.VAR_POSITIONAL, p.VAR_KEYWORD)
     ]
 
 
@@ -62,4 +107,5 @@ def flags(command=cli, path="swarmlet"):
 
 
 if __name__ == "__main__":
-    json.dump({"exports": exports(sys.argv[1:]), "flags": list(flags())}, sys.stdout)
+    names = public_names(Path(sys.argv[1])) if sys.argv[1:] else {}
+    json.dump({"names": names, "exports": exports(names), "flags": list(flags())}, sys.stdout)

@@ -18,11 +18,11 @@ LINES_MAX = 600
 MAY_IMPORT: dict[str, set[str]] = {
     "raft": set(),
     "overlay": set(),
-    "swarmlet": set(),  # __init__.py: the essay
+    "swarmlet": {"swarmlet.oldnames"},  # __init__.py: the essay, and the hooks for old names
+    "swarmlet.oldnames": set(),
     "swarmlet.boundary": {"swarmlet.files"},
     "swarmlet.codec": set(),
     "swarmlet.docker": {"swarmlet.fields", "swarmlet.files"},
-    "swarmlet.doctor": {"swarmlet.setup"},
     "swarmlet.fields": set(),
     "swarmlet.files": set(),
     "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"},

@@ -33,7 +33,6 @@ NOT_OURS = (
     "swarmlet.api.plainhttp",
     "swarmlet.cli",
     "swarmlet.cri",
-    "swarmlet.doctor",
     "swarmlet.functions",
     "swarmlet.ingress",
     "swarmlet.inventory",
