@@ -135,6 +135,7 @@ MOVES = (
     ("runtime.cgroups", "runtime.controls", "read_control"),
     ("runtime.decoding", "fields.records", "*"),
     ("runtime.decoding", "fields.errors", "SpecError"),
+    ("runtime.logs", "runtime.firstrelease", "LogLine read_logs"),
     ("runtime.oci.bundlechild", "runtime.child", "NULL_DEVICE"),
     ("runtime.oci.bundleplan", "runtime.rootfs", "KINDS"),
     ("runtime.oci.mounts", "runtime.mounts", "CGROUPS"),

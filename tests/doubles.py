@@ -125,7 +125,7 @@ class Runtime:
     def state_of(self, id_: str) -> ContainerState | None:
         return self.containers.get(id_)
 
-    async def logs(self, id_: str, *, tail: int) -> AsyncIterator[list[Entries]]:
+    async def log_pieces(self, id_: str, *, tail: int) -> AsyncIterator[list[Entries]]:
         # Without a checkpoint: a fault of who waits for it would leave it open, which none does.
         yield [("stdout", "", [b"last words\n"])]
 

@@ -102,7 +102,7 @@ class Remains:
         """The last lines that a container wrote."""
         lines: list[str] = []
         try:
-            log = self._supervisor.logs(container, tail=LOG_TAIL_LINES)
+            log = self._supervisor.log_pieces(container, tail=LOG_TAIL_LINES)
             async with aclosing(log):
                 async for piece in log:
                     found = [line for _, _, written in piece for line in written]

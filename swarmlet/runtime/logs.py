@@ -49,7 +49,7 @@ class LogCut(Exception):
 
 
 class Choice(TypedDict, total=False):
-    """What a caller may ask of read_logs(), for those who pass it on."""
+    """What a caller may ask of read_pieces(), for those who pass it on."""
 
     follow: bool
     tail: int | None
@@ -63,7 +63,7 @@ class Choice(TypedDict, total=False):
     whole: bool
 
 
-async def read_logs(
+async def read_pieces(
     path: str,
     *,
     follow: bool = False,

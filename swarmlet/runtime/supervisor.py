@@ -35,12 +35,13 @@ import trio
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor, cgroups, controls, idranges, latejoins
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
+from swarmlet.runtime.firstrelease import LogLine, by_line
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logreader import LogEnd
 from swarmlet.runtime.logrequest import found_address, require_file
-from swarmlet.runtime.logs import Choice, read_logs
+from swarmlet.runtime.logs import Choice, read_pieces
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.plan import Plan, controllers, map_text, reduction
@@ -422,7 +423,10 @@ class Supervisor:
 
     # A look inside.
 
-    def logs(
+    def logs(self, container_id: str, **chosen: Unpack[Choice]) -> AsyncGenerator[LogLine, None]:
+        return by_line(self.log_pieces(container_id, **chosen))
+
+    def log_pieces(
         self, container_id: str, **chosen: Unpack[Choice]
     ) -> AsyncGenerator[list[Entries], None]:
         """Yield the container's output in pieces, oldest first; with *follow* until it has exited.
@@ -433,7 +437,7 @@ class Supervisor:
         record = self.table.find(container_id)
         require_file(container_id, record.state.spec.log)
         path = self.table.place_of(container_id).log
-        return read_logs(path, **chosen, ended=record.exited.is_set, at_end=record.at_end)
+        return read_pieces(path, **chosen, ended=record.exited.is_set, at_end=record.at_end)
 
     async def stats(self, ids: Iterable[str] | None = None) -> list[ContainerStats]:
         """Read what the running containers (or those of *ids* that run) have used, in one call."""

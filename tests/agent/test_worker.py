@@ -73,7 +73,7 @@ class Runtime:
     def state_of(self, id_: str) -> ContainerState | None:
         return self.containers.get(id_)
 
-    async def logs(self, id_: str, *, tail: int) -> AsyncIterator[Any]:
+    async def log_pieces(self, id_: str, *, tail: int) -> AsyncIterator[Any]:
         await trio.lowlevel.checkpoint()
         lines: list[Any] = []
         for line in lines:

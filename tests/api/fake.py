@@ -53,7 +53,7 @@ from swarmlet.model import (
 )
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logs import read_logs
+from swarmlet.runtime.logs import read_pieces
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
@@ -155,9 +155,9 @@ class FakeSupervisor:
         self.containers[id_] = self.containers[id_].changed(status=Status.EXITED, exit=end)
         self.ended[id_].set()
 
-    def logs(self, id_: str, **options: Any) -> Any:
+    def log_pieces(self, id_: str, **options: Any) -> Any:
         ended = self.ended[id_].is_set
-        return read_logs(str(self._folder / id_ / "log.json"), ended=ended, **options)
+        return read_pieces(str(self._folder / id_ / "log.json"), ended=ended, **options)
 
     async def kill(self, id_: str, signal: str) -> None:
         await trio.lowlevel.checkpoint()

@@ -143,14 +143,14 @@ async def lines_of(log: AsyncIterable[list[Entries]]) -> list[LogLine]:
 
 async def output(supervisor: Supervisor, name: str, **options: Any) -> str:
     return "".join(
-        [line.data.decode() for line in await lines_of(supervisor.logs(name, **options))]
+        [line.data.decode() for line in await lines_of(supervisor.log_pieces(name, **options))]
     )
 
 
 async def wait_for_output(supervisor: Supervisor, name: str, text: str) -> None:
     """Wait until *text* stands in the container's log."""
     with trio.fail_after(60):
-        async with contextlib.aclosing(supervisor.logs(name, follow=True)) as lines:
+        async with contextlib.aclosing(supervisor.log_pieces(name, follow=True)) as lines:
             async for piece in lines:
                 if any(text in line.data.decode() for line in lines_in(piece)):
                     return

@@ -18,7 +18,7 @@ from swarmlet.runtime import logentries
 from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
 from swarmlet.runtime.logreader import READ_BYTES
-from swarmlet.runtime.logs import BULK_BYTES, read_logs, wait_for_turn
+from swarmlet.runtime.logs import BULK_BYTES, read_pieces, wait_for_turn
 from tests.lab import eventually
 from tests.runtime.lab import lines_in
 
@@ -163,7 +163,7 @@ async def test_a_follower_keeps_freed_memory_only_until_it_has_caught_up(tmp_pat
     before, seen = heap._moving, []
 
     async def follow() -> None:
-        async with aclosing(read_logs(log.path, follow=True, ended=lambda: False)) as pieces:
+        async with aclosing(read_pieces(log.path, follow=True, ended=lambda: False)) as pieces:
             async for _ in pieces:
                 seen.append(heap._moving - before)  # noqa: PERF401 (it never ends)
 

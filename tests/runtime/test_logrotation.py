@@ -19,7 +19,7 @@ from swarmlet.runtime.answering import MESSAGE_BYTES_MAX
 from swarmlet.runtime.logentries import parse_entries
 from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog
 from swarmlet.runtime.logreader import Reader
-from swarmlet.runtime.logs import _has_exited, read_logs
+from swarmlet.runtime.logs import _has_exited, read_pieces
 from tests.runtime.lab import lines_of
 
 #: Four lines fill a file.
@@ -145,7 +145,7 @@ async def test_a_follower_needs_no_thread_to_learn_that_no_more_was_written(
     monkeypatch.setattr(Reader, "read_some", read_noted)
     with contextlib.closing(writer.log):
         writer.write(2)
-    assert len([piece async for piece in read_logs(writer.log.path, follow=True)]) == 1
+    assert len([piece async for piece in read_pieces(writer.log.path, follow=True)]) == 1
     assert [] not in found
 
 
@@ -153,7 +153,7 @@ async def test_the_longest_entries_are_read(tmp_path: Path) -> None:
     log = JsonFileLog(str(tmp_path / "log"), 1 << 30, 1, attributes={"a": "x" * MESSAGE_BYTES_MAX})
     log.append("stdout", [bytes(LINE_BYTES_MAX - 1) + b"\n"] * 20, 0)
     log.close()
-    assert len(await lines_of(read_logs(str(tmp_path / "log")))) == 20
+    assert len(await lines_of(read_pieces(str(tmp_path / "log")))) == 20
 
 
 def test_a_follower_gets_what_the_only_file_had_before_it_started_over(tmp_path: Path) -> None:
@@ -176,7 +176,7 @@ async def test_reading_stops_at_an_end_noted_earlier(
         writer.write(6)
         end = logreader.end_of(writer.log.path)
         writer.write(later)
-    pieces = [piece async for piece in read_logs(writer.log.path, end=end, whole=True)]
+    pieces = [piece async for piece in read_pieces(writer.log.path, end=end, whole=True)]
     found = [line for piece in pieces for _, _, lines in piece for line in lines]
     assert found == writer.written[first:6]
 

@@ -28,7 +28,7 @@ from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog, LineSplitter, timestamp
 from swarmlet.runtime.logreader import Reader
 from swarmlet.runtime.logrequest import found_address
-from swarmlet.runtime.logs import parse_time, read_logs
+from swarmlet.runtime.logs import parse_time, read_pieces
 from swarmlet.runtime.pump import Poller
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.waiting import Stopped
@@ -200,7 +200,7 @@ def write_log(path: Path, count: int, *, file_bytes: int = 4096) -> None:
 
 
 async def numbers(path: Path, **options: Any) -> list[int]:
-    return [int(line.data) for line in await lines_of(read_logs(str(path), **options))]
+    return [int(line.data) for line in await lines_of(read_pieces(str(path), **options))]
 
 
 async def test_reading_goes_over_rotated_files(tmp_path: Path) -> None:
@@ -224,7 +224,7 @@ async def test_reading_ends_where_the_log_stood(
     log.append("stdout", [b"%d\n" % number for number in range(20)], SECOND)
     written = 20
     seen: list[int] = []
-    async for piece in read_logs(str(tmp_path / "log"), tail=tail):
+    async for piece in read_pieces(str(tmp_path / "log"), tail=tail):
         seen.extend(int(line.data) for line in lines_in(piece))
         assert len(seen) <= 20
         log.append("stdout", [b"%d\n" % (written + more) for more in range(3)], SECOND)
@@ -259,17 +259,17 @@ async def test_the_place_is_found_in_any_file(
         compressor.reap()
     log.close()
     path = tmp_path / "log"
-    every = await lines_of(read_logs(str(path)))
+    every = await lines_of(read_pieces(str(path)))
     assert len(every) > 80
     for count in (0, 1, 2, 30, 31, 60, len(every) - 1, len(every), len(every) + 1):
         last = every[-count:] if count else []
-        assert await lines_of(read_logs(str(path), tail=count)) == last
+        assert await lines_of(read_pieces(str(path), tail=count)) == last
     for second in range(52):
         since = datetime.fromtimestamp(second, UTC)
         wanted = [line for line in every if parse_time(line.time_text) >= since]
-        assert await lines_of(read_logs(str(path), since=since)) == wanted
+        assert await lines_of(read_pieces(str(path), since=since)) == wanted
         for count in (5, 60):
-            found = await lines_of(read_logs(str(path), since=since, tail=count))
+            found = await lines_of(read_pieces(str(path), since=since, tail=count))
             assert found == wanted[-count:]
 
 
@@ -281,7 +281,7 @@ async def test_what_is_read_goes_by_what_is_asked_for(tmp_path: Path) -> None:
     assert (tmp_path / "log").stat().st_size > 16 << 20
     for options in ({"tail": 10}, {"since": datetime.fromtimestamp(199, UTC)}):
         before = bytes_read()
-        found = await lines_of(read_logs(str(tmp_path / "log"), **options))
+        found = await lines_of(read_pieces(str(tmp_path / "log"), **options))
         assert len(found) == options.get("tail", 500)
         assert bytes_read() - before < 4 << 20
 
@@ -305,7 +305,7 @@ async def test_a_search_ends_with_its_reader(tmp_path: Path, monkeypatch, tail, 
 
     monkeypatch.setattr(Reader, "start", start_late)
     with trio.CancelScope() as scope:
-        await lines_of(read_logs(str(tmp_path / "log")))
+        await lines_of(read_pieces(str(tmp_path / "log")))
     assert ended
 
 
@@ -323,7 +323,7 @@ async def test_following_through_rotations(tmp_path: Path) -> None:
     over = trio.Event()
 
     async def follow(task_status: trio.TaskStatus[None]) -> None:
-        lines = read_logs(str(path), follow=True, tail=1, ended=over.is_set)
+        lines = read_pieces(str(path), follow=True, tail=1, ended=over.is_set)
         async with contextlib.aclosing(lines):
             async for piece in lines:
                 if not seen:
@@ -381,11 +381,11 @@ async def test_rotated_files_are_compressed_and_read_as_before(tmp_path: Path) -
     assert (tmp_path / "log.1.gz").stat().st_size < 2000
     with gzip.open(tmp_path / "log.1.gz") as file:
         assert json.loads(file.readline())["log"].startswith("line ")
-    lines = [line.data for line in await lines_of(read_logs(str(path)))]
+    lines = [line.data for line in await lines_of(read_pieces(str(path)))]
     assert lines == [b"line %d\n" % n for n in range(400 - len(lines), 400)]
     assert len(lines) > 120
     for count in (0, 1, 50, 130):
-        last = [line.data for line in await lines_of(read_logs(str(path), tail=count))]
+        last = [line.data for line in await lines_of(read_pieces(str(path), tail=count))]
         assert last == lines[-count:] if count else last == []
     log.close()
 
@@ -455,7 +455,7 @@ async def test_files_that_begin_alike_are_read_once_each(tmp_path: Path) -> None
     assert pieces == 12, "also by who was in the middle of a file when it was compressed"
     reader.close()
     with trio.fail_after(60):
-        kept = await lines_of(read_logs(str(tmp_path / "log")))
+        kept = await lines_of(read_pieces(str(tmp_path / "log")))
     assert 0 < len(kept) <= 12
     log.close()
 

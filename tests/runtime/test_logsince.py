@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logs import read_logs
+from swarmlet.runtime.logs import read_pieces
 from tests.runtime.lab import lines_of
 
 SECOND = 1_000_000_000
@@ -30,7 +30,7 @@ async def test_a_follower_gets_nothing_from_before_its_time(tmp_path: Path, time
         return not writes
 
     since = datetime.fromtimestamp(5, UTC)
-    pieces = read_logs(path, follow=True, since=since, timed=timed, ended=write_more)
+    pieces = read_pieces(path, follow=True, since=since, timed=timed, ended=write_more)
     async with aclosing(pieces):
         lines = await lines_of(pieces)
     log.close()

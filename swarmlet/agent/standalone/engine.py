@@ -51,7 +51,7 @@ from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logrequest import require_file
-from swarmlet.runtime.logs import read_logs
+from swarmlet.runtime.logs import read_pieces
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.runtime.state import ContainerState
@@ -316,7 +316,7 @@ class Engine(Holdings):
     ) -> AsyncGenerator[list[Entries], None]:
         """Return what its runs have written; with *follow*, also what the present one will.
 
-        *chosen* is read_logs'. Raises NoSuch, Conflict, RuntimeFailure when nothing is kept.
+        *chosen* is read_pieces'. Raises NoSuch, Conflict, RuntimeFailure when nothing is kept.
         """
         # A start moves the log from the last run to the next.
         await container.wait_until(lambda: container.stage is not Stage.STARTING)
@@ -326,9 +326,9 @@ class Engine(Holdings):
             raise Conflict(f"container {container.name} is dead or marked for removal: no log")
         chosen["aside"] = str(self.starter.saved_log(container.record).path)
         if self.supervisor.state_of(container.id) is not None:
-            return self.supervisor.logs(container.id, follow=follow, **chosen)
+            return self.supervisor.log_pieces(container.id, follow=follow, **chosen)
         require_file(container.id, log_of(container.record, ""))
-        return read_logs(self.supervisor.table.place_of(container.id).log, **chosen)
+        return read_pieces(self.supervisor.table.place_of(container.id).log, **chosen)
 
     async def attach(self, container: Container) -> Session:
         """Return its streams: of the present run, or as soon as the next one is made.

@@ -22,7 +22,7 @@ from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logreader import LogEnd, end_of
-from swarmlet.runtime.logs import read_logs
+from swarmlet.runtime.logs import read_pieces
 from swarmlet.runtime.sessions import Session
 from swarmlet.waiting import wait_any
 
@@ -151,7 +151,7 @@ async def _replay(
     call: Call, found: Found, wanted: Wanted, raw: RawStream, end: LogEnd | None
 ) -> None:
     path, aside = _log_paths(call, found)
-    log = read_logs(
+    log = read_pieces(
         path, aside=aside, end=end, stdout=wanted.stdout, stderr=wanted.stderr, timed=False
     )
     async with aclosing(log) as pieces:

@@ -350,9 +350,11 @@ async def open_logs(
     for state in reversed(states):
         follow = options.follow and state is states[-1]
         asked = {**_asked(options), "follow": follow, "tail": left, "timed": timed, "whole": whole}
-        logs.insert(0, node.supervisor.logs(state.id, **asked, piece_bytes=options.piece_bytes))
+        logs.insert(
+            0, node.supervisor.log_pieces(state.id, **asked, piece_bytes=options.piece_bytes)
+        )
         if left is not None and state is not states[0]:
-            async with aclosing(node.supervisor.logs(state.id, tail=left)) as pieces:
+            async with aclosing(node.supervisor.log_pieces(state.id, tail=left)) as pieces:
                 async for piece in pieces:
                     left -= sum(len(lines) for _, _, lines in piece)
             if left <= 0:
