@@ -50,6 +50,8 @@ LEVELS = {
     "4": ("level4", 30),
     "5": ("level5", 55),
 }
+#: With --long they have so many times as long.
+LONG_FACTOR = 3
 ABOUT = {
     "1-2": "rules, laws and golden scripts",
     "3": "simulated clusters",
@@ -143,6 +145,7 @@ def level(name: str, arguments: list[str], out: IO[str] | None = None) -> Result
     title = f"level {name}: {ABOUT[name]}"
     print(f"\n== {title}", file=out, flush=True)
     marks, minutes = LEVELS[name]
+    minutes *= LONG_FACTOR if os.environ.get("SWARMLET_LONG") else 1
     result = Result(title)
     began = time.monotonic()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
