@@ -150,7 +150,7 @@ async def test_the_merge_makes_the_lines_of_few_sources_in_one_round() -> None:
 def read_by(api: Api, patch: pytest.MonkeyPatch, log: Callable[[str], Any]) -> None:
     """No files and no threads: a clock that jumps would not wait for them."""
     for node in api.fake.nodes.values():
-        patch.setattr(node.supervisor, "logs", lambda id_, **_: log(id_))
+        patch.setattr(node.supervisor, "log_pieces", lambda id_, **_: log(id_))
 
 
 async def test_a_node_that_is_at_work_is_not_given_up(
