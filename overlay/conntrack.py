@@ -79,7 +79,7 @@ def forget(
     with NetlinkSocket(NETFILTER) as sock:
         for version in versions:
             is_stranded = survivors.is_stranded if may_mark else None
-            end_flows(sock, survivors.is_over, FAMILIES[version], is_stranded)
+            end_flows(sock, survivors.ends, FAMILIES[version], is_stranded)
             if served := {one.packed for one in survivors.served if one.version == version}:
                 _end_untranslated(sock, served, FAMILIES[version])
         for version, own in hosts.items():

@@ -489,12 +489,16 @@ class Pass:
 
     # Forgetting.
 
-    def forget(self, topology: Topology, survivors: Survivors, where: Collection[str]) -> None:
-        """In the namespaces *where*, end the flows that are over and what ARP knows of what moved.
+    def forget(
+        self, topology: Topology, survivors: Survivors, where: Collection[str] | None = None
+    ) -> None:
+        """End the flows that are over and what ARP knows of what moved, in *where* or everywhere.
 
         Raises:
             OSError: some of it could not be done.
         """
+        if where is None:
+            where = {HOST, *(sandbox.id for sandbox in topology.sandboxes)}
         forgetting.announce_arrivals(self._visits, topology, survivors)
         forgetting.end_flows(self._visits, self._memory.rulesets, topology, survivors, where)
         forgetting.forget_neighbours(self._visits, topology, survivors, where)

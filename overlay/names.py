@@ -39,6 +39,11 @@ class NetworkNames:
     reverse: Mapping[IPAddress, str]
     outside: Mapping[str, str]  # names in lower case that stand for others
 
+    @property
+    def subnet(self) -> IPNetwork | None:
+        """The first of the subnets."""
+        return next(iter(self.subnets), None)
+
 
 @dataclass(frozen=True, slots=True)
 class NameView:

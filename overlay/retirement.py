@@ -29,7 +29,7 @@ class Flow:
     asked: IPAddress
     backend: IPAddress
     is_datagram: bool
-    is_answered: bool
+    is_answered: bool = True
     backend_port: int = 0  # 0 where the protocol has none
 
 
@@ -64,12 +64,12 @@ class Survivors:
     subnets: frozenset[IPNetwork]
     known: frozenset[IPAddress]
     live: frozenset[IPAddress]
-    silent: frozenset[IPAddress]
     moved: Mapping[NetworkId, frozenset[IPAddress]] = field(default_factory=dict)
-    #: New addresses that one broadcast tells to all sandboxes of their network.
-    arrived: frozenset[tuple[NetworkId, IPAddress]] = frozenset()
     #: Where a flow may be over: the subnet of what changed. The gateway's is the host's.
     concerned: frozenset[IPNetwork] = frozenset()
+    silent: frozenset[IPAddress] = frozenset()
+    #: New addresses that one broadcast tells to all sandboxes of their network.
+    arrived: frozenset[tuple[NetworkId, IPAddress]] = frozenset()
     #: Backends that have left. One that is live again may be of another service.
     left: frozenset[IPAddress] = frozenset()
     #: Ports of UDP that the host has just begun to take somewhere.
@@ -81,7 +81,7 @@ class Survivors:
 
     def is_astray(self, flow: Datagrams) -> bool:
         """Whether *flow* began before a port was opened, and may keep a client away from it."""
-        if flow.is_sent_on:  # of IPv6 to a socket that may be gone; else is_over() knows better
+        if flow.is_sent_on:  # of IPv6 to a socket that may be gone; else ends() knows better
             is_doubtful = flow.sender.version == 6 and flow.backend not in self.live
             return is_doubtful and flow.port in self.opened
         if flow.is_hidden:  # what its peer sends to that port counts as an answer
@@ -91,7 +91,11 @@ class Survivors:
             return True
         return flow.is_from_host and flow.answer_port in self.opened
 
-    def is_over(self, flow: Flow) -> bool:
+    def is_over(self, *, asked: IPAddress, backend: IPAddress, is_datagram: bool) -> bool:
+        """As ends(), for a flow that *backend* answers."""
+        return self.ends(Flow(asked, backend, is_datagram))
+
+    def ends(self, flow: Flow) -> bool:
         """Whether *flow* has to find another backend.
 
         Datagrams have no end that one could wait for. A connection may finish with a backend that

@@ -37,7 +37,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
 
 from overlay import internal, senders
@@ -59,12 +59,13 @@ from overlay.publishing import (
 )
 from overlay.tables import FAMILY, Chain
 from overlay.topology import (
+    IPAddress,
     NetworkId,
     Sandbox,
     Topology,
 )
 from overlay.underlay import detour_rules, vxlan_rules
-from overlay.virtual import Virtual, VirtualChains
+from overlay.virtual import Virtual, single_chain
 
 #: Where a sandbox's programs expect the resolver (Docker's address), and where it listens. A
 #: container may bind 0.0.0.0:53 itself (a DNS server does), so 53 must stay free there; ours
@@ -334,24 +335,31 @@ def _bridge_chains(topology: Topology) -> Iterator[Chain]:
         yield Chain(name, (f"ip {field} vmap @{name}",), verdicts=verdicts)
 
 
-def virtual_chains(topology: Topology) -> Virtual:
-    """Return the chains of every virtual IP, by network, as those outside of all circles have."""
-    return VirtualChains(topology).within()
+def virtual_chains(topology: Topology) -> dict[NetworkId, dict[IPAddress, Chain | None]]:
+    """Return one chain for every virtual IP, by network. VirtualChains divides the large ones."""
+    chains: dict[NetworkId, dict[IPAddress, Chain | None]] = {n.id: {} for n in topology.networks}
+    for vip in sorted(topology.virtual_ips, key=lambda vip: int(vip.address)):
+        chains[vip.network][vip.address] = single_chain(topology, vip)
+    return chains
 
 
 def sandbox_ruleset(
     topology: Topology,
     sandbox: Sandbox,
-    virtual: Virtual,
+    virtual: Mapping[NetworkId, Mapping[IPAddress, tuple[Chain, ...] | Chain | None]],
     overlay_mtu_bytes: int,
 ) -> tuple[Chain, ...]:
     """Return the table in the namespace of *sandbox*.
 
-    *virtual* are the virtual_chains(), *overlay_mtu_bytes* that of the ingress network.
+    *virtual* is from virtual_chains() or VirtualChains, *overlay_mtu_bytes* the ingress network's.
     """
     networks = tuple(attachment.network for attachment in sandbox.attachments)
+    chains = {
+        id_: {vip: (c,) if isinstance(c, Chain) else c or () for vip, c in virtual[id_].items()}
+        for id_ in networks
+    }
     return (
-        *common_chains(virtual, networks),
+        *common_chains(chains, networks),
         *entry_chains(topology, sandbox, overlay_mtu_bytes),
         *gateway_resolver_chains(topology, sandbox),
     )

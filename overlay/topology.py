@@ -517,6 +517,11 @@ class Topology:
     def is_local(self, network: NetworkId, address: IPAddress) -> bool:
         return self.vtep_of.get((network, address)) == self.underlay.address
 
+    def is_live(self, network: NetworkId, address: IPAddress) -> bool:
+        """Whether *address* is known and on a host that is not masked. To send, ask live()."""
+        vtep = self.vtep_of.get((network, address))
+        return vtep is not None and (vtep == self.underlay.address or vtep not in self.masked)
+
     def live(self, network: NetworkId, addresses: Iterable[IPAddress]) -> tuple[IPAddress, ...]:
         """Return those of *addresses* to send to: known, and on a host that is not masked.
 

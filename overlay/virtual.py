@@ -95,20 +95,29 @@ def _balancing(vip: VirtualIp, backends: list[Backend]) -> tuple[Chain, ...]:
     """Return the chain of *vip*, and before it those that it sends to; none without *backends*."""
     if not backends:
         return ()
-
-    def rules(some: list[Backend]) -> tuple[str, ...]:
-        translated = (
-            f"{protocol.value} dport {port} {statement}"
-            for protocol, port, target in vip.translated
-            for statement in translations([replace(backend, port=target) for backend in some])
-        )
-        return (*translated, *translations(some))
-
     name, parts = _chain_of(vip.address), groups(backends)
     if len(parts) == 1:
-        return (Chain(name, rules(backends)),)
+        return (Chain(name, _rules(vip, backends)),)
     named = {f"{name}-{int(part[0].address):x}": part for part in parts}
-    return (*(Chain(own, rules(part)) for own, part in named.items()), Chain(name, dispatch(named)))
+    return (
+        *(Chain(own, _rules(vip, part)) for own, part in named.items()),
+        Chain(name, dispatch(named)),
+    )
+
+
+def single_chain(topology: Topology, vip: VirtualIp) -> Chain | None:
+    """Return one chain with all backends of *vip*, however many; None if none lives."""
+    backends = live_backends(topology, vip.network, vip.backends)
+    return Chain(_chain_of(vip.address), _rules(vip, backends)) if backends else None
+
+
+def _rules(vip: VirtualIp, backends: list[Backend]) -> tuple[str, ...]:
+    translated = (
+        f"{protocol.value} dport {port} {statement}"
+        for protocol, port, target in vip.translated
+        for statement in translations([replace(backend, port=target) for backend in backends])
+    )
+    return (*translated, *translations(backends))
 
 
 def _chain_of(vip: IPAddress) -> str:

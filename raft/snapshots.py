@@ -192,20 +192,22 @@ class Content:
 
 
 class SnapshotWriter:
-    """The file of a snapshot that comes from a leader, while its chunks arrive in order.
+    """The file of a snapshot while its chunks arrive in order; a leader's is *announced*.
 
     finish() makes it exist; discard() leaves nothing.
     """
 
-    def __init__(self, store: SnapshotStore, announced: SnapshotHeader) -> None:
+    def __init__(
+        self, store: SnapshotStore, snapshot: SnapshotMeta, announced: SnapshotHeader | None = None
+    ) -> None:
         #: False once something went wrong with it: it can only be discarded.
         self.sound = True
-        self.announced = announced_by(announced)
-        self._sealer = Sealer(store.keys, store.cluster, announced.snapshot, announced)
+        self.announced = announced_by(announced) if announced else None
+        self._sealer = Sealer(store.keys, store.cluster, snapshot, announced)
         self.key_id = self._sealer.key_id
         self.chunk_count = 0
         self._draft: Draft = store.directory.draft(
-            snapshot_name(announced.snapshot), visible_as=INCOMING
+            snapshot_name(snapshot), visible_as=INCOMING if announced else None
         )
         self._draft.write(self._sealer.header)
 
@@ -216,6 +218,11 @@ class SnapshotWriter:
     @property
     def sha256(self) -> bytes:
         return self._sealer.sha256
+
+    def add(self, state: bytes) -> None:
+        """Take the next piece of the state, of at most CHUNK_BYTES."""
+        self._draft.write(self._sealer.chunk(state, compress(state)))
+        self.chunk_count += 1
 
     def add_untrusted(self, chunk: bytes) -> None:
         """Take the next compressed chunk, which another server has sent.
@@ -238,7 +245,7 @@ class SnapshotWriter:
             SnapshotDamaged: it is not what was announced.
         """
         self.sound = False
-        if self.announced[1:] != (self.state_bytes, self.sha256):
+        if self.announced and self.announced[1:] != (self.state_bytes, self.sha256):
             raise SnapshotDamaged("what arrived is not what was announced")
         self._draft.write(self._sealer.end())
         self._draft.publish()
@@ -321,7 +328,7 @@ class SnapshotStore:
                     self._receiving = True
                     return unfinished
                 unfinished.discard()
-            writer = self._from_disk(header) or SnapshotWriter(self, header)
+            writer = self._from_disk(header) or SnapshotWriter(self, header.snapshot, header)
             self._receiving = True
             return writer
 
@@ -338,7 +345,7 @@ class SnapshotStore:
         chunks: list[bytes] = []
         with suppress(SnapshotDamaged):  # the first chunk that did not survive
             chunks.extend(map(file.chunk, range(file.chunk_count)))
-        writer = SnapshotWriter(self, header)  # in the place of that file
+        writer = SnapshotWriter(self, header.snapshot, header)  # in the place of that file
         with suppress(SnapshotDamaged):
             for chunk in chunks:
                 writer.add_untrusted(chunk)

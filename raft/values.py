@@ -21,6 +21,7 @@ def _value_class(cls: Any, options: dict[str, Any]) -> Any:
     assert not vars(cls).keys() & {"__eq__", "__hash__", "__repr__"}, "they would be replaced"
     cls.__doc__ = cls.__doc__ or cls.__name__  # else a signature is worked out for it
     made: Any = dataclasses.dataclass(repr=False, eq=False, **options)(cls)
+    made.__dataclass_params__.frozen = True  # so that a frozen dataclass may inherit from it
     names = [field.name for field in dataclasses.fields(made) if field.compare]
     values: Any = attrgetter(*names) if names else lambda _: ()
 

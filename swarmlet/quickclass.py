@@ -23,7 +23,13 @@ __all__ = ["dataclass"]
 
 def _frozen(cls: Any, options: dict[str, Any]) -> Any:
     cls.__doc__ = cls.__doc__ or cls.__name__  # else a signature is worked out for it
-    made: Any = dataclasses.dataclass(init=False, repr=False, eq=False, **options)(cls)
+    # The standard library lets only frozen classes inherit from frozen ones, and only from those.
+    inherits = hasattr(cls, "__dataclass_params__")
+    make = dataclasses.dataclass(init=False, repr=False, eq=False, frozen=inherits, **options)
+    made: Any = make(cls)
+    made.__dataclass_params__.frozen = True
+    if inherits:
+        del made.__setattr__, made.__delattr__
     own = vars(made)
     if "__init__" not in own:
         made.__init__ = _first_init(made)

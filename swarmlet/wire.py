@@ -56,6 +56,11 @@ class Kinds:
         self._numbers = {cls: kind for kind, cls in self._types.items()}
         return dict(sorted(self._types.items()))
 
+    @property
+    def numbers(self) -> dict[type[Any], int]:
+        """The numbers of all classes."""
+        return {cls: kind for kind, cls in self.types().items()}
+
     def _plain(self, message: Any) -> list[Any]:
         cls = type(message)
         if cls not in self._numbers:

@@ -20,6 +20,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "overlay": set(),
     "swarmlet": {"swarmlet.oldnames"},  # __init__.py: the essay, and the hooks for old names
     "swarmlet.oldnames": set(),
+    "swarmlet.firstrelease": {"swarmlet.wire"},
     "swarmlet.boundary": {"swarmlet.files"},
     "swarmlet.codec": set(),
     "swarmlet.docker": {"swarmlet.fields", "swarmlet.files"},

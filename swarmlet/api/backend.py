@@ -261,7 +261,7 @@ class Control(Protocol):
         name: str,
         data: bytes,
         labels: Mapping[str, str],
-        templating: str,
+        templating: str = "",
     ) -> P: ...
 
     async def relabel_payload(

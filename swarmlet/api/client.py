@@ -53,16 +53,21 @@ class Client:
         host: str = DEFAULT_HOST,
         *,
         warn: Callable[[str], None] = lambda _: None,
-        seconds: float = ANSWER_SECONDS,
+        seconds: float | None = None,
     ) -> None:
         """*warn* gets what the daemon says beside an answer; *seconds* is the wait for one."""
-        self._seconds = seconds
+        self._own_seconds = seconds
         self.host = host
         self._warn = warn
         #: The last of those warnings. Empty it before a call to see whether that brings one.
         self.warning = ""
         self.path = socket_path(host)
         self._idle: list[Connection] = []  # taken and given back whole: signals call, too
+
+    @property
+    def _seconds(self) -> float:
+        """Looked up for each call: the first release's programs could only set the constant."""
+        return ANSWER_SECONDS if self._own_seconds is None else self._own_seconds
 
     def close(self) -> None:
         """Let go of the connections that are kept."""

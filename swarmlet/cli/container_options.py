@@ -10,7 +10,7 @@ from swarmlet.cli.container_flags import CREATE
 from swarmlet.cli.entries import last_of_each
 from swarmlet.cli.flags import PAIR, find, put
 from swarmlet.cli.parsing import (
-    complete_env,
+    complete_variable,
     parse_endpoint,
     parse_env_file,
     parse_pairs,
@@ -160,7 +160,7 @@ def read_env(given: tuple[str, ...], files: tuple[str, ...]) -> list[str]:
             found += parse_env_file(_read_lines(path), environment)
     for text in given:
         with _named("--env"):
-            found.append(complete_env(text, environment))
+            found.append(complete_variable(text, environment))
     return found
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import difflib
 import sys
 from collections.abc import Mapping, Sequence
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -230,8 +231,10 @@ class Group(click.Group):
     """The commands of the table's group *name*, or of the root, found when they are asked for."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in self.commands:  # a program's own, by click's add_command()
+            return self.commands[cmd_name]
         if self._is_root and cmd_name in GROUPS:
-            return Group(cmd_name, no_args_is_help=True)
+            return click_group(cmd_name)
         name = cmd_name if self._is_root else own_name(self.name or "", cmd_name)
         place, _ = (
             self._rows().get(name) or (SHORT.get(name) if self._is_root else None) or ("", "")
@@ -246,7 +249,7 @@ class Group(click.Group):
         return COMMANDS if self._is_root else GROUPS[self.name or ""][1]
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(self._rows())
+        return list({**self._rows(), **self.commands})
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -262,6 +265,11 @@ class Group(click.Group):
 
     def get_help(self, ctx: click.Context) -> str:
         return helping.root_help() if self._is_root else helping.group_help(self.name or "")
+
+
+@cache
+def click_group(name: str) -> Group:
+    return Group(name, help=GROUPS[name][0], no_args_is_help=True)
 
 
 @click.group(cls=Group, context_settings={"help_option_names": ["-h", "--help"]})

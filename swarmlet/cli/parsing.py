@@ -66,11 +66,11 @@ def parse_env_file(lines: Iterable[str], environment: dict[str, str]) -> list[st
         except ValueError as exc:
             raise ValueError(f"line {number}: {exc}") from None
         if "=" in line or key in environment:
-            found.append(complete_env(line, environment))
+            found.append(complete_variable(line, environment))
     return found
 
 
-def complete_env(text: str, environment: dict[str, str]) -> str:
+def complete_variable(text: str, environment: dict[str, str]) -> str:
     """`KEY=value` as it is, and `KEY` alone with its value here.
 
     A key that has none here stays alone, which takes the image's variable away.

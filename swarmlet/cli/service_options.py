@@ -17,7 +17,7 @@ from swarmlet.cli.app import Misuse
 from swarmlet.cli.declare import Between, Choice, Parsed, option
 from swarmlet.cli.flags import COUNT, DURATION, SHARED, SIZE, before_equals, find, itself, put
 from swarmlet.cli.parsing import (
-    complete_env,
+    complete_variable,
     device_text,
     parse_bandwidth,
     parse_cpus,
@@ -270,7 +270,7 @@ LISTED: tuple[Listed, ...] = (
            before_equals, is_map=True),
     Listed("--container-label", f"{CONTAINER}.Labels", _one(parse_pair), itself,
            "Set a label of its containers, such as team=web.", "", before_equals, is_map=True),
-    Listed("--env", f"{CONTAINER}.Env", lambda text: [complete_env(text, dict(os.environ))],
+    Listed("--env", f"{CONTAINER}.Env", lambda text: [complete_variable(text, dict(os.environ))],
            before_equals, "Set an environment variable, such as MODE=test.", "-e", before_equals),
     Listed("--group", f"{CONTAINER}.Groups", _one(str), itself,
            "Add a group that the process belongs to."),

@@ -6,7 +6,9 @@ from __future__ import annotations
 class SpecError(ValueError):
     """The user asked for something invalid: *path* says where, *reason* what to do."""
 
-    def __init__(self, path: str, reason: str) -> None:
+    def __init__(self, path: str = "", reason: str | None = None) -> None:
+        if reason is None:  # one text, as other exceptions take it
+            path, reason = "", path
         super().__init__(f"{path}: {reason}" if path else reason)
         self.path = path
         self.reason = reason

@@ -337,13 +337,13 @@ class BlobWriter:
         size: int | None,
         admit: Callable[[Path, Digest, int], None],
         *,
-        keeps: bool,
+        keeps: bool | None = None,
     ) -> None:
         self._temporary = temporary
         self._expected = expected
         self._size = size
         self._admit = admit
-        self._keeps = keeps
+        self._keeps = expected is not None if keeps is None else keeps
         self._sum = hashlib.sha256()
         self._done = False
         self._file = open(temporary, "ab+", buffering=0, opener=_private)  # noqa: SIM115

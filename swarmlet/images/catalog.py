@@ -139,6 +139,9 @@ class ImageRecord:
         best = min(found, key=lambda item: item[0])[1]
         return replace(best, names=self.names, tagged_at=self.tagged_at)
 
+    def answers_to(self, digest: str) -> bool:
+        return digest in (self.digest, self.manifest_digest, self.id)
+
     def has_id(self, text: str) -> bool:
         """Whether *text* is its id, or the beginning of that."""
         prefix = text.removeprefix("sha256:")
@@ -326,7 +329,8 @@ class Catalog:
                 found.append(replace(shown, names=()))
         return found
 
-    def with_name(self, digest: Digest, name: Reference, at: float) -> Catalog:
+    def with_name(self, digest: Digest, name: Reference, at: float | None = None) -> Catalog:
+        at = self.images[digest].tagged_at if at is None else at
         named = replace(self.images[digest], names=(name,), tagged_at=at, kept_at=0.0)
         return self.with_image(named)
 

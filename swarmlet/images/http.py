@@ -159,7 +159,7 @@ class HttpClient:
         self,
         tls: Callable[[Origin], ssl.SSLContext],
         *,
-        advice: str,
+        advice: str = "",
         way_out: str = "",
         connect_timeout: float = CONNECT_TIMEOUT,
     ) -> None:

@@ -70,8 +70,8 @@ class Intake:
         names: Sequence[Reference],
         changes: Sequence[str],
         message: str,
-        platform: Platform | None,
         hold: Hold,
+        platform: Platform | None = None,
     ) -> ImageRecord:
         made_for = platform or self.platform
         plain = ImageConfig(made_for.architecture, os=made_for.os, variant=made_for.variant)
@@ -165,7 +165,7 @@ class Intake:
         sources: Sequence[BlobSource],
         names: Sequence[Reference],
         hold: Hold,
-        name: str,
+        name: str = "",
         follow: Follow | None = None,
         bypass: Bypass | None = None,
     ) -> ImageRecord:
@@ -177,7 +177,8 @@ class Intake:
         missing = [blob for blob in content.values() if not hold(blob.digest)]
         wanted = sum(blob.size for blob in missing)
         await self.workers.run(partial(self.blobs.check_space, wanted))
-        self.fetcher.arrivals.expect(name, missing)
+        if name:
+            self.fetcher.arrivals.expect(name, missing)
         read = partial(read_image, self.blobs, digest, names, self.platform)
 
         async def bring(blobs: Sequence[Descriptor]) -> None:

@@ -183,7 +183,9 @@ class Layers:
                     (layer.path.parent / "settled").touch(mode=0o600)
                 self._unsettled.discard(layer.chain_id)
 
-    def discard(self, keep: Collection[Digest], *, most: int) -> tuple[list[Path], int]:
+    def discard(
+        self, keep: Collection[Digest], *, most: int | None = None
+    ) -> tuple[list[Path], int]:
         """Take at *most* so many layers out of use, none of *keep*.
 
         Returns what is left to remove, and its bytes.

@@ -30,7 +30,7 @@ from swarmlet.images.manifest import (
     rank,
 )
 from swarmlet.images.reference import Digest, Reference
-from swarmlet.images.table import LAYOUT, Row, decode_table, join_entries
+from swarmlet.images.table import LAYOUT, Row, decode_rows, join_entries
 
 logger = logging.getLogger(__name__)
 
@@ -192,7 +192,7 @@ def write_catalog(root: Path, blobs: Blobs, catalog: Catalog) -> None:
 
 def _read_table(path: Path, blobs: Blobs) -> Mapping[Digest, Row]:
     try:
-        return decode_table(path.read_bytes())
+        return decode_rows(path.read_bytes())
     except FileNotFoundError:
         return {}
     except (BadManifest, BadReference, OSError) as error:

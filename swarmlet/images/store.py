@@ -244,7 +244,7 @@ class ImageStore:
         """
         names = (read_new_name(reference),) if reference else ()
         async with self._incoming() as hold:
-            image = await self._intake.import_rootfs(tar, names, changes, message, platform, hold)
+            image = await self._intake.import_rootfs(tar, names, changes, message, hold, platform)
             (image,) = await self._add([image])
         return self.summary(image)
 

@@ -39,10 +39,10 @@ class Row:
     kept_at: float = 0.0
 
 
-def encode_table(images: Iterable[tuple[Descriptor, Sequence[Reference]]]) -> bytes:
+def encode_table(entries: Iterable[tuple[Descriptor, Sequence[Reference]]]) -> bytes:
     """Return the document for images (each with its names), in the given order."""
-    each = (encode_entries(descriptor, Row(tuple(names))) for descriptor, names in images)
-    return join_entries([entry for entries in each for entry in entries])
+    each = (encode_entries(descriptor, Row(tuple(names))) for descriptor, names in entries)
+    return join_entries([entry for some in each for entry in some])
 
 
 def encode_entries(descriptor: Descriptor, row: Row) -> tuple[bytes, ...]:
@@ -69,7 +69,7 @@ def join_entries(entries: Sequence[bytes]) -> bytes:
     return b'{"schemaVersion":2,"manifests":[%b]}' % b",".join(entries)
 
 
-def decode_table(data: bytes) -> dict[Digest, Row]:
+def decode_rows(data: bytes) -> dict[Digest, Row]:
     """Return what the table says of each image. Raises BadManifest, BadReference."""
     document = read_object(data, what="the table of images")
     table: dict[Digest, Row] = {}

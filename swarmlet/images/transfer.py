@@ -286,8 +286,10 @@ class Fetcher:
 
         def ask(source: BlobSource) -> Awaitable[None]:
             def opened(offset: int) -> AbstractAsyncContextManager[BlobStream]:
+                # A source that was written for the first release takes no urls.
+                more = {"urls": blob.urls} if blob.urls else {}
                 return source.open_blob(
-                    blob.digest, offset=offset, media_type=blob.media_type, urls=blob.urls
+                    blob.digest, offset=offset, media_type=blob.media_type, **more
                 )
 
             return self.ingest(blob.digest, blob.size, opened)

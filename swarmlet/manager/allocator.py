@@ -28,7 +28,7 @@ from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.ports import PORT_CHOICE as PORT_CHOICE  # here in the first release
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.rows import is_away
-from swarmlet.manager.subnets import choose_subnet
+from swarmlet.manager.subnets import choose_subnet, choose_vni
 from swarmlet.manager.subnets import refuse_on_ingress as refuse_on_ingress  # likewise
 from swarmlet.model import (
     Cluster,
@@ -77,6 +77,10 @@ class Allocator:
         self._taken_over: set[tuple[NetworkId, str]] = set()
         self._macs: set[str] | None = None
         self._ports = Ports(state)
+
+    def vni(self) -> int:
+        """One that no network of the state has, for a network whose id is not known yet."""
+        return choose_vni(self._state, NetworkId(self._rng.randbytes(8).hex()))
 
     def endpoints_of_task(self, task: Task) -> tuple[Endpoint, ...]:
         """An endpoint on each network of *task*, and on ingress if it publishes there.

@@ -294,7 +294,7 @@ class Control:
         name: str,
         data: bytes,
         labels: Mapping[str, str],
-        templating: str,
+        templating: str = "",
     ) -> P:
         id_, now = new_id(self._leadership.rng), self._leadership.now()
         create = partial(payloads.create, cls=cls, id_=id_, now=now, templating=templating)

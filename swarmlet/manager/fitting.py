@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 from swarmlet.manager import levels
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use
-from swarmlet.manager.placement import unmet_constraint
+from swarmlet.manager.placement import first_unmet
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
@@ -197,7 +197,7 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
     """Why *node* cannot run a task with such *needs*, however little it has to do."""
     if away := why_away(view, node):
         return away
-    unmet = unmet_constraint(needs.placement, node)
+    unmet = first_unmet(needs.placement, node)
     if unmet is not None:
         return f"constraint {unmet}"
     if unknown := levels.unknown_of(needs.release, node):

@@ -37,7 +37,7 @@ from swarmlet.manager.outages import is_halted, spare_hosts
 from swarmlet.manager.placement import NodeIndex, may_keep, may_start
 from swarmlet.manager.resting import Resting
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.updater import UNDER_WAY, advance, missed_update, order_of
+from swarmlet.manager.updater import UNDER_WAY, advance_in_steps, missed_update, order_of
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
     Desired,
@@ -120,7 +120,7 @@ def _service(
         yield
     decisions.add((yield from _promote(view, service, tasks)))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
-    decisions.add((yield from advance(view, service, tasks, room, coming=coming)))
+    decisions.add((yield from advance_in_steps(view, service, tasks, room, coming=coming)))
     spare_hosts(view, service, tasks, decisions)
     return decisions
 

@@ -30,18 +30,18 @@ class Constraint:
     key: str
     wanted: bool  # == or !=
     value: str
-
-    def __str__(self) -> str:
-        return f"{self.key}{'==' if self.wanted else '!='}{self.value}"
+    text: str
 
 
 @functools.lru_cache(PARSED_MAX)
-def parse(text: str) -> tuple[Constraint, ...]:
+def parse_choice(text: str) -> tuple[Constraint, ...]:
     """Return the conditions of which a node has to meet one."""
     found = [CONSTRAINT.match(one) for one in text.split(EITHER)]
     assert None not in found, f"{text!r} passed validation but is not a constraint"
     parts = (match.groups() for match in found if match)
-    return tuple(Constraint(key, operator == "==", value) for key, operator, value in parts)
+    return tuple(
+        Constraint(key, sign == "==", value, key + sign + value) for key, sign, value in parts
+    )
 
 
 def is_met(constraint: Constraint, node: Node) -> bool:
@@ -95,7 +95,7 @@ class NodeIndex:
     def sift(self, constraints: Iterable[str]) -> tuple[Set[NodeId], dict[str, int]]:
         """The nodes that meet all *constraints*, and for how many each is the first unmet one."""
         left, unmet = self._all, {}
-        for choice in map(parse, constraints):
+        for choice in map(parse_choice, constraints):
             met = set[NodeId]().union(*(self._meeting(one, left) for one in choice))
             if len(met) < len(left):
                 unmet[_in_words(choice)] = len(left) - len(met)
@@ -134,12 +134,12 @@ class NodeIndex:
 
 
 def _in_words(choice: Iterable[Constraint]) -> str:
-    return f" {EITHER} ".join(map(str, choice))
+    return f" {EITHER} ".join(one.text for one in choice)
 
 
-def unmet_constraint(placement: Placement, node: Node) -> str | None:
+def first_unmet(placement: Placement, node: Node) -> str | None:
     """The first constraint of *placement* that *node* does not meet; platforms are one, too."""
-    for choice in map(parse, placement.constraints):
+    for choice in map(parse_choice, placement.constraints):
         for constraint in choice:  # not any(), which doubles what each task costs at each look
             if is_met(constraint, node):
                 break
@@ -163,7 +163,7 @@ def _is_platform(text: str, node: Node) -> bool:
 def may_keep(template: TaskTemplate, node: Node) -> bool:
     """Whether a task that is on *node* may stay there."""
     is_drained = node.spec.availability is Availability.DRAIN
-    return not is_drained and not unmet_constraint(template.placement, node)
+    return not is_drained and not first_unmet(template.placement, node)
 
 
 def may_start(template: TaskTemplate, node: Node) -> bool:
@@ -171,5 +171,5 @@ def may_start(template: TaskTemplate, node: Node) -> bool:
     return (
         node.state is NodeState.READY
         and node.spec.availability is Availability.ACTIVE
-        and not unmet_constraint(template.placement, node)
+        and not first_unmet(template.placement, node)
     )

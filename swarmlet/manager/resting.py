@@ -10,7 +10,7 @@ from collections import defaultdict
 from typing import TypeAlias
 
 from swarmlet.manager.decisions import TASKS_A_STEP, Steps, paced
-from swarmlet.manager.placement import unmet_constraint
+from swarmlet.manager.placement import first_unmet
 from swarmlet.manager.updater import SETTLED
 from swarmlet.manager.view import PlaceKey, place_key
 from swarmlet.model import (
@@ -94,6 +94,6 @@ class Resting:
             return False
         is_tied, placements = terms
         for placement in placements:
-            if unmet_constraint(placement, node):
+            if first_unmet(placement, node):
                 return False
         return is_tied or node.state is NodeState.READY  # no other takes a tied one's place

@@ -46,6 +46,7 @@ from swarmlet.manager.placement import NodeIndex, may_keep
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Desired,
+    Node,
     NodeId,
     PublishMode,
     Service,
@@ -54,6 +55,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
+from swarmlet.state import ClusterState
 
 #: Where a task finds ports that its service does not name; published ones are below (ports.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)
@@ -173,10 +175,13 @@ def _place(
 
 def connect_nodes(view: View, _: Attempt = straight) -> Decisions:
     """Give every node an interface on the ingress network, where it passes on published ports."""
-    if view.state.ingress is None:
-        return Decisions()
-    nodes = [node for _, node in sorted(view.state.nodes.items()) if node.ingress is None]
-    return Decisions(map(Connect, nodes))
+    return Decisions(map(Connect, nodes_without_ingress(view.state)))
+
+
+def nodes_without_ingress(state: ClusterState) -> list[Node]:
+    if state.ingress is None:
+        return []
+    return [node for _, node in sorted(state.nodes.items()) if node.ingress is None]
 
 
 class _Places:

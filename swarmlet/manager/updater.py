@@ -74,7 +74,7 @@ class _PlaceUnderUpdate:
     failed: Failure | None = None  # why a new task in this place failed
 
 
-def advance(
+def advance_in_steps(
     view: View, service: Service, tasks: list[Task], room: Room, *, coming: int = 0
 ) -> Steps[Decisions]:
     """Return the next steps of *service*'s update; none when there is none.

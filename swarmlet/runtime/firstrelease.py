@@ -1,16 +1,21 @@
-"""Logs with an object for each line, as the first release gave them. The daemon reads pieces."""
+"""What the first release had and the daemon does without, as logs with an object for each line."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import field
 from datetime import datetime
+from pathlib import Path
 from typing import Any
 
 from swarmlet.quickclass import dataclass
+from swarmlet.runtime import mounttable
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logs import parse_time, read_pieces
+
+CONTAINER_ID = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,3 +40,7 @@ async def by_line(pieces: AsyncGenerator[list[Entries], None]) -> AsyncGenerator
 def read_logs(path: str, **chosen: Any) -> AsyncGenerator[LogLine, None]:
     """Yield the lines of read_pieces()."""
     return by_line(read_pieces(path, **chosen))
+
+
+def file_system_of(folder: Path, mountinfo: str) -> str:
+    return mounttable.file_system_of(str(folder), mountinfo) or "unknown"

@@ -293,7 +293,7 @@ class FakeCluster:
         name: str,
         data: bytes,
         labels: Mapping[str, str],
-        templating: str,
+        templating: str = "",
     ) -> P:
         draft, id_ = Draft(self.state), self.new_id()
         made = payloads.create(

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from swarmlet.cli import parsing
 from swarmlet.cli.container import moment
 from swarmlet.cli.parsing import (
-    complete_env,
+    complete_variable,
     parse_cpus,
     parse_duration,
     parse_env_file,
@@ -184,9 +184,9 @@ def test_a_moment_without_a_zone_is_the_users_own(monkeypatch: pytest.MonkeyPatc
 
 def test_variables_come_from_files_and_from_here() -> None:
     here = {"HOME": "/root"}
-    assert complete_env("A=b=c", here) == "A=b=c"
-    assert complete_env("HOME", here) == "HOME=/root"
-    assert complete_env("NONE", here) == "NONE"
+    assert complete_variable("A=b=c", here) == "A=b=c"
+    assert complete_variable("HOME", here) == "HOME=/root"
+    assert complete_variable("NONE", here) == "NONE"
     lines = ["# comment", "", " A=1 \n", "HOME", "B=two words"]
     assert parse_env_file(lines, here) == ["A=1 ", "HOME=/root", "B=two words"]
     with pytest.raises(ValueError, match=r"line 2: .* names no variable"):

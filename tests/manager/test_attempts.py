@@ -73,7 +73,7 @@ def make_world() -> World:
     [
         (orchestrator, "_replicated"),
         (orchestrator, "_fill"),
-        (orchestrator, "advance"),
+        (orchestrator, "advance_in_steps"),
         (changes, "_new_task"),
         (scheduler, "_place"),
     ],

@@ -12,7 +12,7 @@ from swarmlet.manager import orchestrator, reaper
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import TASKS_A_STEP, straight
 from swarmlet.manager.orchestrator import reconcile_in_steps
-from swarmlet.manager.placement import is_met, parse
+from swarmlet.manager.placement import is_met, parse_choice
 from swarmlet.manager.resting import Resting
 from swarmlet.model import (
     Availability,
@@ -336,7 +336,7 @@ def test_architectures_go_by_both_of_their_names() -> None:
     nodes = [world.state.nodes[NodeId(name)] for name in ("n1", "n2")]
 
     def met(text: str) -> list[bool]:
-        return [any(is_met(one, node) for one in parse(text)) for node in nodes]
+        return [any(is_met(one, node) for one in parse_choice(text)) for node in nodes]
 
     assert met("node.platform.arch==x86_64") == met("node.platform.arch == AMD64") == [True, False]
     assert met("node.platform.arch!=x86_64") == met("node.platform.arch==aarch*") == [False, True]

@@ -25,6 +25,7 @@ from overlay.topology import (
     Topology,
     VirtualIp,
 )
+from overlay.virtual import VirtualChains
 from tests.overlay.clusters import FEW, INGRESS, VTEPS, address_on, cluster, crowd, topologies
 
 A, B, C = (IPv4Address(f"10.0.0.{number}") for number in (11, 12, 13))
@@ -152,7 +153,10 @@ def test_a_virtual_ip_without_backends_is_refused_in_the_sandbox() -> None:
     vip = VirtualIp(network=INGRESS, address=address_on(INGRESS, 100), backends=())
     topology = replace(cluster(), virtual_ips=(vip,))
     (sandbox,) = topology.sandboxes
-    chains = {c.name: c for c in sandbox_ruleset(topology, sandbox, virtual_chains(topology), 1450)}
+    chains = {
+        c.name: c
+        for c in sandbox_ruleset(topology, sandbox, VirtualChains(topology).within(), 1450)
+    }
     assert chains["output"].verdicts == (("10.0.0.100", "goto nobody"),)
     assert chains["refused"].verdicts == (("10.0.0.100", "goto refuse"),)
 
@@ -163,12 +167,12 @@ def test_a_backend_that_is_no_endpoint_is_left_out() -> None:
         address=address_on(INGRESS, 100),
         backends=(address_on(INGRESS, 11), address_on(INGRESS, 77)),
     )
-    chain = virtual_chains(replace(cluster(), virtual_ips=(vip,)))[INGRESS][vip.address]
+    chain = VirtualChains(replace(cluster(), virtual_ips=(vip,))).within()[INGRESS][vip.address]
     assert chain == (Chain("vip-10.0.0.100", ("dnat ip to 10.0.0.11",)),)
 
 
 def test_one_backend_more_among_many_changes_its_own_group_alone() -> None:
-    (old,), (new,) = (virtual_chains(crowd(n))[INGRESS].values() for n in (200, 201))
+    (old,), (new,) = (VirtualChains(crowd(n)).within()[INGRESS].values() for n in (200, 201))
     assert [chain.name for chain in new if chain not in old] == [
         "vip-10.0.0.250-a0000c0",
         "vip-10.0.0.250",
@@ -183,7 +187,7 @@ def test_a_port_of_a_virtual_ip_may_be_another_one_of_the_backends() -> None:
         backends=(address_on(INGRESS, 11),),
         translated=((Protocol.TCP, 80, 8080),),
     )
-    (chain,) = virtual_chains(replace(cluster(), virtual_ips=(vip,)))[INGRESS][vip.address]
+    (chain,) = VirtualChains(replace(cluster(), virtual_ips=(vip,))).within()[INGRESS][vip.address]
     assert chain.rules == ("tcp dport 80 dnat ip to 10.0.0.11:8080", "dnat ip to 10.0.0.11")
 
 
@@ -239,7 +243,7 @@ def test_another_hook_takes_the_whole_table() -> None:
 def test_no_chain_stands_twice_in_a_table(topology: Topology) -> None:
     names = [chain.name for chain in host_ruleset(topology, Naming(), 1450)]
     assert len(set(names)) == len(names)
-    virtual = virtual_chains(topology)
+    virtual = VirtualChains(topology).within()
     for sandbox in topology.sandboxes:
         names = [chain.name for chain in sandbox_ruleset(topology, sandbox, virtual, 1450)]
         assert len(set(names)) == len(names)
@@ -313,3 +317,12 @@ def test_one_port_more_leaves_the_chains_of_the_others_alone() -> None:
         return next(chain for chain in chains if chain.name == f"tcp-{numbers[0]}")
 
     assert chain_of_first(8080) is chain_of_first(8080, 8081)
+
+
+def test_single_chains_give_a_small_service_the_same_table() -> None:
+    topology = crowd(3)
+    single, divided = (
+        sandbox_ruleset(topology, topology.sandboxes[0], virtual, 1450)
+        for virtual in (virtual_chains(topology), VirtualChains(topology).within())
+    )
+    assert single == divided

@@ -17,9 +17,10 @@ from hypothesis import given
 
 from overlay import NotConverged, netns, nftables
 from overlay.naming import Naming
-from overlay.rulesets import host_ruleset, sandbox_ruleset, virtual_chains
+from overlay.rulesets import host_ruleset, sandbox_ruleset
 from overlay.tables import Chain, difference, whole
 from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, NetworkId, Topology
+from overlay.virtual import VirtualChains
 from tests.overlay.clusters import FEW, topologies
 from tests.overlay.lab import (
     INGRESS,
@@ -506,7 +507,7 @@ def test_nft_takes_every_table_and_every_way_from_one_to_another(
 
 
 def tables_of(topology: Topology) -> list[tuple[Chain, ...]]:
-    virtual = virtual_chains(topology)
+    virtual = VirtualChains(topology).within()
     host = host_ruleset(topology, Naming(), 1450)
     return [host, *(sandbox_ruleset(topology, s, virtual, 1450) for s in topology.sandboxes)]
 

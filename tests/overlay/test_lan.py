@@ -289,4 +289,4 @@ async def test_a_box_on_the_lan_answers_by_the_way_that_it_was_asked(tmp_path: P
             assert await host.reconciler.heal() == 0
     kept, address = survivors(None, asked), own.address(LAN)
     assert kept
-    assert not kept.is_over(Flow(own.address(yard), address, is_datagram=True, is_answered=True))
+    assert not kept.ends(Flow(own.address(yard), address, is_datagram=True, is_answered=True))

@@ -45,10 +45,11 @@ def test_nothing_is_looked_for_while_nobody_leaves(new: Topology) -> None:
 def test_datagrams_leave_a_backend_that_leaves_and_connections_stay() -> None:
     keep = survivors(with_backends(HERE, SECOND), with_backends(HERE))
     assert keep is not None
-    assert keep.is_over(datagrams(SECOND))
-    assert not keep.is_over(connection(SECOND))
-    assert not keep.is_over(connection(SECOND, is_answered=False)), "it may answer just now"
-    assert not keep.is_over(datagrams(HERE))
+    assert keep.ends(datagrams(SECOND))
+    assert not keep.ends(connection(SECOND))
+    assert keep.is_over(asked=VIP, backend=SECOND, is_datagram=True)
+    assert not keep.ends(connection(SECOND, is_answered=False)), "it may answer just now"
+    assert not keep.ends(datagrams(HERE))
     assert keep.concerned == {SUBNETS[INGRESS]}
 
 
@@ -57,9 +58,9 @@ def test_a_silent_host_keeps_the_connections_that_it_has_answered() -> None:
     old = with_backends(HERE, SECOND)
     keep = survivors(old, replace(old, masked=frozenset({VTEPS[1]})))
     assert keep is not None
-    assert keep.is_over(datagrams(SECOND))
-    assert not keep.is_over(connection(SECOND))
-    assert keep.is_over(connection(SECOND, is_answered=False))
+    assert keep.ends(datagrams(SECOND))
+    assert not keep.ends(connection(SECOND))
+    assert keep.ends(connection(SECOND, is_answered=False))
 
 
 def test_the_only_host_of_a_service_keeps_what_it_has_not_answered() -> None:
@@ -67,7 +68,7 @@ def test_the_only_host_of_a_service_keeps_what_it_has_not_answered() -> None:
     old = with_backends(SECOND, THIRD)
     keep = survivors(old, replace(with_backends(SECOND), masked=frozenset({VTEPS[1]})))
     assert keep is not None
-    assert not keep.is_over(connection(SECOND, is_answered=False))
+    assert not keep.ends(connection(SECOND, is_answered=False))
 
 
 def test_no_flow_survives_its_endpoint() -> None:
@@ -75,7 +76,7 @@ def test_no_flow_survives_its_endpoint() -> None:
     gone = tuple(e for e in old.endpoints if e.address != SECOND)
     keep = survivors(old, with_backends(HERE, topology=replace(cluster(), endpoints=gone)))
     assert keep is not None
-    assert keep.is_over(connection(SECOND))
+    assert keep.ends(connection(SECOND))
     assert keep.moved == {INGRESS: {SECOND}}
 
 
@@ -99,8 +100,8 @@ def test_datagrams_leave_an_address_that_is_another_tasks_within_one_change() ->
     keep = survivors(old, replace(old, endpoints=other))
     assert keep is not None
     assert keep.concerned == {SUBNETS[INGRESS]}
-    assert keep.is_over(datagrams(THIRD))
-    assert not keep.is_over(datagrams(HERE))
+    assert keep.ends(datagrams(THIRD))
+    assert not keep.ends(datagrams(HERE))
 
 
 def test_virtual_ips_are_new_to_a_sandbox_that_is_connected_while_it_runs() -> None:
@@ -128,8 +129,8 @@ def test_an_address_that_is_new_here_may_have_been_anothers() -> None:
 def test_who_was_refused_is_let_in_when_somebody_is_there() -> None:
     keep = survivors(with_backends(), with_backends(HERE))
     assert keep is not None
-    assert keep.is_over(datagrams(NOBODY))
-    assert not keep.is_over(datagrams(NOBODY, asked=NOBODY)), "the resolver's own"
+    assert keep.ends(datagrams(NOBODY))
+    assert not keep.ends(datagrams(NOBODY, asked=NOBODY)), "the resolver's own"
 
 
 def test_a_port_that_opens_concerns_the_host_s_own_clients() -> None:
@@ -145,15 +146,15 @@ def test_flows_of_others_are_never_over() -> None:
     keep = survivors(None, with_backends(HERE))
     assert keep is not None
     stranger = IPv4Address("172.17.0.2")
-    assert not keep.is_over(datagrams(stranger, asked=IPv4Address("10.66.0.1")))
+    assert not keep.ends(datagrams(stranger, asked=IPv4Address("10.66.0.1")))
 
 
 def test_a_daemon_that_starts_ends_whatever_is_not_wanted() -> None:
     keep = survivors(None, with_backends(HERE))
     assert keep is not None
-    assert keep.is_over(datagrams(SECOND))
-    assert not keep.is_over(connection(SECOND))
-    assert keep.is_over(connection(address_on(INGRESS, 77)))
+    assert keep.ends(datagrams(SECOND))
+    assert not keep.ends(connection(SECOND))
+    assert keep.ends(connection(address_on(INGRESS, 77)))
 
 
 def test_who_forgets_late_leaves_an_address_that_is_another_services_by_then() -> None:
@@ -162,8 +163,8 @@ def test_who_forgets_late_leaves_an_address_that_is_another_services_by_then() -
     assert owed is not None
     keep = survivors(before, before, [owed])
     assert keep is not None
-    assert keep.is_over(datagrams(SECOND))
-    assert not keep.is_over(datagrams(HERE))
+    assert keep.ends(datagrams(SECOND))
+    assert not keep.ends(datagrams(HERE))
 
 
 @pytest.mark.parametrize(
@@ -179,7 +180,7 @@ def test_who_forgets_late_leaves_an_address_that_is_another_services_by_then() -
 )
 def test_only_flows_at_the_hosts_own_port_end_when_that_is_published(flow, is_astray) -> None:
     nothing: frozenset[Any] = frozenset()
-    keep = Survivors(nothing, nothing, nothing, nothing, opened=frozenset({53}))
+    keep = Survivors(nothing, nothing, nothing, opened=frozenset({53}))
     usual = {"sender": IPv4Address("192.0.2.1"), "port": 40_000, "answer_port": 40_001}
     assert keep.is_astray(Datagrams(**usual | flow)) is is_astray
 

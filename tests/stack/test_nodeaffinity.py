@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.manager.placement import unmet_constraint
+from swarmlet.manager.placement import first_unmet
 from swarmlet.model import (
     Node,
     NodeId,
@@ -61,7 +61,7 @@ def holds(rule: dict[str, Any], labels: dict[str, str]) -> bool:
 
 def takes(constraints: list[str], labels: dict[str, str]) -> bool:
     node = Node(id=NodeId("n"), spec=NodeSpec(role=Role.WORKER, labels=labels))
-    return unmet_constraint(Placement(constraints=tuple(constraints)), node) is None
+    return first_unmet(Placement(constraints=tuple(constraints)), node) is None
 
 
 @given(TERMS)

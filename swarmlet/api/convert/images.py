@@ -23,7 +23,7 @@ CONTAINER_FIELDS = {
 }
 
 
-def write_image_row(image: ImageSummary, containers: int) -> dict[str, Any]:
+def write_image_row(image: ImageSummary, containers: int = -1) -> dict[str, Any]:
     names = list(image.references)
     return {
         "Id": image.id,
