@@ -462,7 +462,7 @@ MUTANTS = [
     Mutant(
         "received_state_not_verified",
         "snapshots.py",
-        "if self.announced[1:] != (self.state_bytes, self.sha256):",
+        "if self.announced and self.announced[1:] != (self.state_bytes, self.sha256):",
         "if False:",
         "test_hostile -k not_what_it_says",
     ),
