@@ -10,6 +10,7 @@ both versions of IP.
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
@@ -97,21 +98,18 @@ def views(topology: Topology) -> dict[SandboxId, NameView]:
     networks = _networks(topology)
     known = {network.id: network for network in topology.networks}
     lans = {network.id for network in known.values() if network.parent and not network.internal}
-    starting = {(name.network, address) for name in topology.names for address in name.starting}
-    at_start = _with_starting(topology, networks) if starting else networks
+    at_start = _AtStart(topology, networks)
     shared: dict[object, NameView] = {}  # hundreds of sandboxes see the same
 
     def view_of(sandbox: Sandbox) -> NameView:
         on = [(a.network, a.priority) for a in sandbox.attachments]
         is_shut_in = not (sandbox.gateway or any(network in lans for network, _ in on))
-        starts = bool(starting) and any(
-            (a.network, a.address) in starting for a in sandbox.attachments
-        )
+        starts = at_start.names_of(sandbox)
         key = *on, sandbox.aliases, sandbox.name_servers, is_shut_in, starts
         if key not in shared:
             # Told to ask itself, the resolver asks the host's.
             servers = tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS)
-            seen = _seen_by(sandbox, known, at_start if starts else networks)
+            seen = _seen_by(sandbox, known, at_start.networks(starts) if starts else networks)
             shared[key] = NameView(seen, servers, is_shut_in)
         return shared[key]
 
@@ -181,16 +179,40 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
     }
 
 
-def _with_starting(
-    topology: Topology, networks: Mapping[NetworkId, NetworkNames]
-) -> dict[NetworkId, NetworkNames]:
-    tables = {id_: dict(names.addresses) for id_, names in networks.items()}
-    for entry in topology.names:
-        if entry.starting:
-            table, name = tables[entry.network], entry.name.lower()
+class _AtStart:
+    """What a task finds that starts: its peers too, and any that start where none is ready.
+
+    Of other services it is a client, and is not told of a task that refuses beside one that serves.
+    """
+
+    def __init__(self, topology: Topology, networks: Mapping[NetworkId, NetworkNames]) -> None:
+        self._networks = networks
+        self._own: dict[tuple[NetworkId, IPAddress], list[str]] = {}
+        self._whole: dict[NetworkId, dict[str, tuple[IPAddress, ...]]] = {}
+        for entry in (entry for entry in topology.names if entry.starting):
+            table, name = self._whole.setdefault(entry.network, {}), entry.name.lower()
+            known = table.get(name) or networks[entry.network].addresses[name]
             more = _to_name(topology, entry.network, entry.starting)
-            table[name] = tuple(dict.fromkeys(table.get(name, ()) + more))
-    return {id_: replace(names, addresses=tables[id_]) for id_, names in networks.items()}
+            table[name] = tuple(dict.fromkeys(known + more))
+            for address in entry.starting:
+                self._own.setdefault((entry.network, address), []).append(name)
+        self._of_clients = {
+            id_: {n: ready or whole.get(n, ()) for n, ready in networks[id_].addresses.items()}
+            for id_, whole in self._whole.items()
+        }
+
+    def names_of(self, sandbox: Sandbox) -> tuple[tuple[NetworkId, str], ...]:
+        """Those under which it starts."""
+        on = sandbox.attachments if self._own else ()
+        return tuple((a.network, n) for a in on for n in self._own.get((a.network, a.address), ()))
+
+    def networks(self, own: tuple[tuple[NetworkId, str], ...]) -> dict[NetworkId, NetworkNames]:
+        """As one sees them that starts under the names *own*."""
+        seen = dict(self._networks)
+        for id_ in {id_ for id_, _ in own}:
+            peers = {name: self._whole[id_][name] for on, name in own if on == id_}
+            seen[id_] = replace(seen[id_], addresses=ChainMap(peers, self._of_clients[id_]))
+        return seen
 
 
 def _to_name(

@@ -63,6 +63,16 @@ def ready_addresses(endpoints: Iterable[EndpointView], networks: Networks) -> _R
     return _by_service((e for e in endpoints if e.ready), networks)
 
 
+def stand_ins(endpoints: Iterable[EndpointView], networks: Networks) -> _Ready:
+    """Where a virtual IP leads while no task is ready: to one whose ports are waited for.
+
+    Members of a cluster meet at one port before they open that for clients. One task only: a script
+    that has waited for a port must not be refused by another task next.
+    """
+    opening = sorted((e for e in endpoints if e.opening), key=lambda e: e.task)
+    return _by_service({(e.service, e.network): e for e in opening}.values(), networks)
+
+
 def _by_service(endpoints: Iterable[EndpointView], networks: Networks) -> _Ready:
     found: dict[tuple[ServiceId, str], list[IPAddress]] = {}
     # The same order on every host and at every look.
@@ -135,10 +145,14 @@ def names(
     networks: Networks,
     endpoints: Collection[EndpointView],
     ready: _Ready,
+    begun: Collection[str],
     drafts: Drafts,
 ) -> Iterable[Name]:
+    """*begun* are own tasks that start or run, of which the managers may not have told yet."""
     service_names = {service.id: service.name for service in services}
-    starting = _by_service((e for e in endpoints if e.opening), networks)
+    starting = _by_service(
+        (e for e in endpoints if not e.ready and (e.opening or e.task in begun)), networks
+    )
     of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
     for service, entry, network, tasks in _entries(services, networks, ready):
         key, basis = (service.id, network.id), (service.name, entry, network, tasks)

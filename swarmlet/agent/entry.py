@@ -74,11 +74,14 @@ class Entry:
 
     @property
     def ready(self) -> bool:
+        return self.awaits is None and self._is_well
+
+    @property
+    def _is_well(self) -> bool:
         containers: list[Entry | Part] = [self, *self.parts.values()]
         return (
             self.progress.phase is Phase.RUNNING
             and not self.stopping
-            and self.awaits is None
             and all(
                 one.health.status in (Health.NONE, Health.HEALTHY) and not one.gate.is_closed
                 for one in containers
@@ -99,7 +102,7 @@ class Entry:
             log_tail=self.log_tail,
             ends=self.ends,
             restarts_at=self.restarts_at,
-            opening=self.awaits is not None,
+            opening=self.awaits is not None and self._is_well,
             listens=self.listens,
         )
 

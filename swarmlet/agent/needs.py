@@ -27,7 +27,7 @@ from swarmlet.agent.standalone.records import Places
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.topology import build
 from swarmlet.model import NodeId
-from swarmlet.session import Kind, NetworkView
+from swarmlet.session import EndpointView, Kind, NetworkView
 
 logger = logging.getLogger(__name__)
 
@@ -51,6 +51,7 @@ class Needs:
         self.alive: frozenset[NodeId] = frozenset()
         self.restarted = False
         self.serving: set[str] = set()
+        self.announced: set[str] = set()
         #: Sandboxes that will not be there after a reboot: their places are not kept.
         self.passing: frozenset[str] = frozenset()
         #: The documents of this host's configuration networks, by name (lans.py).
@@ -66,6 +67,13 @@ class Needs:
         self._kept: dict[str, int] = {}  # of them, what is on the disk
         self._link_kinds: set[str] = set()  # of interfaces that the kernel is known to make
         self._drafts = Drafts()
+
+    def assign(self, assignment: Assignment) -> None:
+        """A task that managers have called ready starts no more, also when they take it out."""
+        if (serving := self.announced & self.serving) and not self.assignment.remembered:
+            told = self.assignment.all(Kind.ENDPOINT, EndpointView)
+            self.announced -= {e.task for e in told if e.ready and e.task in serving}
+        self.assignment = assignment
 
     def all_sandboxes(self) -> set[str]:
         return self.sandboxes | {sandbox.id for sandbox in self.local.sandboxes}
@@ -133,6 +141,7 @@ class Needs:
             alive=self.alive,
             restarted=self.restarted,
             serving=frozenset(self.serving),
+            announced=frozenset(self.announced),
             local=local,
             drafts=self._drafts,
         )

@@ -227,7 +227,7 @@ class HostNetwork:
             self._wish.ring()
 
     def assign(self, assignment: Assignment) -> None:
-        self._needs.assignment = assignment
+        self._needs.assign(assignment)
         networks = assignment.all(Kind.NETWORK, NetworkView)
         self.mesh_servers.is_needed = any(n.ingress and n.subnet_ipv6 for n in networks)
         self._wish.ring()
@@ -256,6 +256,24 @@ class HostNetwork:
             self._needs.serving ^= {task}
             if self._needs.assignment.remembered:
                 self._wish.ring()
+
+    async def announce(self, task: str) -> None:
+        """The own *task* is about to start: have it find itself by its service's names at once.
+
+        A manager's word would come after its first question. Before attach() this costs no pass.
+        """
+        if task not in self._needs.announced:
+            self._needs.announced.add(task)
+            if task in self._needs.sandboxes:
+                self._wish.ring()
+                with trio.move_on_after(RESOLVER_PATIENCE):
+                    await self._wait_granted(self._wish.rung)
+
+    def retract(self, task: str) -> None:
+        """The container that was announced has ended, or will not start."""
+        if task in self._needs.announced:
+            self._needs.announced.remove(task)
+            self._wish.ring()
 
     def poke(self) -> None:
         """Look again: the host's own address may have changed, or its way to others."""
@@ -288,6 +306,7 @@ class HostNetwork:
         self._needs.sandboxes |= set(sandboxes)
 
     def detach(self, sandbox: str) -> None:
+        self.retract(sandbox)
         self._unused.discard(sandbox)
         if sandbox in self._needs.sandboxes:
             self._needs.sandboxes.discard(sandbox)

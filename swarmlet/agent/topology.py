@@ -1,10 +1,11 @@
 """From the assignment to what this host's network must be (overlay.Topology).
 
 Pure. Backends are the tasks that are ready; a task that is not has an address, names of its own
-and a place in the forwarding tables, but nothing is sent to it. Managers say who is ready, which is
-not worth a write to every node's disk. So a host that boots with no manager in reach knows it of
-its own tasks, and takes those of all nodes that gossip has found alive for ready; where only the
-daemon has restarted, also those that were ready before.
+and a place in the forwarding tables (discovery.py says how those meet that do not listen yet).
+
+Managers say who is ready, which is not worth a write to every node's disk. So a host that boots
+with no manager in reach knows it of its own tasks, and takes those of all nodes that gossip has
+found alive for ready; where only the daemon has restarted, also those that were ready before.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ from swarmlet.agent.localtopology import (
 from swarmlet.agent.netadmin import is_router, manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
+    Desired,
     NodeId,
     PortConfig,
     ServiceId,
@@ -84,6 +86,7 @@ def build(
     alive: Collection[NodeId] = (),
     restarted: bool = False,
     serving: Collection[str] = (),
+    announced: Collection[str] = (),
     local: LocalTopology = NOTHING_LOCAL,
     drafts: Drafts | None = None,
 ) -> Topology:
@@ -92,8 +95,9 @@ def build(
     *address* is this host's own on the underlay; *sandboxes* the tasks that have a network now,
     each with its place on the bridge *gateway* in *gateways*, as the sandboxes of *local* have;
     *masked* the nodes that gossip thinks dead, *alive* those that it has heard of; *serving* the
-    own tasks that are ready; *restarted*: the host has not rebooted since the last topology. On a
-    host that is in no cluster the assignment is empty. *drafts* are of the topology before.
+    own tasks that are ready, *announced* those that start or run with no check to pass;
+    *restarted*: the host has not rebooted since the last topology. On a host that is in no cluster
+    the assignment is empty. *drafts* are of the topology before.
     """
     drafts = drafts or Drafts()
     drafts.turn()
@@ -113,6 +117,7 @@ def build(
     ]
     services = list(assignment.all(Kind.SERVICE, ServiceView))
     tasks = [t for t in assignment.all(Kind.TASK, TaskAssignment) if t.id in sandboxes]
+    begun = {t.id for t in tasks if t.id in announced and t.desired is Desired.RUNNING}
     if assignment.remembered:
         up = {e.task for e in endpoints if e.node in alive or (restarted and e.ready)}
         if restarted:
@@ -121,9 +126,11 @@ def build(
             served = {e.service for e in endpoints if e.task in up}
             up |= {e.task for e in endpoints if e.service not in served}
         endpoints = [
-            replace(e, ready=e.task in (serving if e.node == own else up)) for e in endpoints
+            replace(e, ready=e.task in (serving if e.node == own else up), opening=e.task in begun)
+            for e in endpoints
         ]
     ready = discovery.ready_addresses(endpoints, networks)
+    backends = {**discovery.stand_ins(endpoints, networks), **ready}
     if not assignment.remembered:
         local = _without_taken(local, endpoints, networks)
     made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
@@ -159,7 +166,7 @@ def build(
         + local.networks,
         endpoints=tuple(discovery.endpoints_of(endpoints, networks, vteps, drafts)),
         sandboxes=made,
-        virtual_ips=tuple(discovery.virtual_ips(services, networks, ready, drafts)),
+        virtual_ips=tuple(discovery.virtual_ips(services, networks, backends, drafts)),
         published_ports=tuple(
             port
             for port in _published_ports(services, networks, endpoints, drafts)
@@ -173,7 +180,7 @@ def build(
         listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
         names=(
-            *discovery.names(services, networks, endpoints, ready, drafts),
+            *discovery.names(services, networks, endpoints, ready, begun, drafts),
             *(
                 discovery.name_of(endpoint, name, networks[endpoint.network])
                 for endpoint, name in host_names(endpoints, services, nodes, drafts)

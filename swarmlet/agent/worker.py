@@ -43,6 +43,7 @@ from swarmlet.agent.lifecycle import (
 from swarmlet.agent.limits import adjust_limits
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
+from swarmlet.agent.probes import gate_of
 from swarmlet.agent.readiness import await_readiness, count_ports, follow_readiness, wait_unused
 from swarmlet.agent.remains import Remains, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
@@ -341,8 +342,17 @@ class Worker:
         entry.image = await self._image_of(entry, task)
         await filling.wait_for_binds(task.template.container.mounts)
         host = await self._making.host_of(task, "private")
+        await self._announce(task, entry.image)
         entry.netns = await self._attach(task, host)
         entry.progress = replace(entry.progress, phase=Phase.PREPARED)
+
+    async def _announce(self, task: TaskAssignment, image: UnpackedImage) -> None:
+        """Not one that has a check to pass first, as in Docker; a companion may bring one."""
+        own = task.template.container
+        is_checked = containers.healthcheck_of(own, image.config) or gate_of(own).is_closed
+        is_due = task.endpoints and task.desired is Desired.RUNNING
+        if is_due and not (is_checked or task.template.companions):
+            await self._network.announce(task.id)
 
     async def _image_of(self, entry: Entry, task: TaskAssignment) -> UnpackedImage:
         return await self._making.image_of(task, partial(self._reach, entry, TaskState.PREPARING))
@@ -383,10 +393,11 @@ class Worker:
             begin = partial(self._companions.begin, entry, task, tell)
             if not await self._interruptible(entry, begin) or entry.progress.exit is not None:
                 return
+        assert entry.image is not None
+        await self._announce(task, entry.image)
         await self._supervisor.start(entry.container)
         state = self._supervisor.state_of(entry.container)
         assert state is not None, entry.container
-        assert entry.image is not None
         checked = containers.healthcheck_of(task.template.container, entry.image.config)
         doors = self._making.doors_of(task, entry.image)
         reached = await_readiness(entry, task.template.container, checked, doors)
@@ -476,6 +487,7 @@ class Worker:
         exited = exit_of(state, by_hand=entry.ended_by_hand == container)
         entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=exited)
         entry.exit_code, entry.pid = exited.code, 0
+        self._network.retract(entry.id)
         name, text = companion_of(container), "" if entry.stopping else exited.text
         entry.error = f"container {name}: {text.removeprefix('task: ')}" if name and text else text
         entry.log_tail = await self._remains.tail(container)
@@ -502,6 +514,7 @@ class Worker:
                 entry.error = ""
                 self._tell(entry)
             return
+        self._network.retract(entry.id)
         if not self._connected() and not stopped:
             self._tell(entry)
             await self._remains.forget(entry)

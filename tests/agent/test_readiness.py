@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -14,7 +15,9 @@ from trio.testing import MockClock
 
 from swarmlet.agent import readiness
 from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_SOME, doors_of
-from swarmlet.agent.entry import Entry
+from swarmlet.agent.entry import Entry, Part
+from swarmlet.agent.lifecycle import Phase, Progress
+from swarmlet.agent.probes import Gate
 from swarmlet.agent.readiness import await_readiness, count_ports, wait_unused
 from swarmlet.model import ContainerTemplate, TaskId
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
@@ -151,7 +154,10 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
         monkeypatch.setattr(readiness, "_look", look)
         entry, container = Entry(TaskId("syslog1"), None), cast("Any", Aging())
         await_readiness(entry, ContainerTemplate(image="syslog"), None, doors)
+        entry.progress = Progress(phase=Phase.RUNNING)
         assert entry.observation().opening
+        beside_unready = replace(entry, parts={"proxy": Part(gate=Gate(is_closed=True))})
+        assert not beside_unready.observation().opening
         await readiness._wait_open(entry, container, lambda *_: None)
     assert 2 <= trio.current_time() < PATIENCE_WITH_SOME
     assert not entry.observation().opening

@@ -1,0 +1,57 @@
+"""Who finds and reaches tasks that do not listen yet."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from overlay.names import views
+from swarmlet.agent.needs import Needs
+from swarmlet.model import Desired, ServiceId
+from swarmlet.session import Kind, ServiceNetwork, ServiceView
+from tests.agent.test_topology import GATEWAY, SHOP, built, endpoint, task, usual
+
+
+@pytest.mark.parametrize(("ready", "backend"), [(True, "10.128.0.5"), (False, "10.128.0.7")])
+def test_one_opening_task_stands_in_while_none_is_ready(ready: bool, backend: str) -> None:
+    told = [replace(endpoint(f"t{n}", "b", n, ready=False), opening=True) for n in (6, 7)]
+    told.append(endpoint("t5", "a", 5, ready=ready))
+    (vip,) = built(usual(*((Kind.ENDPOINT, f"{e.task}.shop1", e) for e in told))).virtual_ips
+    assert list(map(str, vip.backends)) == [backend]
+
+
+@pytest.mark.parametrize("desired", [Desired.RUNNING, Desired.SHUTDOWN])
+def test_an_announced_task_is_named_as_starting_until_it_is_to_stop(desired: Desired) -> None:
+    given = usual(
+        (Kind.ENDPOINT, "t5.shop1", endpoint("t5", "a", 5, ready=False)),
+        (Kind.TASK, "t5", replace(task("t5"), desired=desired)),
+    )
+    names = built(given, announced={"t5"}).names
+    assert any(name.starting for name in names) == (desired is Desired.RUNNING)
+
+
+@pytest.mark.parametrize(
+    ("service", "ready", "found"), [("s1", True, "567"), ("s2", True, "6"), ("s2", False, "7")]
+)
+def test_whom_a_starting_task_finds(service: ServiceId, ready: bool, found: str) -> None:
+    told = (
+        replace(endpoint("t5", "a", 5, ready=False), opening=True, service=service),
+        endpoint("t6", "b", 6, ready=ready),
+        replace(endpoint("t7", "b", 7, ready=False), opening=True),
+    )
+    on = ServiceNetwork(network=SHOP, address="10.128.0.3")
+    client = ServiceView(id=ServiceId("s2"), name="client", networks=(on,))
+    endpoints = ((Kind.ENDPOINT, f"{e.task}.shop1", e) for e in told)
+    (view,) = views(built(usual((Kind.SERVICE, "s2", client), *endpoints))).values()
+    assert sorted(map(str, view.addresses("tasks.web") or ())) == [f"10.128.0.{n}" for n in found]
+
+
+def test_a_task_that_is_drained_is_not_taken_for_one_that_starts(tmp_path: Path) -> None:
+    needs = Needs(str, GATEWAY, tmp_path, Mock())
+    needs.announced, needs.serving = {"t5"}, {"t5"}
+    for ready, announced in (False, True), (True, True), (False, False):
+        needs.assign(usual((Kind.ENDPOINT, "t5.shop1", endpoint("t5", "a", 5, ready=ready))))
+        assert bool(needs.announced) == announced
