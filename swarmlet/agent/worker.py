@@ -475,7 +475,9 @@ class Worker:
         if state in (TaskState.COMPLETE, TaskState.SHUTDOWN):  # a failed one is replaced at once
             await self._endings.deliver(service, entry.netns)
         await self._endings.part(service, entry.id, report)
-        task, is_well = entry.task, state is TaskState.COMPLETE
+        # Not by *state*: the next daemon is told to shut down a task that has completed.
+        task, exited = entry.task, entry.progress.exit
+        is_well = exited is not None and exited.succeeded and not entry.stopping
         if entry.container and not (is_well and task and keeps_files(task.template.restart)):
             await self._endings.tidy(service, partial(self._remains.keep_log, entry.container))
             await self._companions.keep_logs(entry)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
+import pytest
 from trio.testing import MockClock
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.model import ENDS_KEPT, Desired, TaskState
+from swarmlet.model import ENDS_KEPT, Desired, RestartCondition, RestartPolicy, TaskState
+from swarmlet.session import ItemKey, Kind, TaskAssignment
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 
 
@@ -38,6 +42,29 @@ async def test_the_last_ends_are_told_and_their_logs_kept(
         worker.assign(Assignment())
         await until(lambda: not worker.observations)
     assert not host.runtime.containers
+
+
+@pytest.mark.parametrize("code", [0, 1, None])
+async def test_only_a_job_that_completed_keeps_its_files_also_with_the_next_daemon(
+    autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int | None
+) -> None:
+    def job(desired: Desired) -> Assignment:
+        (task,) = assigned(VICTIM, desired=desired).all(Kind.TASK, TaskAssignment)
+        template = replace(task.template, restart=RestartPolicy(condition=RestartCondition.NONE))
+        return Assignment(records={ItemKey(Kind.TASK, VICTIM): replace(task, template=template)})
+
+    host, reduce = Host(tmp_path), AsyncMock()
+    monkeypatch.setattr(host.runtime, "keep_log", reduce)
+    async with host.daemon(job(Desired.RUNNING)) as worker:
+        await until(lambda: worker.observations[VICTIM].ready)
+        if code is not None:
+            host.runtime.end(f"{VICTIM}.0", code=code)
+            await until(lambda: worker.observations[VICTIM].state.is_terminal)
+    async with host.daemon(job(Desired.SHUTDOWN)) as worker:  # as every task that is over
+        await until(lambda: worker.observations[VICTIM].state.is_terminal)
+        worker.assign(Assignment())
+        await until(lambda: not worker.observations)
+    assert reduce.called == (code != 0)
 
 
 async def test_no_more_is_kept_however_often_a_task_crashes(
