@@ -1,10 +1,19 @@
-"""An image's VOLUME never hides what a service mounts."""
+"""An image's VOLUME never hides what a service mounts, and goes with its task."""
 
 from __future__ import annotations
 
+from pathlib import Path
+from typing import Any
+
 import pytest
 
-from swarmlet.agent.imagevolumes import free_places
+from swarmlet.agent.entry import companion_id
+from swarmlet.agent.filling import clear_volumes
+from swarmlet.agent.imagevolumes import free_places, plan
+from swarmlet.agent.standalone.rootfs import Folder
+from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.model import ContainerTemplate
+from tests.doubles import Runtime
 
 LINKS = {"/link": "/var/db", "/var/run": "/run"}
 
@@ -24,3 +33,15 @@ def test_where_volumes_are_made(declared: str, taken: str, free: str) -> None:
         return {path: LINKS.get(path, path) for path in paths.split()}
 
     assert free_places(followed(declared), followed(taken)) == free.split()
+
+
+async def test_volumes_whose_container_is_gone_go_with_the_task(tmp_path: Path) -> None:
+    volumes = Volumes(tmp_path / "volumes")
+    image: Any = Folder(str(tmp_path))
+    supervisor: Any = Runtime()
+    for container in "t1.0", companion_id("t1.0", "proxy", 0), companion_id("t1.0", "proxy", 1):
+        (point,) = plan(container, ContainerTemplate(image="db"), ["/data"], image)
+        volumes.create(point.source, labels={}, options={}, anonymous=True)
+    assert len(volumes.all()) == 3
+    await clear_volumes(volumes, supervisor, "t1")
+    assert not volumes.all()
