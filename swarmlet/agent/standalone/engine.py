@@ -14,6 +14,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -376,7 +377,13 @@ class Engine(Holdings):
             yield
 
     def files_of_task(self, state: ContainerState) -> Subject:
-        """The files of a container that is a task's."""
+        """The files of a container that is a task's. Raises Conflict."""
+        if state.exit is not None and not Path(self.starter.upper_of_task(state)).is_dir():
+            # Those of its image would pass for them.
+            raise Conflict(
+                f"container {state.id} has ended, and only its log is kept; "
+                "give its service a named volume for files that must stay"
+            )
         return self.starter.subject_of_task(state)
 
     async def commit(
