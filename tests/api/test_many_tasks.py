@@ -8,12 +8,14 @@ import pytest
 import trio
 
 from swarmlet.api.cluster import history
+from swarmlet.api.cluster import tasks as task_calls
 from swarmlet.api.host import turns
 from swarmlet.model.identifiers import row_id
 from tests.api.fake import H2
 from tests.api.serving import Api
 from tests.api.test_history import ends, see
 from tests.api.test_services import create
+from tests.cli.world import open_shell
 from tests.images.test_cost import count
 
 TASKS, ENDS = 5, 2
@@ -76,3 +78,12 @@ async def test_a_long_list_warns_too_while_nobody_can_lead(api):
     reply = await api.call("GET", "/tasks", node=H2)
     assert (len(reply.json), reply.headers["transfer-encoding"]) == (20, "chunked")
     assert "may be old" in reply.headers["warning"]
+
+
+@pytest.mark.parametrize("line", ["service ps web", "node ps h1 h2 h3"])
+def test_our_own_client_asks_for_the_brief_list(tmp_path, monkeypatch, line):
+    with open_shell(tmp_path, monkeypatch) as shell:
+        shell.type("swarmlet service create -d --name web busybox:1")
+        shortened = count(monkeypatch, task_calls, "in_brief")
+        assert "busybox:1" in shell.type(f"swarmlet {line}")[1]
+        assert shortened.called
