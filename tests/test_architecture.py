@@ -138,7 +138,7 @@ MAY_IMPORT |= {
 MAY_IMPORT["swarmlet.api.convert"] = MAY_IMPORT["swarmlet.api"] | {"swarmlet.api"}
 MAY_IMPORT["swarmlet.api"] |= {"swarmlet.api.convert"}
 MAY_IMPORT["swarmlet.daemon"] = set(MAY_IMPORT)  # composition sees everything
-FOR_ALL = {"swarmlet.numerals", "swarmlet.quickclass"}
+FOR_ALL = {"swarmlet.numerals", "swarmlet.quickclass", "swarmlet.texts"}
 MAY_IMPORT |= {module: set() for module in FOR_ALL}
 for module in MAY_IMPORT:
     if module.startswith("swarmlet"):

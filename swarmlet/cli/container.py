@@ -22,9 +22,9 @@ from swarmlet.cli.output import (
     port_texts,
     short_id,
     short_image,
-    shortened,
     show,
 )
+from swarmlet.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

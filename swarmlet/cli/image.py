@@ -16,7 +16,8 @@ from swarmlet.cli.base import (
     quiet_option,
 )
 from swarmlet.cli.declare import argument, command, no_content_trust, option, pass_app
-from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, shortened, show
+from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, show
+from swarmlet.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,6 +13,7 @@ from swarmlet.cli.base import for_each
 from swarmlet.docker.ages import human_age
 from swarmlet.numerals import SHORT_ID
 from swarmlet.plainjson import dumps
+from swarmlet.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -221,11 +222,6 @@ def render(template: Template, value: Any) -> str:
 def short_id(text: str, no_trunc: bool = False) -> str:
     bare = text.removeprefix("sha256:")
     return text if no_trunc else bare[:SHORT_ID]
-
-
-def shortened(text: str, most: int, no_trunc: bool = False) -> str:
-    """Return *text* in at most *most* characters; one that is cut ends with …"""
-    return text if no_trunc or len(text) <= most else f"{text[: most - 1]}…"
 
 
 def short_error(text: str, no_trunc: bool = False) -> str:

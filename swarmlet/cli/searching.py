@@ -6,7 +6,8 @@ from swarmlet.cli.app import App
 from swarmlet.cli.base import filter_option, filters_query, format_option, no_trunc_option
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.logins import auth_header
-from swarmlet.cli.output import shortened, show
+from swarmlet.cli.output import show
+from swarmlet.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

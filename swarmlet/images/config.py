@@ -6,8 +6,7 @@ written again; encode_config is for images that are made here.
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import field
 from datetime import datetime
 from typing import Any
@@ -17,14 +16,12 @@ from swarmlet.images.document import read_document, write_document
 from swarmlet.images.manifest import LAYERS_MAX, Platform
 from swarmlet.images.reference import Digest, is_digest
 from swarmlet.quickclass import dataclass
+from swarmlet.texts import shared, shared_labels, shared_texts
 
 #: The file that the module of an OCI artifact for WebAssembly becomes.
 WASM_FILE = "module.wasm"
 #: Entries of the history: one an instruction, with and without a layer.
 HISTORY_MAX = 5_000
-
-#: Images repeat the texts of their base, which are kept once. Python 3.12 would never free them.
-_shared: Callable[[str], str] = str if sys.version_info[:2] == (3, 12) else sys.intern
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +113,7 @@ def decode_config_untrusted(data: bytes) -> ImageConfig:
         entrypoint=_texts_or_none(inner["Entrypoint"]),
         cmd=_texts_or_none(inner["Cmd"]),
         working_dir=inner["WorkingDir"].text(""),
-        labels={_shared(key): _shared(text) for key, text in inner["Labels"].text_map().items()},
+        labels=shared_labels(inner["Labels"].text_map()),  # images repeat those of their base
         exposed_ports=tuple(sorted(inner["ExposedPorts"].members())),
         volumes=tuple(sorted(inner["Volumes"].members())),
         stop_signal=inner["StopSignal"].text(""),
@@ -149,7 +146,7 @@ def _read_env(entry: Field) -> tuple[str, ...]:
     for variable in entry.items():
         if variable.text("").startswith("="):
             variable.refuse("a variable without a name")
-    return tuple(map(_shared, entry.texts()))
+    return shared_texts(entry.texts())
 
 
 def _read_healthcheck(entry: Field) -> Healthcheck:
@@ -183,7 +180,7 @@ def _read_history(history: Field) -> tuple[History, ...]:
     return tuple(
         History(
             entry["created"].text(""),
-            _shared(entry["created_by"].text("")),
+            shared(entry["created_by"].text("")),
             entry["author"].text(""),
             entry["comment"].text(""),
             entry["empty_layer"].value is True,

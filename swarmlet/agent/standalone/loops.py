@@ -152,7 +152,6 @@ class Loops:
         if not self._own.folder.is_dir():
             return [], {}
         found, damaged = [], {}
-        texts: dict[str, str] = {}
         for place in sorted(self._own.folder.iterdir()):
             try:
                 record = recordfiles.find(place)
@@ -165,7 +164,7 @@ class Loops:
                 # The record is removed last, or was never written: no container has what is left.
                 self._own.starter.remove_remains(place)
             else:
-                found.append(recordfiles.sharing(record, texts))
+                found.append(recordfiles.sharing(record))
         return found, damaged
 
     async def _stand_in(self, id_: str, damage: str) -> None:

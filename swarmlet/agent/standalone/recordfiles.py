@@ -13,6 +13,7 @@ from pathlib import Path
 
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.texts import shared_labels, shared_texts
 
 #: Files in the folder of a container, which has one of them.
 KEPT, FLEETING = "record", "fleeting"
@@ -50,24 +51,20 @@ def find(place: Path) -> ContainerRecord | None:
         return None
 
 
-def sharing(record: ContainerRecord, texts: dict[str, str]) -> ContainerRecord:
-    """Return *record* with the *texts* of other records in place of equal ones; add the rest.
+def sharing(record: ContainerRecord) -> ContainerRecord:
+    """Return *record* with the texts of other records in place of equal ones.
 
     Each file repeats what its image says. Containers that fitted into memory when they were made
     must fit when they are read again.
     """
-
-    def one(text: str) -> str:
-        return texts.setdefault(text, text)
-
     config = record.config
     config = replace(
         config,
-        labels={one(key): one(value) for key, value in config.labels.items()},
-        env=tuple(map(one, config.env)),
-        entrypoint=config.entrypoint and tuple(map(one, config.entrypoint)),
-        command=config.command and tuple(map(one, config.command)),
-        exposed=tuple(map(one, config.exposed)),
+        labels=shared_labels(config.labels, at_start=True),
+        env=shared_texts(config.env, at_start=True),
+        entrypoint=config.entrypoint and shared_texts(config.entrypoint, at_start=True),
+        command=config.command and shared_texts(config.command, at_start=True),
+        exposed=shared_texts(config.exposed, at_start=True),
     )
     return replace(record, config=config)
 
