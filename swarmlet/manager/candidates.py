@@ -21,6 +21,7 @@ from swarmlet.manager.fitting import Load, Needs, Version, why_away, why_full, w
 from swarmlet.manager.placement import NodeIndex, attribute
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId
+from swarmlet.texts import shortened
 
 #: Failures of one version of a service that make a node the last choice for it (swarmkit's
 #: numbers).
@@ -146,7 +147,7 @@ class Candidates:
         if not self._refused:
             return "no suitable node: the cluster has none"
         reasons = ", ".join(
-            f"{reason[:REASON_CHARACTERS_MAX]} on {count} node{'s' if count > 1 else ''}"
+            f"{shortened(reason, REASON_CHARACTERS_MAX)} on {count} node{'s' if count > 1 else ''}"
             for reason, count in sorted(self._refused.items(), key=lambda item: (-item[1], item[0]))
         )
         return f"no suitable node ({reasons})"

@@ -116,4 +116,5 @@ def test_tasks_that_wait_do_not_repeat_all_of_a_long_constraint():
     world.tick(2)
     (why,) = set(schedule(world.view)[1].values())
     assert why.startswith("no suitable node (constraint node.labels.a==xxx")
+    assert why.endswith("x… on 1 node)")
     assert len(why) < 400
