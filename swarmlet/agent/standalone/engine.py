@@ -378,13 +378,17 @@ class Engine(Holdings):
 
     def files_of_task(self, state: ContainerState) -> Subject:
         """The files of a container that is a task's. Raises Conflict."""
+        self.require_files_of_task(state)
+        return self.starter.subject_of_task(state)
+
+    def require_files_of_task(self, state: ContainerState) -> None:
+        """Raise Conflict if they are gone."""
         if state.exit is not None and not Path(self.starter.upper_of_task(state)).is_dir():
             # Those of its image would pass for them.
             raise Conflict(
                 f"container {state.id} has ended, and only its log is kept; "
                 "give its service a named volume for files that must stay"
             )
-        return self.starter.subject_of_task(state)
 
     async def commit(
         self,

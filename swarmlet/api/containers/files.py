@@ -124,7 +124,7 @@ async def export_container(call: Call) -> Answer:
     if container.standalone is not None:
         container.standalone.require_record()  # while a refusal can still be told
     elif container.state is not None:
-        call.node.standalone.files_of_task(container.state)
+        call.node.standalone.require_files_of_task(container.state)
 
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
