@@ -10,14 +10,16 @@ import contextlib
 import logging
 import os
 import time
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
 
 from swarmlet.runtime.client import Client
-from swarmlet.runtime.state import Status, read_exit, read_state
+from swarmlet.runtime.state import ContainerState, Status, read_exit, read_state
 from swarmlet.runtime.values import changed
+from swarmlet.texts import shared_labels, shared_texts
 
 if TYPE_CHECKING:
     from swarmlet.runtime.table import ContainerTable, Record
@@ -41,7 +43,7 @@ async def load(table: ContainerTable) -> None:
                     logger.warning("removed leftovers of a container id=%s", name)
                     await table.sweep(name)
             else:
-                table.add(state)
+                table.add(_sharing(state))
                 table.driver.put_below(name, state.spec.cgroup_parent)
 
 
@@ -90,6 +92,18 @@ async def _adopt_one(
     elif status is not Status.EXITED:
         await _adopt_orphan(table, client, record)
     await _compare_freezer(table, record)
+
+
+def _sharing(state: ContainerState) -> ContainerState:
+    """Each file repeats what its service or image says, which was in memory only once before."""
+    process = state.spec.process
+    process = changed(
+        process,
+        args=shared_texts(process.args, at_start=True),
+        env=shared_texts(process.env, at_start=True),
+    )
+    labels = shared_labels(state.spec.annotations, at_start=True)
+    return replace(state, spec=changed(state.spec, process=process, annotations=labels))
 
 
 async def _dies(table: ContainerTable, container_id: str, deadline: float) -> bool:

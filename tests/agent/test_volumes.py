@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 import threading
 from pathlib import Path
 from typing import Any
@@ -176,6 +177,13 @@ def test_a_record_is_read_once_to_learn_the_file_system(tmp_path: Path) -> None:
     with patch("swarmlet.agent.standalone.volumes.read_record", wraps=read_record) as read:
         assert volumes.file_system("data") == read_options(TMPFS)
     assert read.call_count == 1
+
+
+@pytest.mark.skipif(sys.version_info[:2] == (3, 12), reason="it would never free them")
+def test_lists_of_volumes_share_their_labels(tmp_path):
+    volumes = Volumes(tmp_path)
+    volumes.create("data", labels={"a": "long"}, options={})
+    assert volumes.all()["data"].labels["a"] is volumes.all()["data"].labels["a"]
 
 
 def test_who_asks_for_a_volume_that_is_being_removed_gets_one_that_stays(tmp_path: Path) -> None:

@@ -61,6 +61,17 @@ async def test_containers_do_not_notice_a_new_daemon(lab: Lab) -> None:
         assert await output(last, "c") == "one\ngot word\n"
 
 
+async def test_a_new_daemon_keeps_once_what_containers_repeat(lab):
+    spec = replace(lab.spec("true"), annotations={"a": "long"})
+    async with lab.supervisor() as first:
+        for name in ("one", "two"):
+            await first.create(name, spec, start=True)
+    async with lab.supervisor() as second:
+        one, two = (state.spec for state in second.containers.values())
+    assert one.annotations["a"] is two.annotations["a"]
+    assert one.process.env[0] is two.process.env[0]
+
+
 async def test_exit_while_no_daemon_runs_is_kept(lab: Lab) -> None:
     async with lab.supervisor() as first:
         await first.create("c", lab.spec("sh", "-c", "read line; exit 6", stdin=True))

@@ -18,6 +18,7 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -35,6 +36,7 @@ from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
 from swarmlet.files.durable import sync_folder
 from swarmlet.files.trees import remove_all, size_of
 from swarmlet.runtime import quota
+from swarmlet.texts import shared_labels
 
 RECORD, DATA = "volume", "_data"
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}\Z")
@@ -274,7 +276,8 @@ class Volumes:
         except DamagedRecord:
             record = None
         if record is not None:
-            return record
+            # Each client that lists volumes holds them until it has read its answer.
+            return replace(record, labels=shared_labels(record.labels))
         return VolumeRecord(name=name, created_at=place.stat().st_mtime)
 
 
