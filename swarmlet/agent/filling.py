@@ -57,7 +57,8 @@ async def wait_for_binds(asked: Iterable[Mount]) -> None:
 async def clear_volumes(volumes: Volumes, supervisor: Supervisor, task: str) -> None:
     """Leave the volumes of a task that is gone, and remove those that were its alone."""
     volumes.leave(task)
-    await remove_unused(volumes, supervisor, _own_volumes(volumes, task))
+    names = [name for name, one in volumes.all(prefix=f"{task}-").items() if one.anonymous]
+    await remove_unused(volumes, supervisor, names)
 
 
 async def remove_unused(volumes: Volumes, supervisor: Supervisor, names: Iterable[str]) -> None:
@@ -69,11 +70,6 @@ async def remove_unused(volumes: Volumes, supervisor: Supervisor, names: Iterabl
     for name in names:
         with suppress(OSError, LocalError):  # `volume prune` takes what is left
             await remove_volume(volumes, name, partial(users, name))
-
-
-def _own_volumes(volumes: Volumes, task: str) -> list[str]:
-    names = [place.name for place in volumes.folder.glob(f"{task}-*")]
-    return [name for name in names if (found := volumes.find(name)) and found.anonymous]
 
 
 async def fill_volumes(

@@ -216,10 +216,11 @@ def all_in_use(supervisor: Supervisor, volumes: Volumes) -> set[str]:
 
 def _in_use(states: Iterable[ContainerState], folder: Path) -> Iterator[str]:
     """Volumes of containers that have a process."""
+    below = f"{folder}/"
     for state in states:
         for mount in state.spec.mounts if state.status.alive else ():
-            if mount.type == "volume" and mount.source.startswith(f"{folder}/"):
-                yield mount.source.removeprefix(f"{folder}/").partition("/")[0]
+            if mount.type == "volume" and mount.source.startswith(below):
+                yield mount.source.removeprefix(below).partition("/")[0]
 
 
 @asynccontextmanager

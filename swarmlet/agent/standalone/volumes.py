@@ -83,14 +83,14 @@ class Volumes:
                     with contextlib.suppress(OSError):
                         remove_all(path)
 
-    def all(self) -> dict[str, VolumeRecord]:
-        """Every volume by name."""
+    def all(self, prefix: str = "") -> dict[str, VolumeRecord]:
+        """Every volume whose name begins with *prefix*, by name."""
         if not self.folder.is_dir():
             return {}
         found = {}
-        for path in sorted(self.folder.iterdir()):
-            if not path.name.endswith(GOING) and (record := self.find(path.name)) is not None:
-                found[path.name] = record
+        for name in sorted(name for name in os.listdir(self.folder) if name.startswith(prefix)):
+            if not name.endswith(GOING) and (record := self.find(name)) is not None:
+                found[name] = record
         return found
 
     def _has(self, name: str) -> bool:
