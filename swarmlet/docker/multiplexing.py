@@ -11,7 +11,7 @@ from itertools import compress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
 STDOUT, STDERR = 1, 2
 STREAMS = {"stdout": STDOUT, "stderr": STDERR}
@@ -66,6 +66,14 @@ def encode_frames(stream: int, lines: list[bytes], before: bytes = b"") -> bytes
 
 def encode_frame(stream: int, data: bytes) -> bytes:
     return HEADER.pack(stream, len(data)) + data
+
+
+def split_frames(text: bytes) -> Iterator[bytes]:
+    """Yield each of the whole frames in *text*, with its head."""
+    end = 0
+    while (start := end) < len(text):
+        end += HEADER.size + HEADER.unpack_from(text, start)[1]
+        yield text[start:end]
 
 
 class FrameReader:

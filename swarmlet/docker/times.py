@@ -70,5 +70,15 @@ def parse_timestamp(text: str, path: str, zone: tzinfo | None = UTC) -> float:
     return value
 
 
+def parse_nanoseconds(text: str, path: str) -> int:
+    """As parse_timestamp(), but with all nine decimals, which a float cannot hold."""
+    parts = re.fullmatch(r"([0-9][^.]*)\.([0-9]+)(Z|[+-][0-9:]+|)", text)
+    if parts is None:
+        whole, fraction = divmod(parse_timestamp(text, path), 1)
+        return int(whole) * NANOSECONDS + nanoseconds(fraction)
+    whole = parse_timestamp(parts[1] + parts[3], path)
+    return int(whole) * NANOSECONDS + int(parts[2][:9].ljust(9, "0"))
+
+
 def _no_time(text: str, path: str) -> SpecError:
     return SpecError(path, f"{shown(text)} is not a time, such as 2026-01-31T14:00 or 10m")

@@ -552,7 +552,8 @@ async def test_lines_that_are_there_are_sent_together(web: Api, path: str) -> No
     write(web, H1, "unwanted", at=NOW, stream="stderr")
     (id_,) = web.fake.nodes[H1].supervisor.containers
     upstream = Upstream(web.connect(H1))
-    await upstream.request("GET", f"{path.format(id_)}/logs?stdout=1&follow=1")
+    own = (("User-Agent", "swarmlet"),)  # for which a chunk is all that was sent at once
+    await upstream.request("GET", f"{path.format(id_)}/logs?stdout=1&follow=1", headers=own)
     text, received = b"", 0
     with trio.fail_after(60):
         while len(frames(text)) < 300:

@@ -24,7 +24,7 @@ from urllib.parse import parse_qsl
 import trio
 
 from swarmlet.docker.doubts import write_doubt
-from swarmlet.docker.times import parse_timestamp
+from swarmlet.docker.times import parse_nanoseconds, parse_timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.model import NodeId, Role
@@ -128,6 +128,10 @@ class Query:
             return parse_timestamp(value, name) if value not in ("", "0") else 0.0
         except SpecError as exc:
             raise ApiError(400, str(exc)) from None
+
+    def nanoseconds(self, name: str) -> int:
+        """The same moment, exactly."""
+        return parse_nanoseconds(self.text(name), name) if self.moment(name) else 0
 
 
 class Body:
@@ -268,6 +272,7 @@ class Streamed:
     reads_body: bool = False
     may_refuse: bool = False
     never_waits: bool = False
+    split: Callable[[bytes], Iterable[bytes]] | None = None  # makes several chunks of what is sent
 
 
 @dataclass(frozen=True, slots=True)

@@ -311,7 +311,9 @@ class _Connection:
                 has_head = True
                 await self._send_head(answer.status, answer.headers)
             if chunk:
-                await self._send(h11.Data(data=chunk))
+                parts = answer.split(chunk) if answer.split else (chunk,)
+                written = (self._wire.send(h11.Data(data=part)) or b"" for part in parts)
+                await self._send_bytes(b"".join(written))
 
         if not answer.may_refuse or request.method == "HEAD":
             await send(b"")

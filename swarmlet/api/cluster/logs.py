@@ -27,6 +27,7 @@ from swarmlet.api.cluster.lastwords import LastWords
 from swarmlet.api.cluster.lookup import find_row, find_service
 from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.cluster.nodelogs import NodeLogs
+from swarmlet.api.containers.logagents import chunks_for
 from swarmlet.api.containers.logbundle import Kind, end_by
 from swarmlet.api.containers.logoptions import (
     LAST_MOMENT,
@@ -452,7 +453,8 @@ def _answer(call: Call, service: Service | None, tasks: list[Task], *, of: str =
     async def produce(send: Send) -> None:
         await logs.produce(send, tasks, of=of)
 
-    return Streamed(200, produce, (("Content-Type", type_),))
+    split = chunks_for(call.request, terminal=terminal)
+    return Streamed(200, produce, (("Content-Type", type_),), split=split)
 
 
 ROUTES = (

@@ -6,6 +6,7 @@ Whose container is it
 
 What can be asked
     queries.py    list, inspect, logs (their query: logoptions.py); usage.py top, stats
+    logagents.py  a chunk and a time for each line of a log, as other programs expect them
     logbundle.py  the logs of many tasks on one stream, for the leader
     lifecycle.py  create, start, stop, change, remove; projects.py holds Compose's starts until
                   it listens

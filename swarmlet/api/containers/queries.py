@@ -38,6 +38,7 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, all_containers, all_phases, find_container
+from swarmlet.api.containers.logagents import LineTimes, chunks_for
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     parse_log_options,
@@ -238,13 +239,15 @@ def _image_of(images: ImageStore, name: str) -> str:
 async def container_logs(call: Call) -> Answer:
     found = find_container(call.node, call.params["id"])
     options = parse_log_options(call.request.query)
+    times = LineTimes(call.request, options)
+    read = times.to_read
     if found.standalone is not None:
-        asked = {**_asked(options), "timed": options.timestamps, "whole": True}
+        asked = {**_asked(read), "timed": read.timestamps, "whole": True}
         log = await call.node.standalone.logs(found.standalone, **asked)
-        return _stream_logs(call, [log], options, found.state, terminal=found.config.tty)
-    assert found.state is not None
-    logs = await open_logs(call.node, [found.state], options, timed=options.timestamps, whole=True)
-    return _stream_logs(call, logs, options, found.state, terminal=found.config.tty)
+    else:
+        assert found.state is not None
+        (log,) = await open_logs(call.node, [found.state], read, timed=read.timestamps, whole=True)
+    return _stream_logs(call, [times.of(log)], options, found.state, terminal=found.config.tty)
 
 
 async def task_logs(call: Call) -> Answer:
@@ -327,7 +330,8 @@ def _stream_logs(
             raise ApiError(410, str(exc)) from None  # breaks the answer off
 
     type_ = content_type(call.request.version, terminal=terminal)
-    return Streamed(200, produce, (("Content-Type", type_),))
+    split = chunks_for(call.request, terminal=terminal)
+    return Streamed(200, produce, (("Content-Type", type_),), split=split)
 
 
 async def open_logs(

@@ -1,0 +1,62 @@
+"""Logs as agents read them: a chunk and a time for each line."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from swarmlet.api.calls.upstream import Upstream
+from swarmlet.api.client import target_of
+from swarmlet.runtime.logfile import JsonFileLog, timestamp
+from swarmlet.runtime.logs import read_pieces
+from tests.api.fake import H1
+from tests.api.serving import Api
+from tests.api.test_logs import lines, web  # noqa: F401
+
+#: One write, which is read in several pieces and reaches into the next second.
+COUNT, AT = 3000, 1_798_700_000_999_997_500
+
+
+@pytest.fixture
+async def path(web: Api, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:  # noqa: F811
+    """Where to ask for the log of a container that has a real file."""
+    log = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
+    log.append("stdout", [b"%d\n" % n for n in range(COUNT)], AT)
+    log.close()
+    supervisor = web.fake.nodes[H1].supervisor
+    monkeypatch.setattr(supervisor, "log_pieces", lambda _, **asked: read_pieces(log.path, **asked))
+    (id_,) = supervisor.containers
+    return f"/containers/{id_}/logs"
+
+
+async def chunks(api: Api, target: str) -> list[list[str]]:
+    upstream, found = Upstream(api.connect()), []
+    await upstream.request("GET", target)
+    while chunk := await upstream.receive():
+        found.append(lines(chunk))
+    await upstream.aclose()
+    return found
+
+
+async def test_each_line_has_a_chunk(api: Api, path: str) -> None:
+    for each in (path, "/services/web/logs"):
+        assert await chunks(api, f"{each}?stdout=1&tail=2") == [["2998"], ["2999"]]
+
+
+async def test_each_line_has_a_time(api: Api, path: str) -> None:
+    reply = await api.call("GET", f"{path}?stdout=1&timestamps=1")
+    assert lines(reply.text) == [f"{timestamp(AT + n)} {n}" for n in range(COUNT)]
+
+
+@pytest.mark.parametrize("first", [0, 1, 2499, 2500, COUNT - 1, COUNT])
+async def test_since_and_until_are_exact(api: Api, path: str, first: int) -> None:
+    since = "{}.{:09d}".format(*divmod(AT + first, 10**9))
+    query = f"stdout=1&since={since}&until={timestamp(AT + first + 1)}"
+    reply = await api.call("GET", f"{path}?{query}")
+    assert lines(reply.text) == [str(n) for n in range(COUNT)[first : first + 2]]
+
+
+async def test_our_own_clients_get_a_write_as_it_is(api: Api, path: str) -> None:
+    target = target_of(path, {"stdout": True, "timestamps": True, "tail": 2})
+    assert await chunks(api, target) == [[f"{timestamp(AT)} {n}" for n in (2998, 2999)]]
