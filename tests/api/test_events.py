@@ -143,3 +143,12 @@ async def test_what_waits_when_the_time_is_up_is_still_sent(api: Api, monkeypatc
 
     monkeypatch.setattr(events, "past", happen_meanwhile)
     assert (await api.call("GET", f"/events?until={NOW + 2}")).text.count(b"\n") == 3
+
+
+async def test_since_is_exact_to_the_nanosecond(api: Api) -> None:
+    api.fake.nodes[H1].events.publish(Event(type="node", action="update", id="n", at=NOW + 0.1234))
+    target = f"/events?until={NOW + 1}"
+    at = (await api.call("GET", target)).json["timeNano"]
+    for later, count in (0, 1), (1, 0):
+        since = "{}.{:09d}".format(*divmod(at + later, 10**9))
+        assert (await api.call("GET", f"{target}&since={since}")).text.count(b"\n") == count

@@ -321,6 +321,7 @@ async def events(call: Call) -> Answer:
         raise ApiError(400, "until: is before since")
     asks_for_past = bool(query.text("since") or until)  # since=0 is all of it
     until = until or float("inf")
+    first = query.nanoseconds("since")  # a client goes on at the nanosecond after its last event
     happened = call.node.events
     accepted = re.findall(r"application/[\w-]+", call.request.headers.get("accept", ""))
     form = next((name for name in accepted if name in EVENT_FORMS), "application/json")
@@ -336,8 +337,9 @@ async def events(call: Call) -> Answer:
 
         async with happened.subscribe() as stream:
             # No event is lost between the two: what is not past yet is in the stream.
-            for event in happened.past(since, until) if asks_for_past else ():
-                await show(event)
+            for event in happened.past(0, until) if asks_for_past else ():
+                if _time_nano(event) >= first:
+                    await show(event)
             deadline = trio.current_time() + until - time.time()
             with call.projects.listening(filters.get("label", ())):
                 while (new := await _next_event(stream, deadline)) and new.at <= until:
@@ -358,6 +360,10 @@ async def _next_event(stream: trio.MemoryReceiveChannel[Event], deadline: float)
         raise ApiError(503, "the client reads events too slowly") from None
 
 
+def _time_nano(event: Event) -> int:
+    return round(event.at * 1e9)
+
+
 def write_event(event: Event) -> dict[str, Any]:
     document: dict[str, Any] = {
         "Type": event.type,
@@ -365,7 +371,7 @@ def write_event(event: Event) -> dict[str, Any]:
         "Actor": {"ID": event.id, "Attributes": dict(sorted(event.attributes.items()))},
         "scope": event.scope,
         "time": int(event.at),
-        "timeNano": round(event.at * 1e9),
+        "timeNano": _time_nano(event),
     }
     if event.type in ("container", "image"):  # as clients before API 1.22 read it
         document |= {"status": event.action, "id": event.id}
