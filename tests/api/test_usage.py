@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 
 import pytest
 import trio
 import trio.testing
 
+from swarmlet.api.containers import usage
 from swarmlet.runtime.statistics import ContainerStats
 from tests.api.fake import H1
 from tests.api.serving import Api
@@ -36,3 +38,18 @@ async def test_the_head_comes_with_the_first_figures(
     while b'"cpu_stats"' not in told:
         told += await client.receive_some()
     assert told.startswith(b"HTTP/1.1 200")
+
+
+async def test_all_processors_count_when_the_daemon_is_pinned_to_some(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def stats(_: Iterable[str]) -> list[ContainerStats]:
+        return []
+
+    supervisor = api.fake.nodes[H1].supervisor
+    monkeypatch.setattr(supervisor, "stats", stats, raising=False)
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0})
+    monkeypatch.setattr(os, "cpu_count", lambda: 8)
+    monkeypatch.setattr(usage, "write_stats", lambda id_, name, before, now: now.cpus)
+    state = supervisor.add("task", "web.1.task")
+    assert (await api.call("GET", f"/containers/{state.id}/stats?stream=0")).json == 8

@@ -86,7 +86,8 @@ async def _read(call: Call, found: Found) -> Reading:
 async def _read_all(call: Call, containers: Sequence[Found]) -> dict[str, Reading]:
     running = [found.id for found in containers if found.runs]
     stats = {s.id: s for s in await call.node.supervisor.stats(running)} if running else {}
-    cpus, memory = len(os.sched_getaffinity(0)), memory_bytes()
+    # Clients multiply by it a share of the time of all processors, wherever the daemon may run.
+    cpus, memory = os.cpu_count() or 1, memory_bytes()
     return {
         found.id: Reading(
             at=time.time(),
