@@ -44,7 +44,8 @@ from swarmlet.docker.times import timestamp
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.model import ARCHITECTURES, Role
-from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
+from swarmlet.runtime import mounttable
+from swarmlet.runtime.mounttable import read_mountinfo
 
 #: The leader's time to send its counts for `info`, which must answer also without a leader.
 SUMMARY_SECONDS = 2.0
@@ -249,13 +250,10 @@ def _security(node: LocalNode) -> list[str]:
 def file_system_of(folder: str) -> str:
     """What the kernel calls the file system that *folder* is on, in Docker's word for ext4."""
     try:
-        device = os.stat(folder).st_dev
-        mounts = mounts_in(read_mountinfo())
+        found = mounttable.file_system_of(os.path.realpath(folder, strict=True), read_mountinfo())
     except OSError:
         return "unknown"
-    number = f"{os.major(device)}:{os.minor(device)}"
-    found = next((one.fstype for one in mounts if one.device == number), "unknown")
-    return "extfs" if found in ("ext2", "ext3", "ext4") else found
+    return "extfs" if found in ("ext2", "ext3", "ext4") else found or "unknown"
 
 
 def write_registries(policy: RegistryPolicy) -> dict[str, Any]:
