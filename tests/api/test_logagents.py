@@ -31,17 +31,20 @@ async def path(web: Api, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str
 
 
 async def chunks(api: Api, target: str) -> list[list[str]]:
-    upstream, found = Upstream(api.connect()), []
+    """Those of the first two lines."""
+    upstream = Upstream(api.connect())
+    found: list[list[str]] = []
     await upstream.request("GET", target)
-    while chunk := await upstream.receive():
+    while sum(map(len, found)) < 2 and (chunk := await upstream.receive()):
         found.append(lines(chunk))
     await upstream.aclose()
     return found
 
 
-async def test_each_line_has_a_chunk(api: Api, path: str) -> None:
+async def test_each_line_that_is_followed_has_a_chunk(api: Api, path: str) -> None:
     for each in (path, "/services/web/logs"):
-        assert await chunks(api, f"{each}?stdout=1&tail=2") == [["2998"], ["2999"]]
+        assert await chunks(api, f"{each}?stdout=1&tail=2&follow=1") == [["2998"], ["2999"]]
+        assert await chunks(api, f"{each}?stdout=1&tail=2") == [["2998", "2999"]]
 
 
 async def test_each_line_has_a_time(api: Api, path: str) -> None:

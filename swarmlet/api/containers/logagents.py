@@ -28,9 +28,11 @@ SPREAD_SECONDS = 0.001
 def chunks_for(request: Request, *, terminal: bool) -> Callable[[bytes], Iterable[bytes]] | None:
     """How a piece of a log is cut into HTTP chunks: rsyslog drops all but the first frame of each.
 
-    None for those who are known to read a stream of bytes.
+    None for those who are known to read a stream of bytes, and for a log that is not followed:
+    agents follow, and the chunks cost several times as much as the lines.
     """
-    if request.peer or request.is_of_own_cli or request.is_of_docker_cli:
+    is_known = request.peer or request.is_of_own_cli or request.is_of_docker_cli
+    if is_known or not request.query.flag("follow"):
         return None
     return BytesIO if terminal else split_frames
 
