@@ -466,7 +466,11 @@ def _failures(
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:
             seen = view.status_of(task)
-            failed[task.place] = Failure(f"task {task.id}: {seen.error or seen.message}")
+            # Its message may still be "started": an end with code 0 is not an error.
+            why = seen.error or (
+                "it ended with exit code 0" if seen.exit_code == 0 else seen.message
+            )
+            failed[task.place] = Failure(f"task {task.id}: {why}")
         elif lost := _losses(view, task, service.update.started_at, config.monitor):
             count = losses[task.place] = losses.get(task.place, 0) + lost
             if count >= LOSSES_THAT_FAIL:

@@ -66,6 +66,21 @@ def test_start_first_never_misses_any() -> None:
     assert world.images(web) == ["busybox:2"] * 3
 
 
+def test_an_update_whose_task_ends_well_says_so():
+    world = World(1)
+    web = world.add_service(dataclasses.replace(service_spec(), update=rolling()))
+    world.tick(6)
+    old = set(world.state.tasks)
+    world.update(web, dataclasses.replace(service_spec(image="busybox:2"), update=rolling()))
+    for _ in range(20):
+        world.tick()
+        for task in {task.id for task in world.running(web)} - old:
+            world.complete(task)
+    status = world.state.services[web].update
+    assert status
+    assert status.message.endswith(": it ended with exit code 0")
+
+
 def test_an_update_to_a_broken_image_pauses_and_says_why() -> None:
     world = World(3)
     world.broken.add("busybox:2")
