@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from ipaddress import ip_network
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -62,6 +63,8 @@ class Programs:
 
 class Runtime:
     """As much of a Supervisor as a worker uses."""
+
+    table = SimpleNamespace(place_of=lambda _: SimpleNamespace(run="/dev/null/nowhere"))
 
     def __init__(self) -> None:
         self.containers: dict[str, ContainerState] = {}

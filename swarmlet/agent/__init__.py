@@ -21,7 +21,8 @@ The life of an assignment
     7. What becomes of it is reported, batched. Nothing of that is written here.
 
 After a reboot the same begins at 4, from the journal: no manager is asked. After a restart of the
-daemon the worker finds the containers that run, and adopts them (adoption.py).
+daemon the worker finds the containers that run, and adopts them (adoption.py), as ready as they
+were (standing.py).
 
 What always holds
     - A container that ends is started again here, by the service's restart policy. The managers

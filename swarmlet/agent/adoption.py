@@ -9,10 +9,12 @@ from collections.abc import Awaitable, Callable
 from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
+from swarmlet.agent.doors import Doors
 from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of
 from swarmlet.agent.lifecycle import Phase, Progress
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.readiness import recall_checks
 from swarmlet.agent.remains import Remains, by_task
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.model import TaskId, TaskState
@@ -45,7 +47,10 @@ class Adoption:
                 own = [state for state in states if not companion_of(state.id)]
                 if task is not None and own:
                     entry = Entry(task_id, task, changed_at=time.time())
-                    entry.parts = {companion_of(s.id): Part() for s in states if s not in own}
+                    for state in sorted(states, key=lambda state: state.created_at):
+                        if name := companion_of(state.id):
+                            entry.parts[name] = Part()
+                            recall_checks(self.supervisor, entry.parts[name], state)
                     await self.remains.find_again(entry, own[:-1])
                     await self._take_over(entry, own[-1])
                     entries[entry.id] = entry
@@ -65,7 +70,10 @@ class Adoption:
         entry.config = self.making.recall(entry.task, state)
         if state.status.running or self.companions.go_on(entry, entry.task, state.id):
             entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt)
-            entry.reached, entry.message = TaskState.RUNNING, "started"
+            found = recall_checks(self.supervisor, entry, state)
+            entry.awaits = Doors() if found.is_opening else None  # which ones, its image will tell
+            entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
+            entry.message = found.message
             entry.pid, entry.changed_at = state.pid, state.started_at
         elif state.status is Status.EXITED and state.exit is not None and not state.exit.lost:
             entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, exit=exit_of(state))

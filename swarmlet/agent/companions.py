@@ -28,6 +28,7 @@ from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of
+from swarmlet.agent.readiness import recall_checks
 from swarmlet.agent.remains import Remains
 from swarmlet.model import Companion, ContainerTemplate, RestartCondition, RestartPolicy
 from swarmlet.runtime.state import ContainerState, Status
@@ -184,7 +185,8 @@ class Companions:
             if state is not None and part.container != state.id:  # an earlier daemon made it
                 view = containers.part_of(task, companion, _users_of(state))
                 part.container, part.config = state.id, self._making.recall(view, state)
-                part.restarts, part.health = len(states) - 1, HealthLog()
+                part.restarts = len(states) - 1
+                recall_checks(self._supervisor, part, state)  # it may have ended since
             if state is None or state.status is Status.CREATED:
                 if await self._attempt(
                     entry, companion.name, partial(self._start, entry, task, companion)

@@ -14,6 +14,7 @@ from swarmlet.agent.imaging import UnpackedImage
 from swarmlet.agent.lifecycle import Exit, Phase, Progress
 from swarmlet.agent.probes import Gate
 from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standing import Standing
 from swarmlet.model import End, Observation, TaskId, TaskState
 from swarmlet.numerals import SHORT_ID, is_number
 from swarmlet.runtime.spec import Resources
@@ -33,6 +34,7 @@ class Part:
     fault: str = ""  # what a check has said for which it was stopped
     restarts: int = 0
     partner: int = 0  # the process whose namespaces it has; 0: none
+    noted: tuple[str, Standing] | None = None  # the last note for the next daemon, and whose it is
 
 
 @dataclass(slots=True)
@@ -66,6 +68,7 @@ class Entry:
     ended_by_hand: str = ""  # the container that a user ended last
     is_told: bool = False  # to the managers
     parts: dict[str, Part] = field(default_factory=dict)  # its companions, by name
+    noted: tuple[str, Standing] | None = None  # as in Part
 
     @property
     def key(self) -> str:

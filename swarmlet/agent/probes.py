@@ -31,7 +31,7 @@ LOOK_SECONDS = 0.25
 
 @dataclass(slots=True)
 class Gate:
-    """What the two checks have found. That of a container of an earlier daemon begins open."""
+    """What the two checks have found."""
 
     is_closed: bool = False
     error: str = ""  # why, once that is more than a container's usual start
@@ -137,6 +137,7 @@ class Probes:
             await trio.sleep(min(pause, check.interval))
             pause = min(2 * pause, check.interval)
         self._gate.has_started = True
+        self._tell()
         return ""
 
     async def _follow_ready(self, check: Healthcheck) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from socket import AF_INET6
 from typing import TypeAlias, TypeVar
@@ -21,10 +22,11 @@ from overlay.rtnetlink import NetlinkSocket
 from overlay.sockets import read_connected, read_listeners
 from overlay.topology import Protocol
 from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_IPV6, Doors
-from swarmlet.agent.entry import Entry
+from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.health import Health, HealthLog
-from swarmlet.agent.probes import Probes, gate_of
+from swarmlet.agent.probes import Gate, Probes, gate_of
 from swarmlet.agent.reaching import look_inside
+from swarmlet.agent.standing import Standing, keep_standing, recall_standing
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
 from swarmlet.numerals import is_number
 from swarmlet.runtime.state import ContainerState
@@ -59,6 +61,37 @@ def await_readiness(
     if doors is not None and (doors.awaited or doors.usual or doors.datagrams):
         entry.awaits = doors
     return TaskState.RUNNING, "started"
+
+
+def note_readiness(supervisor: Supervisor, entry: Entry) -> None:
+    """Leave for the next daemon what has changed of a running task's containers."""
+    containers: list[Entry | Part] = [entry, *entry.parts.values()]
+    for one in containers:
+        standing = Standing(
+            health=one.health.status,
+            is_closed=one.gate.is_closed,
+            has_started=one.gate.has_started,
+            was_ready=one.gate.was_ready,
+        )
+        if one is entry:
+            standing = replace(
+                standing,
+                is_opening=entry.awaits is not None,
+                is_starting=entry.reached < TaskState.RUNNING,
+                message=entry.message,
+            )
+        noted = one.noted or (one.container, Standing())
+        if one.container and (one.container, standing) != noted:
+            keep_standing(supervisor, one.container, standing)
+            one.noted = one.container, standing
+
+
+def recall_checks(supervisor: Supervisor, one: Entry | Part, state: ContainerState) -> Standing:
+    """Give *one* what an earlier daemon's checks had found of its container."""
+    found = recall_standing(supervisor, state)
+    one.health, one.noted = HealthLog(found.health), (state.id, found)
+    one.gate = Gate(found.is_closed, has_started=found.has_started, was_ready=found.was_ready)
+    return found
 
 
 async def follow_readiness(

@@ -20,6 +20,7 @@ from swarmlet.agent import filling
 from swarmlet.agent.adoption import Adoption
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
+from swarmlet.agent.doors import Doors
 from swarmlet.agent.endings import Endings
 from swarmlet.agent.entry import Entry, companion_of, exit_of, newer
 from swarmlet.agent.errors import UnusableTemplate
@@ -44,7 +45,13 @@ from swarmlet.agent.limits import adjust_limits
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.probes import gate_of
-from swarmlet.agent.readiness import await_readiness, count_ports, follow_readiness, wait_unused
+from swarmlet.agent.readiness import (
+    await_readiness,
+    count_ports,
+    follow_readiness,
+    note_readiness,
+    wait_unused,
+)
 from swarmlet.agent.remains import Remains, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.errors import command_failure
@@ -289,6 +296,8 @@ class Worker:
             own, reach = task.template.container, partial(self._reach, entry)
             health = containers.healthcheck_of(own, entry.image.config)
             doors = self._making.doors_of(task, entry.image)
+            if entry.awaits == Doors() and doors is not None:  # adopted before it listened
+                entry.awaits = doors
             async with trio.open_nursery() as nursery:
                 if health is None and doors is not None and not doors.awaited:
                     count = partial(count_ports, self._supervisor, entry, self._tell)
@@ -565,4 +574,6 @@ class Worker:
 
     def _tell(self, entry: Entry) -> None:
         entry.is_told = True
+        if entry.progress.phase is Phase.RUNNING and not entry.stopping:
+            note_readiness(self._supervisor, entry)
         self._report(entry.id, entry.observation())

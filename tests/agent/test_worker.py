@@ -34,6 +34,7 @@ from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.session import ItemKey, Kind, TaskAssignment
+from tests import doubles
 
 WEB = TaskId("web1")
 SPEC = ContainerSpec(
@@ -45,6 +46,8 @@ SPEC = ContainerSpec(
 
 class Runtime:
     """As much of a supervisor as adopting and stopping takes; its containers may vanish."""
+
+    table = doubles.Runtime.table
 
     def __init__(self, state: ContainerState) -> None:
         self.containers = {state.id: state}

@@ -37,6 +37,8 @@ async def test_each_check_is_told_with_its_code_and_counts_as_in_docker() -> Non
         await eventually(lambda: health(b), until=lambda found: found["Status"] == "healthy")
         await b.docker("kill", "web")
         assert (await health(b))["Status"] == "unhealthy"
+        await b.restart_daemon()
+        assert (await health(b))["Status"] == "unhealthy"
 
 
 async def health(b: Box) -> dict[str, Any]:

@@ -139,5 +139,10 @@ async def a_task_is_waited_for_until_it_listens_like_the_others(s: Swarm) -> Non
     await s.wait_running("inner", 2)
     await trio.sleep(0.5)
     assert await eventually(found) == 1  # a question that times out finds none
+    await s.first.stop_daemon()  # the next one goes on waiting
+    await s.first.start_daemon()
+    await s.first.wait_ready()
+    await trio.sleep(1)
+    assert await eventually(found) == 1
     await run("exec", "inner.2", "touch", "/go")
     await eventually(found, until=lambda count: count == 2)

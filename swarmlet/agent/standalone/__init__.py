@@ -40,7 +40,7 @@ Where things are, below the state folder:
 Invariants:
 
 - What the user wanted is on the disk before it is done, unless it ends with the host. What is only
-  observed (exits of a crash loop, restart counts, health) is written when a container comes to
+  observed (exits of a crash loop, restart counts) is written when a container comes to
   rest, so a container that dies every minute does not wear the disk.
 - A container has a stage (lifecycle.py), which only the holder of its lock changes; whether its
   process lives only the runtime says. An end is noted before anything else is done.

@@ -19,7 +19,7 @@ from swarmlet.agent.building import MARK
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
-from swarmlet.agent.standalone.checks import ask_after, has_check
+from swarmlet.agent.standalone.checks import ask_after, has_check, recall_health
 from swarmlet.agent.standalone.container import Container, Phase
 from swarmlet.agent.standalone.errors import FAILED, LocalError, NoSuch, StartFailed
 from swarmlet.agent.standalone.holdings import Holdings
@@ -87,10 +87,10 @@ class Loops:
                 record = record.changed(removing=True)
             container = self._own.table[record.id] = self._own.new(record, Stage.FOUND)
             state = container.state
+            if state is not None and has_check(record):
+                container.health = recall_health(self._own.supervisor, state)
             if state is not None and state.status.running and not record.removing:
                 container.stage = Stage.RUNNING
-                if has_check(record):
-                    container.health = HealthLog(Health.STARTING)
                 logger.info("local container adopted id=%s name=%s", record.id, record.name)
             elif _rests_on(container):
                 container.stage = Stage.RESTING

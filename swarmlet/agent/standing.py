@@ -1,0 +1,54 @@
+"""What the checks have found of a running container, left for the next daemon.
+
+Without it a restart of the daemon would send clients to a task that is not ready, and proxies would
+drop a healthy container until its next check. The note lies in the container's run folder, so it
+costs the disk nothing and goes with the container.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from swarmlet.agent.health import Health
+from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.files.durable import write_atomically
+from swarmlet.quickclass import dataclass
+from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.supervisor import Supervisor
+
+NOTE = "standing"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Standing:
+    """The defaults are those of a container that has nothing to pass, and needs no note."""
+
+    health: Health = Health.NONE
+    is_closed: bool = False  # these three as in Gate
+    has_started: bool = False
+    was_ready: bool = False
+    is_opening: bool = False  # its ports are waited for
+    is_starting: bool = False  # its task has never counted as running
+    message: str = "started"  # its task's
+
+
+def keep_standing(supervisor: Supervisor, container: str, standing: Standing) -> None:
+    note = _note_of(supervisor, container)
+    if standing != Standing():
+        with suppress(OSError):  # the container is gone, or there is no room
+            write_atomically(note, pack(standing), sync=False)
+            return
+    with suppress(OSError):
+        note.unlink()
+
+
+def recall_standing(supervisor: Supervisor, state: ContainerState) -> Standing:
+    if state.status.running:
+        with suppress(OSError, BadMessage):
+            return unpack_untrusted(Standing, _note_of(supervisor, state.id).read_bytes())
+    return Standing()
+
+
+def _note_of(supervisor: Supervisor, container: str) -> Path:
+    return Path(supervisor.table.place_of(container).run, NOTE)
