@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import count
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.daemon.garbage import look_at_what_is_new
@@ -71,7 +71,6 @@ from swarmlet.model import (
 )
 from swarmlet.state import SCHEMA, ClusterState, apply
 
-T = TypeVar("T")
 Loop: TypeAlias = Callable[[View, Attempt], Steps[Decisions]]
 #: The services for so many nodes.
 Shape: TypeAlias = Callable[[int], list[Service]]
@@ -113,31 +112,30 @@ class Scene:
             now=NOW,
         )
 
-    def longest(self, what: str, steps: Iterable[T]) -> list[T]:
+    def longest(self, what: str, steps: Iterable[None]) -> None:
         """Go through *steps*, between which others have their turn."""
-        results, worst, total, began = [], 0.0, 0.0, time.process_time()
-        for result in steps:
+        worst, total, began = 0.0, 0.0, time.process_time()
+        for _ in steps:
             took = time.process_time() - began
             worst, total = max(worst, took), total + took
-            results.append(result)
             began = time.process_time()
         self._add(what, total)
         self._add(f"{what}: longest step", worst)
-        return results
 
     def _add(self, what: str, seconds: float) -> None:
         if what.partition(":")[0]:  # what has no name only sets the scene
             self._report.add(self._side, self._title + what, "ms", 1000 * seconds)
 
     def write(self, what: str, decisions: list[Decision]) -> None:
-        def changes() -> Iterator[ClusterState]:
+        def steps() -> Iterator[None]:
+            """As the store does, it keeps no earlier state: the collector would go through all."""
             state = self.view.state
             for change, _ in changes_of(state, decisions, term=1, now=NOW, rng=self._rng):
                 state, _ = apply(state, change, index=state.index + 1, entry_term=1)
-                yield state
+                yield
+            self.view = dataclasses.replace(self.view, state=state)
 
-        state = [self.view.state, *self.longest(what, changes())][-1]
-        self.view = dataclasses.replace(self.view, state=state)
+        self.longest(what, steps())
 
     def decide(self, what: str, role: Loop = orchestrator.reconcile_in_steps) -> list[Decision]:
         """Find out which tasks are missing, or too many; or what another *role* finds."""
