@@ -54,14 +54,27 @@ def pack(record: Any) -> bytes:
 
 
 def split_fields(body: bytes) -> list[bytes]:
-    """Cut what pack() gave into the head of its array and the bytes of each field."""
+    """Cut a record into the head of its array and the bytes of each field. Raises BadMessage."""
     reader = msgpack.Unpacker(read_size=len(body))
     reader.feed(body)
     starts = [0]
-    for _ in range(reader.read_array_header()):
-        starts.append(reader.tell())
-        reader.skip()
+    try:
+        for _ in range(reader.read_array_header()):
+            starts.append(reader.tell())
+            reader.skip()
+    except (ValueError, msgpack.UnpackException) as exc:
+        raise BadMessage(f"not a record: {exc}") from exc
     return [body[start:end] for start, end in pairwise([*starts, len(body)])]
+
+
+def partition(cls: type[Any], name: str, body: bytes) -> tuple[bytes, bytes, bytes]:
+    """Cut a record of *cls* before and behind its field *name*, which may be left out.
+
+    For a large field that many records repeat, to pack or read it once. Raises BadMessage.
+    """
+    place = 1 + [field.name for field in dataclasses.fields(cls)].index(name)
+    parts = split_fields(body)
+    return b"".join(parts[:place]), b"".join(parts[place : place + 1]), b"".join(parts[place + 1 :])
 
 
 def unpack_untrusted(cls: type[T], body: bytes | memoryview) -> T:

@@ -15,7 +15,8 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Any, TypeVar
 
-from swarmlet.codec import BadMessage, unpack_untrusted
+from swarmlet.codec import BadMessage, partition, unpack_untrusted
+from swarmlet.model import PortConfig
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     LARGE_ITEM_BYTES,
@@ -36,6 +37,8 @@ REPEATED: Mapping[type, tuple[str, ...]] = {
     TaskAssignment: ("template", "ports", "service_labels"),
     EndpointView: ("ports",),
 }
+#: An empty array of msgpack.
+NO_PORTS = b"\x90"
 
 
 @dataclass(frozen=True)
@@ -113,15 +116,24 @@ def _read(items: Mapping[ItemKey, bytes], others: Iterable[object]) -> dict[Item
     """
     records: dict[ItemKey, Any] = {}
     siblings: dict[object, object] | None = None
+    known: dict[bytes, tuple[PortConfig, ...]] = {}  # ports of endpoints, by how they came
     for key, body in items.items():
+        is_large, ports = len(body) >= LARGE_ITEM_BYTES, b""
         try:
-            record: object = unpack_untrusted(RECORDS[key.kind], body)
+            if is_large and key.kind is Kind.ENDPOINT:
+                head, ports, tail = partition(EndpointView, "ports", body)
+                body = head + NO_PORTS + tail if ports in known else body
+            record: Any = unpack_untrusted(RECORDS[key.kind], body)
         except BadMessage:
             continue
-        if len(body) >= LARGE_ITEM_BYTES and (family := _family(record)):
+        if ports in known:
+            record = replace(record, ports=known[ports])
+        elif is_large and (family := _family(record)):
             if siblings is None:
                 siblings = {_family(one): one for one in others}
             siblings[family] = record = _sharing(record, siblings.get(family, record))
+        if ports:
+            known[ports] = record.ports
         records[key] = record
     return records
 

@@ -76,7 +76,6 @@ class Allocator:
         self._cursor: dict[tuple[NetworkId, int], IPAddress] = {}  # given last, by version of IP
         self._taken_over: set[tuple[NetworkId, str]] = set()
         self._macs: set[str] | None = None
-        self._ports = Ports(state)
 
     def vni(self) -> int:
         """One that no network of the state has, for a network whose id is not known yet."""
@@ -251,6 +250,11 @@ class Allocator:
     def _virtual_address(self, network: NetworkId) -> VirtualAddress:
         address, ipv6 = self._addresses_on(network)
         return VirtualAddress(network=network, address=address, address_ipv6=ipv6)
+
+    @cached_property
+    def _ports(self) -> Ports:
+        """Each look of a role has an allocator, and few of them need to go through all ports."""
+        return Ports(self._state)
 
     def ports(self, spec: ServiceSpec, old: Service | None) -> tuple[PortConfig, ...]:
         """Raises SpecError, Exhausted."""

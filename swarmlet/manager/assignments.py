@@ -484,8 +484,13 @@ class Assignments:
             return ()
         if service.spec_version == task.spec_version:
             return ()
-        ports = of_mode(self._state.ports_of(task), PublishMode.INGRESS)
-        return ports if ports != of_mode(service.ports, PublishMode.INGRESS) else ()
+        asked = self._state.asked_ports_of(task)
+
+        def make() -> tuple[tuple[PortConfig, ...], bool]:
+            ports = of_mode(asked, PublishMode.INGRESS)
+            return ports if ports != of_mode(service.ports, PublishMode.INGRESS) else (), True
+
+        return self._made.find(("ports", version_id(task)), (asked, service.ports), make)
 
     def _assignment(self, task: Task, template: TaskTemplate) -> TaskAssignment:
         if template.log_driver is None and self._log_driver is not None:

@@ -5,14 +5,18 @@ Each task's item has its service's template and labels, and many services may ha
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
-from swarmlet.codec import pack, split_fields
+from swarmlet.codec import pack, partition, split_fields
 from swarmlet.model import Config, Secret, Table
 from swarmlet.quickclass import dataclass
-from swarmlet.session import LARGE_ITEM_BYTES, PayloadView
+from swarmlet.session import LARGE_ITEM_BYTES, EndpointView, PayloadView
 from swarmlet.state import ClusterState
+
+#: More ports than these are packed once for all endpoints that have them.
+PORTS_FEW = 16
 
 
 @dataclass(frozen=True)
@@ -50,12 +54,26 @@ class Packer:
             for key, known in (before._payloads.items() if before else ())
             if state.find(*key) is known[0]
         }
+        #: By the id() of an endpoint's ports; those are kept, so that it stays taken.
+        self._ports: dict[int, tuple[object, bytes]] = {}
 
     def pack(self, record: object) -> Body:
+        if isinstance(record, EndpointView) and len(record.ports) > PORTS_FEW:
+            return self._pack_with_ports(record)
         body = pack(record)
         if len(body) < LARGE_ITEM_BYTES:
             return body
-        parts = split_fields(body)
+        return self._share(*split_fields(body))
+
+    def _pack_with_ports(self, endpoint: EndpointView) -> Split:
+        ports = endpoint.ports
+        if id(ports) not in self._ports:
+            self._ports[id(ports)] = ports, partition(EndpointView, "ports", pack(endpoint))[1]
+        # With one port: an empty field may be left out.
+        head, _, tail = partition(EndpointView, "ports", pack(replace(endpoint, ports=ports[:1])))
+        return self._share(head, self._ports[id(ports)][1], tail)
+
+    def _share(self, *parts: bytes) -> Split:
         return Split(tuple(self._parts.setdefault(part, _Part(part)) for part in parts))
 
     def pack_payload(self, table: Table, row: Secret | Config) -> bytes:

@@ -5,12 +5,15 @@ from __future__ import annotations
 import gc
 import tracemalloc
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from trio.testing import memory_stream_pair
 
 from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver, load
+from swarmlet.codec import pack
+from swarmlet.manager.packing import Packer
 from swarmlet.manager.scheduler import schedule
 from swarmlet.manager.sessions import Session
 from swarmlet.model import (
@@ -23,8 +26,9 @@ from swarmlet.model import (
     PortConfig,
     Replicated,
 )
-from swarmlet.session import EndpointView, Kind, TaskAssignment
+from swarmlet.session import EndpointView, ItemKey, Kind, TaskAssignment
 from swarmlet.transport import FrameStream
+from tests.manager.test_costs import calls_in
 from tests.manager.test_sessions import PEER
 from tests.manager.test_shapes import told
 from tests.manager.world import World, service_spec, with_task
@@ -33,6 +37,7 @@ NODE, COUNT = NodeId("n1"), 20
 LARGE = "x" * 100_000
 WITH_ENV = with_task(service_spec(), container=ContainerTemplate(image="a:1", env=(f"A={LARGE}",)))
 WITH_LABEL = replace(service_spec(), labels={"a": LARGE})
+PORTS = tuple(PortConfig(target=n, published=n) for n in range(10_000, 11_000))
 
 
 @pytest.fixture
@@ -92,20 +97,57 @@ async def test_a_node_gets_large_tasks_whole_and_keeps_one_template():
     assert len({(id(task.template), id(task.service_labels)) for task in tasks}) == 1
 
 
-def test_older_tasks_share_the_ports_that_they_still_publish():
-    world = World(1)
+def with_older_ports(replicas: int) -> World:
+    world, spec = World(1), service_spec(replicas=replicas)
     world.add_network("ingress", ingress=True)
-    ports = tuple(PortConfig(target=n, published=n) for n in range(10_000, 11_000))
-    web = world.add_service(replace(service_spec(), endpoint=EndpointSpec(ports=ports)))
+    web = world.add_service(replace(spec, endpoint=EndpointSpec(ports=PORTS)))
     world.tick(5)
-    changed = with_task(service_spec(), force_update=1)
-    world.update(web, replace(changed, endpoint=EndpointSpec(ports=ports[1:])))
+    world.update(web, replace(spec, endpoint=EndpointSpec(ports=PORTS[:-1])))
+    return world
+
+
+def test_older_ports_are_packed_and_read_once_for_all_tasks():
+    def steps(world):
+        items = told(world, {}).of(NODE).items()
+        yield
+        load(1, 1, items)
+
+    few, more = (calls_in(steps(with_older_ports(count))) for count in (2, 22))
+    assert all(b - a < 20 * len(PORTS) for a, b in zip(few, more, strict=True))
+
+
+def test_a_look_that_chooses_no_port_does_not_go_through_them(monkeypatch):
+    world, ports = with_older_ports(1), Mock()
+    monkeypatch.setattr("swarmlet.manager.allocator.Ports", ports)
+    world.tick(2)
+    ports.assert_not_called()
+
+
+def test_endpoints_with_many_ports_keep_their_bytes_and_a_damaged_one_is_left_out():
+    world = with_older_ports(1)
+    (one,) = load(1, 1, told(world, {}).of(NODE).items()).all(Kind.ENDPOINT, EndpointView)
+    views = [
+        one,
+        replace(one, takes_ipv6=False),
+        replace(one, ports=PORTS[::-1]),
+        replace(one, ports=(), names=(LARGE,)),
+        replace(one, ports=(), mac=LARGE),
+    ]
+    bodies = list(map(bytes, map(Packer(world.state, None).pack, views)))
+    assert bodies == list(map(pack, views))
+    bodies += bodies[0][:-1], bodies[1] + b"\0", b"\xc1" * 5000, b"\x91" * 5000
+    items = {ItemKey(Kind.ENDPOINT, str(n)): body for n, body in enumerate(bodies)}
+    assert list(load(1, 1, items).all(Kind.ENDPOINT, EndpointView)) == views
+
+
+def test_older_tasks_share_the_ports_that_they_still_publish():
+    world = with_older_ports(3)
     plan = told(world, {}).of(NODE)
     items = plan.shared[world.state.ingress.id]
     bodies = [body for key, body in items.items() if key.kind is Kind.ENDPOINT]
     assert len({id(part) for body in bodies for part in body.parts if len(part.data) > 1000}) == 1
     endpoints = list(load(1, 1, plan.items()).all(Kind.ENDPOINT, EndpointView))
-    assert [endpoint.ports for endpoint in endpoints] == [ports] * 3
+    assert [endpoint.ports for endpoint in endpoints] == [PORTS] * 3
     assert len({id(endpoint.ports) for endpoint in endpoints}) == 1
 
 
