@@ -6,14 +6,14 @@ exchange publishes ten thousand, for one rule.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import lru_cache
 from ipaddress import ip_network
 from itertools import groupby
 from typing import TypeAlias
 
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translations
+from overlay.drafts import Drafts
 from overlay.naming import short_digest
 from overlay.tables import FAMILY
 from overlay.topology import (
@@ -39,6 +39,8 @@ RELAY_OF_ALL = "127.0.0.7"
 REDIRECT_RULES_MAX = 32
 
 _Where: TypeAlias = tuple[Protocol, int, IPNetwork | None, str | None]
+#: Where a port leads: backends that have no port yet, and that port. One pair for each version.
+_Targets: TypeAlias = list[tuple[list[Backend], int]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,60 +92,37 @@ class PortRange:
         # Without the map the port is not known. The client sends again; refused, it would give up.
         return f"{to_address[0]} : th dport map {{ {', '.join(pairs)} }}", "drop"
 
-    def goes_on_with(self, other: PortRange) -> bool:
-        """Whether *other* is the next port, and leads to the next port of the same backends."""
-        if (other.protocol, other.within, other.interface, other.first) != (
-            self.protocol,
-            self.within,
-            self.interface,
-            self.last + 1,
-        ):
-            return False
-        targets = {backend.port for backend in self.backends}
-        if len(targets) > 1 or len(self.backends) != len(other.backends):
-            return False  # two services' tasks behind one port
-        step = other.first - self.first
-        return all(
-            b.port == (a.port or 0) + step and (b.address, b.weight) == (a.address, a.weight)
-            for a, b in zip(self.backends, other.backends, strict=True)
-        )
 
-
-def port_ranges(topology: Topology) -> list[PortRange]:
+def port_ranges(topology: Topology, drafts: Drafts | None = None) -> list[PortRange]:
     """Return the published ports of both modes; those of one port and place are one.
 
     The tables are IPv4's: a host's own port at an IPv6 address is left out, the mesh's is at RELAY.
     """
-    live = tuple((pool, tuple(mesh_backends(topology, pool))) for pool in topology.ports_by_pool)
-    places = tuple(topology.port_addresses.items())
-    return list(_ranges(topology.published_ports, live, topology.host_ports, places))
+    mesh = [(mesh_backends(topology, pool), some) for pool, some in topology.ports_by_pool.items()]
+    basis = mesh, topology.host_ports, topology.port_addresses
+    # Most changes leave the ports alone.
+    return list((drafts or Drafts()).each("port ranges", _ranges, *basis))
 
 
-@lru_cache(1)  # most changes leave the ports alone, and ten thousand take 0.1 s
 def _ranges(
-    published_ports: tuple[PublishedPort, ...],
-    live: tuple[tuple[tuple[IPAddress, ...], tuple[Backend, ...]], ...],
-    host_ports: tuple[HostPort, ...],
-    places: tuple[tuple[SandboxId, IPAddress], ...],
+    mesh: Iterable[tuple[list[Backend], list[PublishedPort]]],
+    host_ports: Iterable[HostPort],
+    places: Mapping[SandboxId, IPAddress],
 ) -> list[PortRange]:
-    ports: dict[_Where, list[Backend]] = {}
-    live_of, place_of = dict(live), dict(places)
-    for published in published_ports:
-        here = published if _is_ipv4(published) else replace(published, within=ip_network(RELAY))
-        ports.setdefault(_where(here), []).extend(
-            replace(backend, port=published.target_port) for backend in live_of[published.backends]
-        )
+    """Backends are made for each range: for each port they would be hundreds of thousands."""
+    ports: dict[_Where, _Targets] = {}
+    relay = ip_network(RELAY)
+    for backends, published in mesh:
+        for one in published:
+            here = one if _is_ipv4(one) else replace(one, within=relay)
+            targets = ports.setdefault(_where(here), [])
+            if backends:
+                targets.append((backends, one.target_port))
     for host_port in filter(_is_ipv4, host_ports):
-        backends = ports.setdefault(_where(host_port), [])
-        if address := place_of.get(host_port.sandbox):
-            backends.append(Backend(address, host_port.target_port))
-    single = [
-        PortRange(protocol.value, port, port, tuple(backends), within, interface)
-        for (protocol, port, within, interface), backends in ports.items()
-    ]
-    # Neighbours are ports of one place.
-    single.sort(key=lambda p: (p.protocol, str((p.within, p.interface)), p.first))
-    return sorted(_joined(single), key=lambda p: (p.protocol, p.first, p.match))
+        targets = ports.setdefault(_where(host_port), [])
+        if address := places.get(host_port.sandbox):
+            targets.append(([Backend(address, None)], host_port.target_port))
+    return sorted(_joined(ports), key=lambda p: (p.protocol, p.first, p.match))
 
 
 def mesh_ports_6(topology: Topology) -> list[PortRange]:
@@ -188,17 +167,20 @@ def _port_of(listener: Listener) -> str:
     return f"{listener.protocol.value} . {listener.port}"
 
 
-def _joined(ports: Iterable[PortRange]) -> Iterator[PortRange]:
-    current: PortRange | None = None
-    for port in ports:
-        if current is not None and current.goes_on_with(port):
-            current = replace(current, last=port.last)
-            continue
-        if current is not None:
-            yield current
-        current = port
-    if current is not None:
-        yield current
+def _joined(ports: Mapping[_Where, _Targets]) -> Iterator[PortRange]:
+    def likeness(where: _Where) -> object:
+        protocol, port, *place = where
+        shifted = [(backends, target - port) for backends, target in ports[where]]
+        is_alone = len({shift for _, shift in shifted}) > 1  # a range has one target
+        return where if is_alone else (protocol, place, shifted)
+
+    in_order = sorted(ports, key=lambda where: (where[0].value, str(where[2:]), where[1]))
+    for _, group in groupby(in_order, likeness):
+        alike = {where[1]: where for where in group}
+        for first, last in runs(alike):
+            protocol, _, within, interface = where = alike[first]
+            backends = tuple(replace(one, port=to) for some, to in ports[where] for one in some)
+            yield PortRange(protocol.value, first, last, backends, within, interface)
 
 
 def _is_ipv4(port: PublishedPort | HostPort) -> bool:

@@ -15,7 +15,15 @@ from operator import attrgetter
 
 from overlay.resources import HOST
 from overlay.rulesets import NOBODY, NOBODY_6, RESOLVER_PORT
-from overlay.topology import IPAddress, IPNetwork, NetworkId, Protocol, Sandbox, Topology
+from overlay.topology import (
+    IPAddress,
+    IPNetwork,
+    NetworkId,
+    Protocol,
+    PublishedPort,
+    Sandbox,
+    Topology,
+)
 
 _NOBODIES = frozenset(map(ip_address, (NOBODY, NOBODY_6)))
 #: With more new addresses at once, one visit to each sandbox costs less than a broadcast for each.
@@ -174,7 +182,7 @@ def survivors(
         changed |= {v.address for v in old.virtual_ips} - {v.address for v in new.virtual_ips}
         concerned = frozenset(s for s in subnets if any(address in s for address in changed))
         changed -= bystanding - served  # only the host can have translated to those
-        if _open_ports(new) - _open_ports(old):
+        if _opens_ports(old, new):
             concerned |= {new.gateway}  # the host's own clients were refused until now
     opened = _opened(old, new)
     for earlier in owed:
@@ -294,16 +302,19 @@ def _open_virtual_ips(topology: Topology) -> frozenset[IPAddress]:
     )
 
 
-def _open_ports(topology: Topology) -> frozenset[tuple[Protocol, int, IPNetwork | None]]:
+def _opens_ports(old: Topology, new: Topology) -> bool:
+    before, now = _open_ports(old), _open_ports(new)
+    place = attrgetter("protocol", "port", "within")
+    # At most changes they are the same objects, and there may be ten thousand.
+    return before != now and not set(map(place, before)).issuperset(map(place, now))
+
+
+def _open_ports(topology: Topology) -> list[PublishedPort]:
     if topology.ingress is None:
-        return frozenset()
+        return []
     network = topology.ingress.network
-    return frozenset(
-        (port.protocol, port.port, port.within)
-        for pool, ports in topology.ports_by_pool.items()
-        if topology.live(network, pool)
-        for port in ports
-    )
+    pools = topology.ports_by_pool.items()
+    return [port for pool, ports in pools if topology.live(network, pool) for port in ports]
 
 
 def learned(topology: Topology, keep: Survivors) -> dict[NetworkId, frozenset[IPAddress]]:

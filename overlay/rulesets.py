@@ -86,7 +86,7 @@ def host_ruleset(
     drafts: Drafts | None = None,
 ) -> tuple[Chain, ...]:
     """Return the table in the host's own namespace."""
-    ports, drafts = port_ranges(topology), drafts or Drafts()
+    ports, drafts = port_ranges(topology, drafts), drafts or Drafts()
     ours = naming.inner_links
     gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
     detour = detour_rules(topology, f'"{naming.detour_link}"')

@@ -14,6 +14,8 @@ from overlay.balancing import Backend, spread, translation
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.naming import Naming
+from overlay.publishing import port_ranges
+from overlay.retirement import survivors
 from overlay.rulesets import entry_chains, host_ruleset, sandbox_ruleset, virtual_chains
 from overlay.tables import Chain, difference, whole
 from overlay.topology import (
@@ -26,6 +28,7 @@ from overlay.topology import (
     VirtualIp,
 )
 from overlay.virtual import VirtualChains
+from tests.manager.test_shapes import calls_of
 from tests.overlay.clusters import FEW, INGRESS, VTEPS, address_on, cluster, crowd, topologies
 
 A, B, C = (IPv4Address(f"10.0.0.{number}") for number in (11, 12, 13))
@@ -278,6 +281,26 @@ def test_a_range_that_leads_to_other_ports_is_one_rule_with_a_map() -> None:
     rule, _ = chains["tcp-8080-8082"]
     assert rule.endswith(": th dport map { 8080 : 8090, 8081 : 8091, 8082 : 8092 }")
     assert ". 80 " in chains["tcp-8083"][0]
+
+
+def test_a_range_costs_no_call_for_each_backend_of_each_port() -> None:
+    def with_range(tasks: int) -> Topology:
+        pool = tuple(address_on(INGRESS, n) for n in range(10, 10 + tasks))
+        ports = (replace(published(port=n, target_port=n), backends=pool) for n in range(1, 1001))
+        return replace(cluster(), published_ports=tuple(ports))
+
+    one, many, drafts = with_range(1), with_range(20), Drafts()
+    assert calls_of(port_ranges, many, drafts) - calls_of(port_ranges, one) < 1000
+    drafts.turn()
+    assert calls_of(port_ranges, replace(many), drafts) < 1000
+    assert calls_of(survivors, many, replace(many)) < 1000
+
+
+def test_ports_with_two_targets_or_a_gap_between_them_are_no_range() -> None:
+    pairs = (1, 1), (1, 5), (2, 2), (2, 6), (3, 3), (4, 4), (6, 6)
+    ports = tuple(published(port=port, target_port=target) for port, target in pairs)
+    found = port_ranges(replace(cluster(), published_ports=ports))
+    assert [one.numbers for one in found] == ["1", "2", "3-4", "6"]
 
 
 def test_what_a_program_of_the_host_serves_is_not_taken_from_it() -> None:
