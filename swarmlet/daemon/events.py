@@ -6,6 +6,7 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -31,6 +32,8 @@ WAITING_MAX = 20_000
 CHECKS_WAITING_MAX = 1000
 #: Events that are remembered for `--since`, as many as Docker's.
 PAST_MAX = 256
+#: Of the action of such an event: that of an exec has its command, which may be megabytes.
+PAST_CHARACTERS_MAX = 16_384
 
 
 class EventBus:
@@ -51,7 +54,7 @@ class EventBus:
         # Checks go on day and night, and must not push out the events that people look for.
         of_check = OF_CHECK in event.attributes and event.action.startswith("exec_")
         if not of_check:
-            self._past.append(event)
+            self._past.append(replace(event, action=event.action[:PAST_CHARACTERS_MAX]))
         for listener in list(self._listeners):
             if of_check and listener.statistics().current_buffer_used >= CHECKS_WAITING_MAX:
                 continue

@@ -10,7 +10,7 @@ import trio.testing
 
 from swarmlet.agent.health import OF_CHECK
 from swarmlet.boundary import Boundary
-from swarmlet.daemon.events import CHECKS_WAITING_MAX, EventBus, TaskEvents
+from swarmlet.daemon.events import CHECKS_WAITING_MAX, PAST_CHARACTERS_MAX, EventBus, TaskEvents
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
@@ -50,3 +50,11 @@ async def test_health_checks_leave_room_for_other_events(tmp_path: Path) -> None
             bus.tell("container", "exec_die", "c", {OF_CHECK: "true"})
         bus.tell("container", "die", "c", {})
         assert stream.statistics().current_buffer_used == CHECKS_WAITING_MAX + 1
+
+
+async def test_a_long_command_is_told_whole_and_remembered_in_part(tmp_path: Path) -> None:
+    bus, action = EventBus(Boundary(tmp_path)), "exec_create: echo " + "x" * 100_000
+    async with bus.subscribe() as stream:
+        bus.tell("container", action, "c", {})
+        assert stream.receive_nowait().action == action
+    assert [event.action for event in bus.past(0, math.inf)] == [action[:PAST_CHARACTERS_MAX]]

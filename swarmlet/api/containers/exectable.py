@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import sys
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
@@ -22,6 +23,10 @@ EXECS_MAX = 4096
 #: So many are remembered for good, and further ones for so long after their creation or their end:
 #: then the client starts one, or asks how it ended.
 EXECS_KEPT, KEPT_SECONDS = 256, 60.0
+#: Memory for the commands and environments of large execs that do not run; the oldest of them is
+#: forgotten for the next. All smaller ones together cannot take more than that either.
+IDLE_BYTES_MAX = 32 << 20
+LARGE_BYTES = IDLE_BYTES_MAX // EXECS_MAX
 
 
 @dataclass(slots=True)
@@ -57,6 +62,7 @@ class ExecTable:
     def __init__(self) -> None:
         self._execs: dict[str, Exec] = {}
         self._elsewhere: dict[str, NodeId] = {}
+        self._large: dict[str, int] = {}  # their bytes, by id
 
     def add(
         self,
@@ -73,7 +79,27 @@ class ExecTable:
         id_ = secrets.token_hex(32)
         exec_ = Exec(id_, container, container_pid, process, with_stdin, outputs, keys, privileged)
         self._execs[exec_.id] = exec_
+        self._weigh(exec_)
         return exec_
+
+    def _weigh(self, exec_: Exec) -> None:
+        """Count it as the newest, and forget other large ones if it needs their room."""
+        process = exec_.process
+        texts = *process.args, *process.env, process.cwd, process.user.user, process.user.group
+        size = sum(map(sys.getsizeof, texts)) + len(exec_.keys)
+        self._large.pop(exec_.id, None)
+        if size <= LARGE_BYTES:
+            return
+        room = IDLE_BYTES_MAX - size
+        for id_ in [id_ for id_ in reversed(self._large) if not self._execs[id_].runs]:
+            room -= self._large[id_]
+            if room < 0:
+                self._forget(id_)
+        self._large[exec_.id] = size
+
+    def _forget(self, id_: str) -> None:
+        del self._execs[id_]
+        self._large.pop(id_, None)
 
     def _make_room(self) -> None:
         """Raises ApiError: all of them run."""
@@ -85,7 +111,7 @@ class ExecTable:
                 raise ApiError(503, f"{EXECS_MAX} execs run at once; end one of them first")
             if idle is None or (idle.changed_at > old and not is_full):
                 return
-            del self._execs[idle.id]
+            self._forget(idle.id)
 
     def note_end(self, exec_: Exec) -> None:
         """It is the last to be forgotten now, however long it ran."""
@@ -93,6 +119,7 @@ class ExecTable:
         exec_.process = replace(exec_.process, env=())  # may be large, and nothing shows it
         self._execs.pop(exec_.id, None)
         self._execs[exec_.id] = exec_
+        self._weigh(exec_)
 
     def find(self, id_: str) -> Exec:
         exec_ = self._execs.get(id_)
