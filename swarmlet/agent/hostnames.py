@@ -30,6 +30,8 @@ def host_names(
     """Yield the endpoints that have one, with it.
 
     A name of a service stays the service's: only tasks that are ready are behind that.
+    Of tasks that share a name, as one does with its successor, the ready ones have it;
+    without any, those whose ports are waited for, or else all.
     """
     named = [endpoint for endpoint in endpoints if endpoint.hostname]
     if not named:
@@ -41,13 +43,17 @@ def host_names(
         for entry in service.networks
         for name in (service.name, *entry.aliases)
     }
+    sharing: dict[tuple[str, str], list[tuple[EndpointView, str]]] = {}
     for endpoint in named:
         node = nodes.get(endpoint.node)
         basis = endpoint, service_names.get(endpoint.service, ""), node.name if node else ""
         key = "host name", endpoint.task, endpoint.network
         name = drafts.make(key, basis, partial(_fill_in, *basis))
         if name and (endpoint.network, name.lower()) not in taken:
-            yield endpoint, name
+            sharing.setdefault((endpoint.network, name.lower()), []).append((endpoint, name))
+    for found in sharing.values():
+        ready = [(endpoint, name) for endpoint, name in found if endpoint.ready]
+        yield from ready or [(e, name) for e, name in found if e.opening] or found
 
 
 def _fill_in(endpoint: EndpointView, service: str, node: str) -> str:

@@ -55,3 +55,19 @@ def test_a_task_that_is_drained_is_not_taken_for_one_that_starts(tmp_path: Path)
     for ready, announced in (False, True), (True, True), (False, False):
         needs.assign(usual((Kind.ENDPOINT, "t5.shop1", endpoint("t5", "a", 5, ready=ready))))
         assert bool(needs.announced) == announced
+
+
+@pytest.mark.parametrize(
+    ("ready", "opening", "found"), [("67", "8", "67"), ("", "8", "8"), ("", "", "678")]
+)
+def test_a_shared_host_name_means_the_tasks_that_serve(
+    ready: str, opening: str, found: str
+) -> None:
+    told = (
+        replace(
+            endpoint(f"t{n}", "b", int(n), ready=n in ready), opening=n in opening, hostname="db"
+        )
+        for n in "678"
+    )
+    (view,) = views(built(usual(*((Kind.ENDPOINT, f"{e.task}.shop1", e) for e in told)))).values()
+    assert sorted(map(str, view.addresses("db") or ())) == [f"10.128.0.{n}" for n in found]
