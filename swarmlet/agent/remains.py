@@ -123,9 +123,14 @@ def by_task(states: Iterable[ContainerState]) -> dict[TaskId, list[ContainerStat
 
 
 def recall_failure(entry: Entry) -> None:
-    """Of a task that was stopped just after it had failed, show the failure."""
+    """Of a task that was stopped just after it had failed, show the failure.
+
+    A power cut is not its failure, nor is an end that a user brought about.
+    """
     last = entry.ends[-1] if entry.ends else None
-    if not entry.error and last is not None and time.time() - last.at < LOCAL_WINDOW:
+    if last is None or last.exit_code is None or last.by_hand:
+        return
+    if not entry.error and time.time() - last.at < LOCAL_WINDOW:
         entry.error, entry.exit_code = last.error, last.exit_code
         entry.log_tail = (last.last_words,) if last.last_words else ()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -10,7 +11,9 @@ import pytest
 from trio.testing import MockClock
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.model import ENDS_KEPT, Desired, RestartCondition, RestartPolicy, TaskState
+from swarmlet.agent.entry import Entry
+from swarmlet.agent.remains import recall_failure
+from swarmlet.model import ENDS_KEPT, Desired, End, RestartCondition, RestartPolicy, TaskState
 from swarmlet.session import ItemKey, Kind, TaskAssignment
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 
@@ -92,3 +95,13 @@ async def test_a_task_that_is_stopped_after_it_failed_is_known_by_its_failure(
         seen = worker.observations[VICTIM]
     assert (seen.state, seen.error) == (TaskState.SHUTDOWN, "task: non-zero exit (1)")
     assert seen.log_tail == ("last words",)
+
+
+@pytest.mark.parametrize(("code", "by_hand"), [(None, False), (137, True)])
+def test_a_power_cut_or_a_kill_is_not_recalled_at_a_clean_stop(
+    code: int | None, by_hand: bool
+) -> None:
+    end = End(attempt=0, at=time.time(), container="c", exit_code=code, error="x", by_hand=by_hand)
+    entry = Entry(VICTIM, None, ends=(end,), exit_code=0)
+    recall_failure(entry)
+    assert (entry.error, entry.exit_code) == ("", 0)
