@@ -29,6 +29,7 @@ from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
+    LINGER_SECONDS,
     Create,
     Finish,
     Operation,
@@ -70,7 +71,7 @@ from swarmlet.model import (
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
-from swarmlet.session import Kind, TaskAssignment
+from swarmlet.session import Kind, ServiceView, TaskAssignment
 from swarmlet.waiting import Bell, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
@@ -428,9 +429,12 @@ class Worker:
             self._tell(entry)
 
     async def _stop(self, entry: Entry, task: TaskAssignment) -> None:
-        entry.stopping = True
+        was_ready, entry.stopping = entry.ready, True
         self._tell(entry)
-        if task.endpoints and not task.drained:
+        service = self._assignment.find(Kind.SERVICE, task.service, ServiceView)
+        if was_ready and service and not all(network.address for network in service.networks):
+            await trio.sleep(LINGER_SECONDS)
+        elif task.endpoints and not task.drained:
             await trio.sleep(DRAIN_SECONDS)
         container = self._supervisor.state_of(entry.container)
         if task.template.drain and container is not None:
