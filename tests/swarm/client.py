@@ -127,7 +127,7 @@ class Crowd:
     def _ask(self, host: Host | Place) -> str:
         """Return why that failed, if it did."""
         try:
-            with socket.socket() as sock:
+            with socket.socket(socket.AF_INET6 if ":" in host.address else socket.AF_INET) as sock:
                 sock.settimeout(ANSWER_WITHIN)
                 sock.connect((host.address, self.port))
                 sock.sendall(REQUEST)

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-import json
+import re
 from functools import partial
 from pathlib import Path
 
@@ -16,6 +16,8 @@ from tests.lab import eventually
 from tests.seeds import IS_LONG
 from tests.swarm.client import Crowd, Place
 from tests.swarm.cluster import Swarm, swarm
+from tests.swarm.netmodel import ipv6_of
+from tests.swarm.test_mesh_by_ipv6 import give_ipv6, give_lan_ipv6
 
 pytestmark = pytest.mark.level5
 
@@ -57,18 +59,24 @@ done
 """
 
 
-async def test_no_request_is_lost_while_tasks_come_and_go() -> None:
-    """Neither by a published port of any node, nor by the virtual IP from within."""
+@pytest.mark.parametrize("proxied", [False, True] if IS_LONG else [False])
+async def test_no_request_is_lost_while_tasks_come_and_go(proxied: bool) -> None:
+    """Neither by a published port of any node, nor by the virtual IP from within; IPv4 or IPv6.
+
+    Clients of IPv6 are *proxied* by the daemons where the ingress network has IPv4 alone.
+    """
     async with swarm(1, 2) as s:
         h1 = s.first
-        await h1.run("swarmlet", "network", "create", "--driver", "overlay", "shop")
+        await (give_lan_ipv6(s) if proxied else give_ipv6(s))
+        await h1.run("swarmlet", "network", "create", "--driver", "overlay", "--ipv6", "shop")
         publish = ("--publish", "8080:80", "--network", "shop", "--replicas", "2")
         await s.create("web", *publish, command=("sh", "-c", SERVE))
         here = ("--network", "shop", "--constraint", "node.hostname==h1")
         await s.create("ask", *here, command=("sh", "-c", ASK))
+        by_ipv6 = [Place(f"{host.name} by IPv6", ipv6_of(host.name)) for host in s.hosts]
         clients = [
-            Crowd(s.lab.lan, s.hosts, 8080, REQUESTS),
-            Crowd(await _sandbox_of(s, "ask"), [await _virtual_ip(s, "web")], 80, REQUESTS),
+            Crowd(s.lab.lan, [*s.hosts, *by_ipv6], 8080, REQUESTS),
+            Crowd(await _sandbox_of(s, "ask"), await _virtual_ips(s, "web"), 80, REQUESTS),
         ]
         async with trio.open_nursery() as nursery:
             for client in clients:
@@ -141,10 +149,12 @@ async def _sandbox_of(s: Swarm, service: str) -> Path:
     return s.first.outside(f"{s.first.run_dir}/netns/{task['ID']}")
 
 
-async def _virtual_ip(s: Swarm, service: str) -> Place:
-    (found,) = json.loads((await s.first.run("swarmlet", "service", "inspect", service)).stdout)
-    (address,) = {entry["Addr"].partition("/")[0] for entry in found["Endpoint"]["VirtualIPs"]}
-    return Place(service, address)
+async def _virtual_ips(s: Swarm, service: str) -> list[Place]:
+    """That of IPv4 and that of IPv6."""
+    said = await s.first.run("swarmlet", "exec", "ask", "nslookup", f"{service}.")
+    found = re.findall(r"Name:.*\nAddress: (\S+)", said.stdout)
+    assert sorted(":" in address for address in found) == [False, True], said
+    return [Place(address, address) for address in found]
 
 
 async def _scale(s: Swarm, replicas: int) -> None:

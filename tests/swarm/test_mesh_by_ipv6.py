@@ -23,10 +23,14 @@ def server(at: str = "80") -> tuple[str, ...]:
     return "sh", "-c", f"{page}; chmod +x cgi-bin/me; exec httpd -f -p {at}"
 
 
-async def give_ipv6(s: Swarm, *options: str) -> None:
+async def give_lan_ipv6(s: Swarm) -> None:
     for host in s.hosts:
         await host.run("sh", "-ec", GIVE_IPV6.format(link="eth0", address=ipv6_of(host.name)))
     await s.lab.client("sh", "-ec", GIVE_IPV6.format(link="br0", address=CLIENT))
+
+
+async def give_ipv6(s: Swarm, *options: str) -> None:
+    await give_lan_ipv6(s)
     await s.first.run("swarmlet", "network", "rm", "ingress")
     await s.first.run(
         "swarmlet", "network", "create", "-d", "overlay", "--ingress", "--ipv6", *options, "ingress"
