@@ -26,6 +26,7 @@ import trio
 
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import address_of, command_of, ends_with_its_program
+from swarmlet.agent.plaintext import plain
 from swarmlet.agent.urlchecks import ask_url
 from swarmlet.docker.times import duration
 from swarmlet.fields.errors import SpecError
@@ -254,7 +255,7 @@ def _text_of(output: bytearray) -> str:
 
 def reason_of(code: int, output: str) -> str:
     """Return in short why a check or a hook has failed; "" if it has not."""
-    return (output.strip()[:REASON_CHARACTERS_MAX] or f"exit code {code}") if code else ""
+    return (plain(output).strip()[:REASON_CHARACTERS_MAX] or f"exit code {code}") if code else ""
 
 
 @asynccontextmanager

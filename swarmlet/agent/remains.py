@@ -16,6 +16,7 @@ from swarmlet.agent import filling, imagevolumes
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import Entry, attempt_of, exit_of
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit
+from swarmlet.agent.plaintext import plain
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.model import (
     ENDS_KEPT,
@@ -106,7 +107,7 @@ class Remains:
             async with aclosing(log):
                 async for piece in log:
                     found = [line for _, _, written in piece for line in written]
-                    texts = [line.decode(errors="replace").rstrip("\n") for line in found]
+                    texts = [plain(line.decode(errors="replace")) for line in found]
                     lines += [text[:LOG_TAIL_LINE_CHARACTERS] for text in texts]
         except Exception as exc:
             logger.debug("log not read container=%s reason=%s", container, exc)

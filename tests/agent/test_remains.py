@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -12,6 +13,7 @@ from trio.testing import MockClock
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.entry import Entry
+from swarmlet.agent.health import reason_of
 from swarmlet.agent.remains import recall_failure
 from swarmlet.model import ENDS_KEPT, Desired, End, RestartCondition, RestartPolicy, TaskState
 from swarmlet.session import ItemKey, Kind, TaskAssignment
@@ -105,3 +107,20 @@ def test_a_power_cut_or_a_kill_is_not_recalled_at_a_clean_stop(
     entry = Entry(VICTIM, None, ends=(end,), exit_code=0)
     recall_failure(entry)
     assert (entry.error, entry.exit_code) == ("", 0)
+
+
+async def test_what_a_program_wrote_is_quoted_without_its_colours(
+    autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    written = b"\x1b[38;5;214mno\adatabase\r\n\x1b[0m\n"
+
+    async def log_pieces(id_: str, *, tail: int) -> AsyncIterator[object]:
+        yield [("stdout", "", written.splitlines(keepends=True))]
+
+    host = Host(tmp_path)
+    monkeypatch.setattr(host.runtime, "log_pieces", log_pieces)
+    async with host.daemon(assigned(VICTIM)) as worker:
+        await crash(host, 1)
+        await until(lambda: bool(worker.observations[VICTIM].ends))
+        assert worker.observations[VICTIM].ends[0].last_words == "no database"
+    assert reason_of(1, written.decode()) == "no database"
