@@ -222,3 +222,12 @@ async def test_a_command_that_waits_counts_no_power_cuts(
     id_ = await task_of(api)
     see(api, id_, attempt=3, ends=ends(id_, 3, code=code))
     assert count_failures(await rows(api)).get(id_, 0) == failures
+
+
+async def test_a_task_whose_end_is_found_at_a_boot_stays_below_its_successor(api: Api) -> None:
+    id_ = await task_of(api)
+    see(api, id_, ends=ends(id_, 1, code=None))
+    old = dataclasses.replace(api.fake.cluster.state.tasks[id_], created_at=NOW - 60)
+    new = dataclasses.replace(old, id=TaskId("successor"), created_at=NOW - 30)
+    put(api, dataclasses.replace(old, desired=Desired.SHUTDOWN), new)
+    assert [row["ID"] for row in await rows(api)] == [new.id, id_, row_id(f"{id_}.0")]

@@ -64,7 +64,9 @@ def rows_of(view: View, tasks: Iterable[Task], *, masked: bool = False) -> Itera
             began = task.created_at
             for end in known.ends if known is not None else ():
                 yield _past(task, end, began)
-                began = max(began + TICK, end.at)
+                # An end that a node finds at its boot must not put the task above its successor.
+                is_replaced = any(task.created_at < other.created_at <= end.at for other in mine)
+                began = began + TICK if is_replaced else max(began + TICK, end.at)
             listed = dataclasses.replace(task, created_at=began) if known and known.ends else task
             yield Row(listed, _seen(view, task, mine, masked=masked), task.id)
 
