@@ -32,7 +32,7 @@ REASON_CHARACTERS_MAX = 300
 
 #: How much a node has to do, whoever asks: the part that is reserved, its tasks, and its id.
 _Burden: TypeAlias = tuple[float, int, NodeId]
-#: What a node has of one service: too many failures, tasks of the version, and of all versions.
+#: What a node has of one service: too many failures, Load.peers(), and tasks of all versions.
 _Share: TypeAlias = tuple[bool, int, int]
 _NO_SHARE: _Share = False, 0, 0
 #: Gives a node one more task, unless it is full.
@@ -172,10 +172,10 @@ class _GroupChoice:
             for value, part in groups.parts.items()
             if value not in by_value
         )
-        #: Tasks of the version, and of the service. No two values are equal: no choice is compared.
+        #: Peers, and all tasks of the service. No two values are equal: no choice is compared.
         self._heap: list[tuple[int, int, str, _GroupChoice | _NodeChoice]] = []
         for value, loads in by_value.items():
-            own = sum(load.versions[version.id] for load in loads)
+            own = sum(load.peers(version) for load in loads)
             all_ = sum(load.services[version.id[0]] for load in loads)
             choice = _choice_of(groups.parts[value], version, loads, give)
             heappush(self._heap, (own, all_, value, choice))
@@ -225,14 +225,10 @@ class _NodeChoice:
         return self._share(load), _burden(load), load
 
     def _share(self, load: Load) -> _Share:
-        """The least is the best.
-
-        The tasks of the same version come first: those of an older one are about to go, and what an
-        update leaves is to be spread as evenly as what it found.
-        """
+        """The least is the best."""
         id_ = self._version.id
         has_failed = load.failures.get(id_, 0) >= FAILURES_MAX
-        return has_failed, load.versions.get(id_, 0), load.services.get(id_[0], 0)
+        return has_failed, load.peers(self._version), load.services.get(id_[0], 0)
 
 
 def _arrange(loads: Collection[Load], preferences: Sequence[str]) -> _Groups | _Order:

@@ -30,6 +30,8 @@ from swarmlet.model import (
     ServiceId,
     Task,
     TaskTemplate,
+    UpdateOrder,
+    UpdatePhase,
 )
 from swarmlet.model.devices import count_of, has, own_counts
 from swarmlet.model.subnets import SANDBOXES_MAX
@@ -72,6 +74,7 @@ class Version:
     any_ports: tuple[str, ...]  # protocols of the ports that may be any free one
     devices: Mapping[str, int]  # how many it has for itself, by kind
     bridge_ports: int  # of its host's bridge: one, if it has a network of its own
+    starts_first: bool = False  # its tasks are placed while their predecessors still count
 
 
 #: Not a Counter, which runs Python code for each key that it lacks: that is nearly each one here.
@@ -107,6 +110,16 @@ class Load:
             self.tasks += tasks
             self.services[version.id[0]] += tasks
             self.versions[version.id] += tasks
+
+    def peers(self, version: Version) -> int:
+        """The tasks here that count first when one of *version* is spread.
+
+        With start-first not those of older versions, which are about to go. With stop-first all, as
+        in Docker: so a task takes the gap that its predecessor has left, where its volumes are.
+        """
+        if version.starts_first:
+            return self.versions.get(version.id, 0)
+        return self.services.get(version.id[0], 0)
 
     def without(self, version: Version) -> Load:
         """Return the load as why_full() would find it after one task of *version* has ended."""
@@ -179,7 +192,16 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
         any_ports=any_ports(ports),
         devices=own_counts(requests),
         bridge_ports=0 if template.network_mode else 1,
+        starts_first=_starts_first(state.services.get(task.service)),
     )
+
+
+def _starts_first(service: Service | None) -> bool:
+    if service is None:
+        return False
+    goes_back = service.update and service.update.phase is UpdatePhase.ROLLBACK_STARTED
+    config = service.spec.rollback if goes_back else service.spec.update
+    return config.order is UpdateOrder.START_FIRST
 
 
 def why_away(view: View, node: Node) -> str | None:

@@ -91,7 +91,7 @@ class PlainCandidates:
         self._able = [load for load in loads if not self._why[load.node.id]]
         self.has_able_nodes = bool(self._able)
         #: A spread counts what was there at first, and what was chosen here.
-        self._own = Counter({load.node.id: load.versions[version.id] for load in loads})
+        self._own = Counter({load.node.id: load.peers(version) for load in loads})
         self._all = Counter({load.node.id: load.services[version.id[0]] for load in loads})
 
     @property
@@ -122,7 +122,7 @@ class PlainCandidates:
         return [
             *rank,
             load.failures[id_] >= FAILURES_MAX,
-            load.versions[id_],
+            load.peers(self.version),
             load.services[id_[0]],
             max(reserved / whole if whole else 0.0 for reserved, whole in parts),
             load.tasks,

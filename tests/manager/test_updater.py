@@ -578,3 +578,17 @@ def test_a_new_task_that_is_killed_leaves_the_old_one_to_start_first() -> None:
     config = rolling(failure_action=FailureAction.CONTINUE, order=UpdateOrder.START_FIRST)
     killed = End(attempt=0, at=0, exit_code=137, by_hand=True)
     assert restarted_in_an_update(config, killed) == (["busybox:1"], UpdatePhase.COMPLETED)
+
+
+@pytest.mark.parametrize("spread", [(), ("node.hostname",)])
+def test_stop_first_leaves_evenly_spread_slots_with_their_volumes(spread: tuple[str, ...]) -> None:
+    world = World(3)
+    spec = dataclasses.replace(service_spec(replicas=12), update=rolling(parallelism=1))
+    spec = with_task(spec, placement=Placement(spread=spread))
+    web = world.add_service(spec)
+    world.tick(6)
+    before = {task.slot: task.node for task in world.running(web)}
+    world.update(web, with_image(spec, "busybox:2"))
+    world.tick(150)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    assert {task.slot: task.node for task in world.running(web)} == before
