@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 from swarmlet.manager import levels
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use
+from swarmlet.manager.orders import starts_first
 from swarmlet.manager.placement import first_unmet
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -30,8 +31,6 @@ from swarmlet.model import (
     ServiceId,
     Task,
     TaskTemplate,
-    UpdateOrder,
-    UpdatePhase,
 )
 from swarmlet.model.devices import count_of, has, own_counts
 from swarmlet.model.subnets import SANDBOXES_MAX
@@ -192,16 +191,8 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
         any_ports=any_ports(ports),
         devices=own_counts(requests),
         bridge_ports=0 if template.network_mode else 1,
-        starts_first=_starts_first(state.services.get(task.service)),
+        starts_first=task.service in state.services and starts_first(state.services[task.service]),
     )
-
-
-def _starts_first(service: Service | None) -> bool:
-    if service is None:
-        return False
-    goes_back = service.update and service.update.phase is UpdatePhase.ROLLBACK_STARTED
-    config = service.spec.rollback if goes_back else service.spec.update
-    return config.order is UpdateOrder.START_FIRST
 
 
 def why_away(view: View, node: Node) -> str | None:

@@ -33,11 +33,12 @@ from swarmlet.manager.decisions import (
     paced,
     straight,
 )
+from swarmlet.manager.orders import order_of
 from swarmlet.manager.outages import is_halted, spare_hosts
 from swarmlet.manager.placement import NodeIndex, may_keep, may_start
 from swarmlet.manager.resting import Resting
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.updater import UNDER_WAY, advance_in_steps, missed_update, order_of
+from swarmlet.manager.updater import UNDER_WAY, advance_in_steps, missed_update
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
     Desired,

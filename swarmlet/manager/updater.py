@@ -25,6 +25,7 @@ from swarmlet.manager.decisions import (
     paced,
 )
 from swarmlet.manager.homes import is_pinned, last_at_home
+from swarmlet.manager.orders import config_of, order_of
 from swarmlet.manager.outages import (
     NOTICED_WITHIN,
     PAUSED,
@@ -37,7 +38,6 @@ from swarmlet.manager.placement import may_keep
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
-    HOST_NETWORK,
     Availability,
     Connection,
     Desired,
@@ -46,9 +46,7 @@ from swarmlet.model import (
     Node,
     NodeId,
     NodeState,
-    PublishMode,
     Replicated,
-    Resources,
     Service,
     Task,
     TaskState,
@@ -87,7 +85,7 @@ def advance_in_steps(
     if status is None or status.phase not in UNDER_WAY:
         return _reopen(view, service, tasks)
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
-    config = service.spec.rollback if rolling_back else service.spec.update
+    config = config_of(service)
     order = order_of(service, config)
     away = yield from _slots_away(view, service, tasks)
     present = [task for task in tasks if task.slot not in away] if away else tasks
@@ -282,24 +280,6 @@ def _with_room(
                 if len(found) == enough:
                     break
     return sorted(found, key=lambda place: place.old[0].place)
-
-
-def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
-    """Start-first cannot be with a given port of the host: the old task still holds it.
-
-    Nor where a pinned task and its successor may not both fit on their node, nor where a
-    global service is limited to one task a node.
-    """
-    task = service.spec.task
-    needs_room = task.reserved != Resources() or task.placement.max_replicas_per_node
-    if is_pinned(service) and (needs_room or any(one.devices for one in task.containers)):
-        return UpdateOrder.STOP_FIRST
-    if isinstance(service.spec.mode, Global) and task.placement.max_replicas_per_node == 1:
-        return UpdateOrder.STOP_FIRST
-    on_host = task.network_mode == HOST_NETWORK
-    if on_host or any(port.mode is PublishMode.HOST and port.published for port in service.ports):
-        return UpdateOrder.STOP_FIRST
-    return config.order
 
 
 def is_current(service: Service, task: Task) -> bool:
