@@ -266,6 +266,7 @@ PURE = {
     "swarmlet/manager/decisions.py",
     "swarmlet/manager/placement.py",
     "swarmlet/manager/homes.py",
+    "swarmlet/manager/orders.py",
     "swarmlet/manager/reaper.py",
     "swarmlet/runtime/bpf.py",
     "swarmlet/runtime/defaults.py",

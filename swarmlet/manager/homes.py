@@ -1,6 +1,7 @@
 """The node that a slot belongs to: with `--offline pin` its tasks stay there, with their data.
 
-Pure. It is not stored, but read from the slot's tasks; the reaper keeps the one that tells it.
+Other slots with a volume of their node only prefer it. Pure. It is not stored, but read from the
+slot's tasks; the reaper keeps the one that tells it of a pinned slot.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmlet.manager.view import is_wanted
-from swarmlet.model import Desired, OfflinePolicy, Replicated, Service, Task, TaskState
+from swarmlet.model import Desired, MountType, OfflinePolicy, Replicated, Service, Task, TaskState
 
 #: Seconds after which a task that is rejected, at a restart say, is taken to have run before.
 RAN_AFTER = 300.0
@@ -19,6 +20,17 @@ def is_pinned(service: Service | None) -> bool:
         service is not None
         and service.spec.offline is OfflinePolicy.PIN
         and isinstance(service.spec.mode, Replicated)
+    )
+
+
+def has_home(service: Service | None) -> bool:
+    """Whether its slots are pinned, or keep data in named volumes that other nodes do not have."""
+    if service is None or not isinstance(service.spec.mode, Replicated):
+        return False
+    return is_pinned(service) or any(
+        mount.type is MountType.VOLUME and mount.source and "device" not in mount.driver_options
+        for container in service.spec.task.containers
+        for mount in container.mounts
     )
 
 

@@ -40,7 +40,7 @@ from swarmlet.manager.fitting import (
     why_full,
     why_unfit,
 )
-from swarmlet.manager.homes import is_pinned, last_at_home
+from swarmlet.manager.homes import has_home, is_pinned, last_at_home
 from swarmlet.manager.hosts import bridge_ports_of, devices_of, ports_in_use, swarm_ports
 from swarmlet.manager.placement import NodeIndex, may_keep
 from swarmlet.manager.view import View, is_wanted
@@ -49,6 +49,7 @@ from swarmlet.model import (
     Node,
     NodeId,
     PublishMode,
+    Replicated,
     Service,
     ServiceId,
     Task,
@@ -123,21 +124,24 @@ def schedule_in_steps(
     if not waiting:
         return decisions, explanations
     places = _Places(view, waiting, misfits.versions)
-    services = view.state.services
-    pinned: dict[tuple[ServiceId, int], list[Task]] = {
-        (task.service, task.slot): [] for task in waiting if is_pinned(services.get(task.service))
+    services, asked = view.state.services, {task.service for task in waiting}
+    yield from places.count(asked)
+    homed = {id_ for id_ in asked if has_home(services.get(id_))}
+    pinned = {id_ for id_ in homed if is_pinned(services[id_])}
+    slots: dict[tuple[ServiceId, int], list[Task]] = {
+        (task.service, task.slot): [] for task in waiting if task.service in homed
     }
-    yield from places.count({task.service for task in waiting})
-    for task in tasks if pinned else ():
-        if (task.service, task.slot) in pinned:
-            pinned[task.service, task.slot].append(task)
-    homes = {slot: last for slot, its in pinned.items() if (last := last_at_home(its))}
+    for task in tasks if slots else ():
+        if (task.service, task.slot) in slots:
+            slots[task.service, task.slot].append(task)
+    homes = {slot: last for slot, its in slots.items() if (last := last_at_home(its))}
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there.
     waiting.sort(
         key=lambda t: (
-            (t.service, t.slot) not in homes,
+            t.service not in pinned or (t.service, t.slot) not in homes,
             not t.only_node,
+            (t.service, t.slot) not in homes,
             t.created_at,
             t.service,
             t.id,
@@ -158,9 +162,13 @@ def schedule_in_steps(
 def _place(
     view: View, places: _Places, misfits: Misfits, task: Task, last: Task | None
 ) -> Place | str | None:
-    """The placement of *task*, or why there is none. *last* tells the node that it is pinned to."""
-    if last is not None and (at_home := places.at_home(task, last)) is not None:
-        return at_home
+    """The placement of *task*, or why there is none. *last* tells the node of its slot."""
+    if last is not None:
+        go_home = (
+            places.at_home if is_pinned(view.state.services[task.service]) else places.at_volume
+        )
+        if (at_home := go_home(task, last)) is not None:
+            return at_home
     candidates = places.candidates_for(task)
     if candidates is None:
         return None  # the orchestrator retires it
@@ -320,6 +328,27 @@ class _Places:
             if not is_soon_free and reason != BRIDGE_FULL:  # any container's end makes room there
                 return None
         return f"waits for its node {load.node.facts.hostname} ({reason})"
+
+    def at_volume(self, task: Task, last: Task) -> Place | None:
+        """Put *task* on the node of *last*, if it fits and that has less than its share of them.
+
+        Not beside a predecessor that goes on: few programs can share their files.
+        """
+        version, mode = self._version_of(task), self._view.state.services[task.service].spec.mode
+        assert isinstance(mode, Replicated)
+        if version is None or version.needs.placement.spread or is_wanted(last):
+            return None
+        able = self._pool_for(version.needs).able
+        load = able.get(last.node)
+        if (
+            load is None
+            or load.services.get(task.service, 0) * len(able) >= mode.replicas
+            or load.failures.get(version.id, 0) >= FAILURES_MAX
+            or why_full(load, version)
+        ):
+            return None
+        load.take(version)
+        return self.settle(task, load, version)
 
     def settle(self, task: Task, load: Load, version: Version) -> Place:
         """The placement of *task* on the node that has taken it."""
