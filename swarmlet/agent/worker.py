@@ -193,7 +193,7 @@ class Worker:
             assert self._nursery is not None
             entry = self._entries[id_] = Entry(id_, task, changed_at=time.time())
             self._nursery.start_soon(self._run_task, entry)
-        elif entry.task != task:
+        elif entry.task is not task and entry.task != task:  # most are the same object
             entry.task = task
             if entry.interrupt is not None and (task is None or task.desired > Desired.RUNNING):
                 entry.interrupt.cancel()
