@@ -97,7 +97,6 @@ TASK: list[tuple[str, Any, str]] = [
     ("LogDriver", {"Options": {"mode": "fast"}}, "mode"),
     ("LogDriver", {"Options": {"no": "1"}}, "'no'"),
     ("Resources", {"Limits": {"Pids": 1 << 40}}, "Limits.pids"),
-    ("Resources", {"Reservations": {"Pids": 5}}, "Reservations.Pids"),
     ("RestartPolicy", {"Delay": "5s"}, "RestartPolicy.Delay"),
 ]
 OURS: list[tuple[str, Any, str]] = [

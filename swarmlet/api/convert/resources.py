@@ -18,8 +18,6 @@ def read_resources(fields: Fields | None) -> tuple[Resources, Resources, tuple[s
     limits, reservations = fields.child("Limits"), fields.child("Reservations")
     is_said = fields.has("SwapBytes")
     swap = fields.integer("SwapBytes", least=-1)
-    if reservations is not None:
-        reservations.refuse("Pids", "processes are limited, not reserved: give it in Limits")
     limit = read_task_limit(limits)
     # Cgroup v2 has no swappiness, but no swap at all is what 0 asks for.
     is_said |= read_swappiness(fields) == 0 and limit.memory_bytes > 0
