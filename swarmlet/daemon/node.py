@@ -417,7 +417,7 @@ class Node:
             reach_within=self.gossip.reach_within,
             round_trips=self.gossip.round_trips,
             report_copy=self.gossip.report_copy,
-            pin_image=self.pinner.pin,
+            pin_image=self.pinner.choose,
             dial_api=partial(self.calls.dial, looks=True),
             boundary=self._boundary,
             rng=self._rng,
@@ -583,3 +583,7 @@ class Node:
                 await self.gossip.serve_sync(stream, first)
             case _:
                 raise BadMessage(f"{type(first).__name__} does not begin a sync stream")
+
+    @property
+    def neighbours(self) -> NodeGossip:
+        return self.gossip  # as the first release called it

@@ -51,7 +51,7 @@ class ImagePinner:
         self._store = store
         self._leadership = leadership
 
-    async def pin(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
+    async def choose(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
         """Return *image*, as it is written, with its digest; *registry_auth* is for its registry.
 
         Ansible compares the two names, and would update the service each time if they differed.
@@ -104,6 +104,10 @@ class ImagePinner:
             f"image {name}: the registry did not say which version this is now ({reason}); "
             f"the swarm's own is used, {here[:SHORT_DIGEST]}",
         )
+
+    async def pin(self, image: str, registry_auth: str) -> str:
+        """As choose(), without the warning."""
+        return (await self.choose(image, registry_auth)).image
 
     async def _once_all_have_told(self, image: str, name: str) -> set[str]:
         """What the swarm has of *name*. A new leader has yet to hear from the nodes."""

@@ -94,7 +94,9 @@ class Pinned:
 class PinImage(Protocol):
     """Finds out which image a name means, or raises ControlError."""
 
-    async def __call__(self, image: str, registry_auth: str, *, ask_registry: bool) -> Pinned: ...
+    async def __call__(
+        self, image: str, registry_auth: str, *, ask_registry: bool = True
+    ) -> Pinned | str: ...
 
 
 #: Raises ValueError if gossip has no such preset or knobs, or they do not go together.
@@ -529,9 +531,10 @@ class Control:
     ) -> ServiceSpec:
         images = {}
         for asked in dict.fromkeys(container.image for container in spec.task.containers):
-            pinned = await self._pin_image(asked, registry_auth, ask_registry=ask_registry)
-            if pinned.warning:
-                self.warnings.append(pinned.warning)
+            more = {} if ask_registry else {"ask_registry": False}  # 0.1.0's functions lack it
+            found = await self._pin_image(asked, registry_auth, **more)
+            pinned = Pinned(found) if isinstance(found, str) else found
+            self.warnings.extend(filter(None, [pinned.warning]))
             images[asked] = pinned.image
         task = spec.task.changed_containers(
             lambda container: dataclasses.replace(container, image=images[container.image])

@@ -95,7 +95,13 @@ class Confirmed:
     """A confirmation ended: the best that any node found."""
 
     node: NodeId
-    found: Reach
+    reached: Reach | bool  # the first release told only whether it is alive
+
+    @property
+    def found(self) -> Reach:
+        if isinstance(self.reached, Reach):
+            return self.reached
+        return Reach.ALIVE if self.reached else Reach.SILENT
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +197,7 @@ class Liveness:
                 return []
             case Suspected(node):
                 return self._confirm(self._watch(node), node)
-            case Confirmed(node, found):
+            case Confirmed(node, found=found):
                 return self._confirmed(self._watch(node), found)
             case Listed(nodes):
                 return self._listed(nodes)

@@ -24,7 +24,8 @@ from swarmlet.state import ClusterState, Draft
 P = TypeVar("P", Secret, Config)
 
 #: The largest content, as with Docker; a change of the state holds little more (STEP_BYTES_MAX).
-DATA_BYTES_MAX = {Secret: 500 * 1024, Config: 1000 * 1024}
+DATA_BYTES_MAX = 500 * 1024
+CONFIG_BYTES_MAX = 1000 * 1024
 #: As with Docker: one more than the names that DNS has to take.
 NAME_CHARACTERS_MAX = 64
 #: DNS never has these names, so one dot may follow another.
@@ -57,7 +58,7 @@ def create(
     kind = cls.table.value
     check_name(name, "Name", kind, NAME_CHARACTERS_MAX, NAME)
     check_labels(labels, "Labels")
-    most = DATA_BYTES_MAX[cls]
+    most = CONFIG_BYTES_MAX if cls is Config else DATA_BYTES_MAX
     if not 0 < len(data) <= most:
         raise SpecError("Data", f"{len(data)} bytes; a {kind} has 1 to {most}")
     if any(row.name == name for row in listed(state, cls).values()):

@@ -68,7 +68,7 @@ async def test_the_registry_says_what_a_tag_means_whatever_the_nodes_have(tmp_pa
     pinner, leadership = pinner_of(tmp_path, PUSHED)
     hold(leadership, "n1", OLD, 5.0)
     hold(leadership, "n2", NEW, 5.0)
-    pinned = await pinner.pin(NAME, "")
+    pinned = await pinner.choose(NAME, "")
     assert (pinned.image, pinned.warning) == (f"{NAME}@{PUSHED}", "")
 
 
@@ -78,7 +78,7 @@ async def test_a_denied_image_names_the_flag_for_logins(
 ) -> None:
     pinner, _ = pinner_of(tmp_path, RegistryDenied("no"))
     with pytest.raises(NoSuchImage) as refused:
-        await pinner.pin(NAME, auth)
+        await pinner.choose(NAME, auth)
     assert ("--with-registry-auth" in str(refused.value)) is is_told
 
 
@@ -88,7 +88,7 @@ async def test_an_id_of_this_node_is_not_asked_of_a_registry(tmp_path: Path) -> 
     await pinner._store.open()
     await pinner._store.load(stream(oci_archive(image)))
     short = image.id.removeprefix("sha256:")[:12]
-    pinned = await pinner.pin(short, "")
+    pinned = await pinner.choose(short, "")
     assert (pinned.image, pinned.warning) == (f"{short}@{image.digest}", "")
 
 
@@ -105,16 +105,16 @@ async def test_without_its_registry_a_tag_means_what_was_called_so_last(
 ) -> None:
     pinner, leadership = pinner_of(tmp_path, fault)
     with pytest.raises(NoSuchImage):
-        await pinner.pin(NAME, "")
+        await pinner.choose(NAME, "")
     hold(leadership, "n1", OLD, 5.0)
     hold(leadership, "n2", NEW, 6.0)
-    pinned = await pinner.pin(NAME, "")
+    pinned = await pinner.choose(NAME, "")
     assert pinned.image == f"{NAME}@{NEW}"
     assert str(fault).partition(";")[0] in pinned.warning
     assert NEW[:19] in pinned.warning
     hold(leadership, "n1", OLD, 6.0)
     with pytest.raises(ControlError, match="means different images"):
-        await pinner.pin(NAME, "")
+        await pinner.choose(NAME, "")
 
 
 async def test_what_a_service_runs_is_not_replaced_by_what_a_manager_got_before(
@@ -136,20 +136,22 @@ async def test_what_a_service_runs_is_not_replaced_by_what_a_manager_got_before(
     leadership.observations.hold_images(NodeId("n2"), [HeldImage(NEW)])
     chosen = world.state.services[web].image_at
     hold(leadership, "n1", OLD, chosen - 1)
-    assert (await pinner.pin(NAME, "")).image == f"{NAME}@{NEW}"
+    assert (await pinner.choose(NAME, "")).image == f"{NAME}@{NEW}"
     hold(leadership, "n1", PUSHED, chosen + 1)
-    assert (await pinner.pin(NAME, "")).image == f"{NAME}@{PUSHED}", "somebody has loaded it since"
+    assert (await pinner.choose(NAME, "")).image == f"{NAME}@{PUSHED}", (
+        "somebody has loaded it since"
+    )
 
 
 async def test_a_registry_is_not_asked_where_nobody_wants_to_know(tmp_path: Path) -> None:
     pinner, leadership = pinner_of(tmp_path, PUSHED)
-    assert (await pinner.pin(f"{NAME}@{OLD}", "")).image == f"{NAME}@{OLD}"
+    assert await pinner.pin(f"{NAME}@{OLD}", "") == f"{NAME}@{OLD}"
     hold(leadership, "n1", NEW, 5.0)
-    pinned = await pinner.pin(NAME, "", ask_registry=False)
+    pinned = await pinner.choose(NAME, "", ask_registry=False)
     assert (pinned.image, pinned.warning) == (f"{NAME}@{NEW}", "")
     assert pinner._store.tags.asked == 0  # type: ignore[attr-defined]
     other = NAME.replace("web", "shop")
-    assert (await pinner.pin(other, "", ask_registry=False)).image == f"{other}@{PUSHED}"
+    assert (await pinner.choose(other, "", ask_registry=False)).image == f"{other}@{PUSHED}"
 
 
 async def test_a_worker_does_not_say_what_a_name_means_if_a_manager_does(
@@ -160,11 +162,11 @@ async def test_a_worker_does_not_say_what_a_name_means_if_a_manager_does(
     leadership = lead(world)
     pinner = ImagePinner(ImageStore(tmp_path), lambda: leadership)
     with pytest.raises(NoSuchImage):
-        await pinner.pin(NAME, "")
+        await pinner.choose(NAME, "")
     hold(leadership, "n2", NEW, 6.0)
-    assert (await pinner.pin(NAME, "")).image == f"{NAME}@{NEW}"  # nobody else knows it
+    assert (await pinner.choose(NAME, "")).image == f"{NAME}@{NEW}"  # nobody else knows it
     hold(leadership, "n1", OLD, 5.0)
-    assert (await pinner.pin(NAME, "")).image == f"{NAME}@{OLD}"
+    assert (await pinner.choose(NAME, "")).image == f"{NAME}@{OLD}"
 
 
 async def report_late(leadership: Leadership) -> None:
@@ -184,7 +186,7 @@ async def test_a_new_leader_hears_the_nodes_before_it_says_what_a_name_means(
         hold(leadership, "n2", OLD, 5.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(report_late, leadership)
-        assert (await pinner.pin(NAME, "", ask_registry=ask_registry)).image == f"{NAME}@{NEW}"
+        assert (await pinner.choose(NAME, "", ask_registry=ask_registry)).image == f"{NAME}@{NEW}"
     assert trio.current_time() == 2
 
 
@@ -208,10 +210,10 @@ async def test_the_only_node_with_an_image_is_waited_for_between_two_sessions(
     leadership.observations.leave(NodeId("n1"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(report_late, leadership)
-        assert (await pinner.pin(NAME, "")).image == f"{NAME}@{NEW}"
+        assert (await pinner.choose(NAME, "")).image == f"{NAME}@{NEW}"
     leadership.observations.leave(NodeId("n1"))
     with pytest.raises(NoSuchImage):
-        await pinner.pin(NAME, "")
+        await pinner.choose(NAME, "")
 
 
 async def test_a_node_that_never_reports_is_waited_for_once(
@@ -219,12 +221,12 @@ async def test_a_node_that_never_reports_is_waited_for_once(
 ) -> None:
     pinner, leadership = pinner_of(tmp_path, RegistryUnavailable("offline"))
     with pytest.raises(NoSuchImage):
-        await pinner.pin(NAME, "")
+        await pinner.choose(NAME, "")
     assert trio.current_time() == 0, "nobody is waited for"
     leadership.observations.set_connections({NodeId("n1"): Connection.UNKNOWN})
     for _ in range(2):
         with pytest.raises(NoSuchImage):
-            await pinner.pin(NAME, "")
+            await pinner.choose(NAME, "")
         assert trio.current_time() == REPORTS_PATIENCE
 
 

@@ -41,7 +41,7 @@ from tests.manager.leading import lead
 from tests.manager.world import World, on_network, service_spec, with_task
 
 
-async def pin(image: str, registry_auth: str, *, ask_registry: bool) -> Pinned:
+async def pin(image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
     return Pinned(image)
 
 

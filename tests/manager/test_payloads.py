@@ -211,7 +211,7 @@ def test_what_cannot_be_kept_is_refused() -> None:
     add(world, "token")
     with pytest.raises(Conflicting, match="secret token already exists"):
         add(world, "token")
-    for data in (b"", bytes(payloads.DATA_BYTES_MAX[Secret] + 1)):
+    for data in (b"", bytes(payloads.DATA_BYTES_MAX + 1)):
         with pytest.raises(SpecError, match="a secret has 1 to 512000"):
             add(world, "other", data)
     add(world, "two..dots")
@@ -221,7 +221,7 @@ def test_what_cannot_be_kept_is_refused() -> None:
     add(world, "n" * 64)
     with pytest.raises(SpecError, match="a name has at most 64"):
         add(world, "n" * 65)
-    add(world, "largest", bytes(payloads.DATA_BYTES_MAX[Secret]))
+    add(world, "largest", bytes(payloads.DATA_BYTES_MAX))
     draft = Draft(world.state)
     config = payloads.create(
         world.state, draft, Config, id_="c", name="token", data=b"x", labels={}, now=1.0

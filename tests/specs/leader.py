@@ -39,7 +39,7 @@ IMAGE_HERE = SimpleNamespace(
 )
 
 
-async def pin(image: str, registry_auth: str, *, ask_registry: bool) -> Pinned:
+async def pin(image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
     await trio.lowlevel.checkpoint()
     return Pinned(image)
 
