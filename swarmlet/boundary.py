@@ -251,6 +251,10 @@ def _private(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
+#: For parts that run without a daemon. It contains faults, but has no folder to mark anything in.
+UNMARKED: Final = Boundary(Path(os.devnull))
+
+
 def _failures_in(exc: BaseException) -> Iterator[BaseException]:
     """The exceptions that *exc* is about: a cancellation and Ctrl-C are no fault of an object."""
     if isinstance(exc, BaseExceptionGroup):

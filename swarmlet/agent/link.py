@@ -20,7 +20,7 @@ from typing import TypeAlias
 import trio
 
 from swarmlet.agent.heldimages import news_of
-from swarmlet.boundary import Boundary
+from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.codec import BadMessage, pack
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
 from swarmlet.session import (
@@ -91,13 +91,13 @@ class Link:
         position: Callable[[], tuple[int, int]],
         observations: Callable[[], Mapping[TaskId, Observation]],
         images: Callable[[], tuple[HeldImage, ...]],
-        host: Callable[[], HostView],
-        applied: Callable[[], int],
+        host: Callable[[], HostView] = HostView,
+        applied: Callable[[], int] = lambda: 0,
         assign: Callable[[Assign], Awaitable[int | None]],
         begin: Callable[[Welcome, Peer], None],
         reach: ReachNode,
         rng: random.Random,
-        boundary: Boundary,
+        boundary: Boundary = UNMARKED,
         hear_time: Callable[[float, Peer], None] = lambda now, leader: None,
     ) -> None:
         """*position* is (epoch, index) of the stored assignment; *assign* takes one piece and

@@ -40,7 +40,7 @@ from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.sixservers import MeshServers, SixServers
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.agent.tunnelkeys import peers
-from swarmlet.boundary import Boundary
+from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.model import NodeId
 from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
 from swarmlet.waiting import Bell, FairTurns
@@ -78,7 +78,7 @@ class HostNetwork:
         gateway: str,
         run_dir: Path,
         state_dir: Path,
-        boundary: Boundary,
+        boundary: Boundary = UNMARKED,
         keeper: SocketKeeper | None = None,
         make_room: Callable[[], None] = lambda: None,
     ) -> None:
@@ -193,7 +193,10 @@ class HostNetwork:
     # Tasks.
 
     def join(
-        self, own: NodeId, address: Callable[[], str], tell_leader: Callable[[], None]
+        self,
+        own: NodeId,
+        address: Callable[[], str],
+        tell_leader: Callable[[], None] = lambda: None,
     ) -> None:
         """This host is node *own* now. Waits for open(): the tasks that are here adopt first.
 

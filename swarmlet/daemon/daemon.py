@@ -28,7 +28,7 @@ from swarmlet.api.backend import (
     TaskContainer,
 )
 from swarmlet.api.server import client_context, make_router, serve_tcp, serve_unix
-from swarmlet.boundary import Boundary
+from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.daemon.collecting import collect_images
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
 from swarmlet.daemon.events import EventBus, TaskEvents
@@ -61,7 +61,7 @@ NOT_IN_SWARM = "this node is not part of a swarm"
 class Daemon:
     """swarmlet.api.backend.LocalNode of this host."""
 
-    def __init__(self, settings: Settings, boundary: Boundary) -> None:
+    def __init__(self, settings: Settings, boundary: Boundary = UNMARKED) -> None:
         self.settings = settings
         self.boundary = boundary
         self.images = ImageStore(
@@ -99,6 +99,7 @@ class Daemon:
             swarm=SwarmNetworks(lambda: self._respond, lambda: self.node is not None),
             pools=pools_of(settings.address_pools),
         )
+        self.local = self.standalone  # its name in the first release
         self.images.in_use = self.needed_images
         self._belonging: Belonging | None = None
         self._nursery: trio.Nursery | None = None
@@ -293,6 +294,8 @@ class Daemon:
         from swarmlet.daemon.gossipstate import NodeGossipState
 
         return NodeGossipState(self.node)
+
+    neighbourhood = gossip_state  # its name in the first release
 
     @property
     def sharing(self) -> NodeSharing:

@@ -70,7 +70,7 @@ class ManagerEnrolment:
         store: Store,
         leadership: Callable[[], Leadership | None],
         dial_leader: Callable[[], Awaitable[FrameStream]],
-        clock: ClusterClock,
+        clock: ClusterClock | None = None,
     ) -> None:
         self._clock = clock
         self._store = store
@@ -179,7 +179,7 @@ class ManagerEnrolment:
             node=node.id,
             role=CertificateRole(node.present_role.value),
             # After a clock that was ahead, nodes take all that ends before their floor for ended.
-            now=max(now, self._clock.floor),
+            now=max(now, self._clock.floor) if self._clock else now,
             lifetime=cluster.spec.certificate_life,
         )
         managers = managers_of(leadership.view)

@@ -16,7 +16,7 @@ from swarmlet.agent.container import TASK_NAME
 from swarmlet.agent.health import OF_CHECK
 from swarmlet.agent.standalone.records import event_attributes
 from swarmlet.api.backend import Event
-from swarmlet.boundary import Boundary
+from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import wait_any
@@ -37,7 +37,7 @@ PAST_CHARACTERS_MAX = 16_384
 
 
 class EventBus:
-    def __init__(self, boundary: Boundary) -> None:
+    def __init__(self, boundary: Boundary = UNMARKED) -> None:
         self._boundary = boundary
         self._listeners: set[trio.MemorySendChannel[Event]] = set()
         self._past: deque[Event] = deque(maxlen=PAST_MAX)

@@ -19,7 +19,7 @@ import trio
 
 from swarmlet import wire
 from swarmlet.agent.journal import Journal
-from swarmlet.boundary import Boundary
+from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.daemon.facts import own_facts
 from swarmlet.model import NodeId, Role
 from swarmlet.session import ManagerView, NodeView, Reach
@@ -92,7 +92,7 @@ class NodeGossip:
         serve: Callable[[Collection[NodeId], Collection[NodeId]], None],
         want_keys: Callable[[], None],
         rng: random.Random,
-        boundary: Boundary,
+        boundary: Boundary = UNMARKED,
     ) -> None:
         """*suspect* is told of doubts, *returned* of nodes that are alive again, *serve* of the
         nodes whose hosts answer and of those whose hosts are silent; *want_keys* is called when

@@ -119,7 +119,7 @@ class Dispatcher:
         *,
         own: NodeId,
         reach: ReachNode,
-        reach_within: Callable[[NodeId], float],
+        reach_within: Callable[[NodeId], float] = lambda _: 1 / ROUND_TRIES,  # rounds of a second
         report_copy: ReportCopy,
         wait_current: Callable[[], Awaitable[object]],
         rng: random.Random,

@@ -20,7 +20,7 @@ from typing import TypeAlias, TypeVar
 
 import trio
 
-from swarmlet.boundary import Boundary
+from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.codec import pack
 from swarmlet.manager import gossipkeys, levels, orchestrator, reaper, rootrotation, scheduler
 from swarmlet.manager.attempts import Attempts
@@ -80,10 +80,10 @@ class Leadership:
         store: Store,
         observations: Observations,
         *,
-        own: NodeId,
+        own: NodeId = NodeId(""),
         term: int,
         rng: random.Random,
-        boundary: Boundary,
+        boundary: Boundary = UNMARKED,
         round_trips: Callable[[], Collection[float]] = tuple,
         wall: Callable[[], float] = time.time,
     ) -> None:
@@ -99,6 +99,7 @@ class Leadership:
         self._misfits = scheduler.Misfits()
         self._heard_by = math.inf
         self.writing = trio.Lock()  #: held from the look at the state to the commit
+        self.wall = wall
         self.time = ClusterTime(wall, time.monotonic, own=own, floor=newest_stamp(store.state))
         self.now = self.time.now
 

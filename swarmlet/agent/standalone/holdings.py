@@ -28,7 +28,7 @@ from swarmlet.agent.standalone.mounting import remove_anonymous
 from swarmlet.agent.standalone.names import is_name
 from swarmlet.agent.standalone.nettable import NetworkTable, Publish
 from swarmlet.agent.standalone.networks import POOLS, SubnetPool
-from swarmlet.agent.standalone.overlays import Overlays, Swarm
+from swarmlet.agent.standalone.overlays import NoSwarm, Overlays, Swarm
 from swarmlet.agent.standalone.records import (
     DEFAULT_NETWORK,
     OF_CONTAINER,
@@ -41,7 +41,7 @@ from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, VolumeUsers
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.boundary import Boundary
+from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -67,8 +67,8 @@ class Holdings:
         host_name: str,
         publish: Publish,
         rng: random.Random,
-        boundary: Boundary,
-        swarm: Swarm,
+        boundary: Boundary = UNMARKED,
+        swarm: Swarm | None = None,
         pools: Sequence[SubnetPool] = POOLS,
     ) -> None:
         """*pools* are for networks whose addresses nobody chooses."""
@@ -86,7 +86,9 @@ class Holdings:
         self.networks = NetworkTable(
             state_dir / "local" / "networks", network, self._records, publish, rng, pools
         )
-        self.overlays = Overlays(network, self.table, swarm, lambda: self.amendments.records())
+        self.overlays = Overlays(
+            network, self.table, swarm or NoSwarm(), lambda: self.amendments.records()
+        )
         self.amendments: Amendments = Amendments(
             state_dir / "local" / "amendments",
             network,
@@ -133,6 +135,11 @@ class Holdings:
         """Digests of the images that containers were made from, or have mounted."""
         return {image for record in self.table.records() for image in record.images}
 
+    def volumes_in_use(self, *, besides: str = "") -> dict[str, list[str]]:
+        """The users of each volume that has any but the container *besides*."""
+        users = self.volume_users
+        return {name: ids for name in users.all() if (ids := users.of(name, besides=besides))}
+
     def by_id(self, mode: str) -> str:
         """`container:NAME` with the id, which stays when the name changes. Raises NoSuch."""
         other = mode.removeprefix(OF_CONTAINER)
@@ -168,6 +175,10 @@ class Holdings:
             is_bridge = a.network == DEFAULT_NETWORK
             found += self.bridge_address_of(record.id) if is_bridge else a.address, a.address_ipv6
         return tuple(dict.fromkeys(filter(None, found)))
+
+    def address_of(self, record: ContainerRecord) -> str:
+        """The first of them, or else that on the host's bridge; "" if it has none now."""
+        return next(iter(self.addresses_of(record)), "") or self.bridge_address_of(record.id)
 
     async def reconnect(self, container: Container, record: ContainerRecord) -> None:
         """Put it on the networks of *record*. The caller has the lock."""

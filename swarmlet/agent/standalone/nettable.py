@@ -82,7 +82,7 @@ class NetworkTable:
         records: Callable[[], Iterable[ContainerRecord]],
         publish: Publish,
         rng: random.Random,
-        pools: Sequence[nets.SubnetPool],
+        pools: Sequence[nets.SubnetPool] = nets.POOLS,
     ) -> None:
         self._path = path
         self.pools = pools
@@ -385,7 +385,7 @@ class NetworkTable:
         ]
 
     def resolve(
-        self, config: ContainerConfig, swarm: Mapping[str, Attachment], *, awaits: bool = False
+        self, config: ContainerConfig, swarm: Mapping[str, Attachment] = {}, *, awaits: bool = False
     ) -> tuple[Attachment, ...]:
         """The networks of a new container, with ids in the place of names; *swarm* has the swarm's.
 
@@ -466,7 +466,7 @@ class NetworkTable:
         record: ContainerRecord,
         reference: str,
         asked: Attachment,
-        swarm: Mapping[str, Attachment],
+        swarm: Mapping[str, Attachment] = {},
         *,
         is_up: bool = True,
     ) -> ContainerRecord:
