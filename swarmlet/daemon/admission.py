@@ -94,6 +94,10 @@ class NodeAdmission:
             return 0.0
         return self._gate.floor_for(certificate)
 
+    @property
+    def floor(self) -> float:
+        return self._clock.floor
+
     def _is_current(self) -> bool:
         return self._state() is not None and self._feeds()
 

@@ -11,11 +11,7 @@ from swarmlet.identity.gate import ClusterClock, Gate
 from swarmlet.identity.trust import TrustBundle
 from swarmlet.quickclass import dataclass
 
-
-class StoreGate(Gate):
-    @property
-    def floor(self) -> float:
-        return self.clock.floor
+StoreGate = Gate
 
 
 @dataclass(frozen=True)

@@ -85,3 +85,7 @@ class Gate:
         known = self.find(certificate.node)
         listed = known is not None and certificate.public_key in (known.public_keys or ())
         return 0.0 if listed else self.clock.floor
+
+    @property
+    def floor(self) -> float:
+        return self.clock.floor

@@ -82,6 +82,10 @@ class Admission(typing.Protocol):
     def floor_for(self, certificate: NodeCertificate) -> float:
         """Return the time before which an answering node's certificate must not have ended."""
 
+    @property
+    def floor(self) -> float:
+        """The highest cluster time that this node ever learned."""
+
 
 @dataclass(frozen=True, slots=True)
 class Framed:
