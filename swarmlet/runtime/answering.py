@@ -32,7 +32,7 @@ UNSENT_MAX = 1024
 class Connection:
     """A daemon, or another client of the same user."""
 
-    def __init__(self, sock: socket.socket, number: int) -> None:
+    def __init__(self, sock: socket.socket, number: int = 0) -> None:
         self.sock = sock
         # Not its descriptor: the next daemon gets that, and would get late answers to this one.
         self.number = number

@@ -92,13 +92,26 @@ class Driver(ABC):
 
     @abstractmethod
     def groups(
-        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+        self,
+        container_id: str,
+        resources: Resources,
+        *,
+        whole: bool = False,
+        more: Sequence[str] = (),
     ) -> list[MakeCgroup]:
-        """Return the groups that *resources* need, and on cgroup v1 those of *more* controllers."""
+        """Return the groups that *resources* need, and on cgroup v1 those of *more* controllers.
+
+        *whole* stands for all that are COUNTED.
+        """
 
     @abstractmethod
     def joins(
-        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+        self,
+        container_id: str,
+        resources: Resources,
+        *,
+        whole: bool = False,
+        more: Sequence[str] = (),
     ) -> list[str]:
         """Return the groups that a process must join after its birth."""
 
@@ -200,7 +213,12 @@ class UnifiedDriver(Driver):
     CONTROLLERS = ("cpuset", "cpu", "io", "memory", "pids", "hugetlb")
 
     def groups(
-        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+        self,
+        container_id: str,
+        resources: Resources,
+        *,
+        whole: bool = False,
+        more: Sequence[str] = (),
     ) -> list[MakeCgroup]:
         needed = {
             "cpu_quota_us": "cpu",
@@ -224,7 +242,12 @@ class UnifiedDriver(Driver):
             raise self._missing(field, controller)
 
     def joins(
-        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+        self,
+        container_id: str,
+        resources: Resources,
+        *,
+        whole: bool = False,
+        more: Sequence[str] = (),
     ) -> list[str]:
         return []
 
@@ -360,14 +383,19 @@ class HybridDriver(Driver):
         return f"{hierarchy.path}/{self.name(container_id)}"
 
     def groups(
-        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+        self,
+        container_id: str,
+        resources: Resources,
+        *,
+        whole: bool = False,
+        more: Sequence[str] = (),
     ) -> list[MakeCgroup]:
         # Of all controllers this one may be left to cgroup2, if no hierarchy of v1 has it.
         unified = "hugetlb" in self.host.unified_controllers and resources.hugetlb
         enabled = ("hugetlb",) if unified else ()
         made = [MakeCgroup(self.host.unified, self.name(container_id), controllers=enabled)]
         roots: list[str] = []
-        for controller in self._controllers(resources, more=more):
+        for controller in self._controllers(resources, more=COUNTED if whole else more):
             hierarchy = self.host.hierarchy(controller)
             assert hierarchy is not None
             if hierarchy.path not in roots:
@@ -379,9 +407,17 @@ class HybridDriver(Driver):
         return made
 
     def joins(
-        self, container_id: str, resources: Resources, *, more: Sequence[str] = ()
+        self,
+        container_id: str,
+        resources: Resources,
+        *,
+        whole: bool = False,
+        more: Sequence[str] = (),
     ) -> list[str]:
-        paths = [self.path(c, container_id) for c in self._controllers(resources, more=more)]
+        paths = [
+            self.path(c, container_id)
+            for c in self._controllers(resources, more=COUNTED if whole else more)
+        ]
         return list(dict.fromkeys(paths))
 
     def limits(self, container_id: str, resources: Resources) -> list[SetLimit]:

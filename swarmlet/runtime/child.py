@@ -158,7 +158,7 @@ class Child(Launcher):
         self.kernel.setresgid(0, 0, 0)
         self.kernel.setresuid(0, 0, 0)
 
-    def clone_tree(self, slot: str, source: str, recursive: bool, subpath: str) -> None:
+    def clone_tree(self, slot: str, source: str, recursive: bool, subpath: str = "") -> None:
         flags = syscalls.OPEN_TREE_CLONE | syscalls.OPEN_TREE_CLOEXEC
         flags |= syscalls.AT_RECURSIVE if recursive else 0
         with part_of(source, subpath) as path:

@@ -29,9 +29,9 @@ class JournalLog:
         self._head = b"".join(field(name, value.encode()) for name, value in fields.items())
         self._stream = LogStream(poller, path, self._entries)
 
-    def append(self, stream: str, texts: list[bytes], at_ns: int) -> None:
-        """Send the lines of *texts* (LineSplitter's); the journal itself notes when it got them."""
-        self._stream.send(stream, texts, at_ns)
+    def append(self, stream: str, lines: list[bytes], at_ns: int) -> None:
+        """Send *lines* (LineSplitter's); the journal itself notes when it got them."""
+        self._stream.send(stream, lines, at_ns)
 
     def close(self) -> None:
         self._stream.close()

@@ -257,7 +257,7 @@ class Launcher:
         permitted: int,
         inheritable: int,
         ambient: list[int],
-        until_execve: int,
+        until_execve: int = 0,
     ) -> None:
         self.capabilities = (effective, permitted, inheritable)
         self.kernel.capset(effective | until_execve, permitted | until_execve, inheritable)
@@ -300,7 +300,7 @@ class Launcher:
         for fd, _ in opened:
             self.kernel.close(fd)
 
-    def become_init(self, seccomp: bytes | None) -> None:
+    def become_init(self, seccomp: bytes | None = None) -> None:
         # Blocked before the fork: none is lost, and the init takes each when it waits for one.
         self.kernel.pthread_sigmask(signal.SIG_SETMASK, ALL_SIGNALS)
         syscalls.set_process_title("init")  # before the command can look
@@ -348,7 +348,7 @@ class Launcher:
         self._stay("machine-exec", seccomp)
         os._exit(keeper.ask(plan, self.channel.close))
 
-    def execute(self, args: list[str], env: list[str], seccomp: bytes | None) -> None:
+    def execute(self, args: list[str], env: list[str], seccomp: bytes | None = None) -> None:
         variables = self._variables(env)
         path = self._find(args[0], variables.get("PATH", ""))
         self._become(path, args, variables, seccomp)

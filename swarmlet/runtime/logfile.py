@@ -64,13 +64,13 @@ class JsonFileLog:
         # A write that was cut off by a crash left a line without its end: do not glue to it.
         self._torn = self._size > 0 and not self._ends_with_newline()
 
-    def append(self, stream: str, texts: list[bytes], at_ns: int) -> None:
-        """Write *texts*, as LineSplitter gives them, at *at_ns*, Unix time in nanoseconds.
+    def append(self, stream: str, lines: list[bytes], at_ns: int) -> None:
+        """Write *lines*, as LineSplitter gives them, at *at_ns*, Unix time in nanoseconds.
 
         Each line becomes an entry of *stream*.
         """
         tail = f'","stream":"{stream}",{self._attributes}"time":"{timestamp(at_ns)}"}}\n'.encode()
-        for text in texts:
+        for text in lines:
             data = _entries(text, tail)
             start = 0
             while start < len(data):

@@ -491,7 +491,7 @@ class BecomeInit:
     *seccomp* is the parent's own filter, or None.
     """
 
-    seccomp: bytes | None
+    seccomp: bytes | None = None
 
 
 @value
@@ -500,7 +500,7 @@ class Execute:
 
     args: tuple[str, ...]
     env: tuple[str, ...]
-    seccomp: bytes | None
+    seccomp: bytes | None = None
 
 
 HostStep: TypeAlias = (

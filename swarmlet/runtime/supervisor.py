@@ -35,7 +35,7 @@ import trio
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor, cgroups, controls, idranges, latejoins
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
-from swarmlet.runtime.firstrelease import LogLine, by_line
+from swarmlet.runtime.firstrelease import LogLine, TableMembers, by_line
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.logentries import Entries
@@ -71,7 +71,7 @@ CLEANUP_TIMEOUT = 30.0
 HANGS_AFTER = 30.0
 
 
-class Supervisor:
+class Supervisor(TableMembers):
     """Operations on the containers of one table, which knows what there is and has the zygote."""
 
     def __init__(

@@ -62,7 +62,7 @@ class Audit:
     """The last step instead of execve: try the ways out, and tell."""
 
     facts: dict[str, Any]
-    seccomp: bytes | None
+    seccomp: bytes | None = None
 
 
 @value
@@ -77,7 +77,7 @@ class AuditChild(BundleChild):
         # Device nodes are made in it, and not in the container's own folders.
         self.scratch = self.kernel.make_file_system("tmpfs", syscalls.MOUNT_ATTR_NOSUID)
 
-    def audit(self, facts: dict[str, Any], seccomp: bytes | None) -> None:
+    def audit(self, facts: dict[str, Any], seccomp: bytes | None = None) -> None:
         if seccomp is not None:
             self.kernel.load_seccomp(seccomp)
             self.kernel.capset(*self.capabilities)  # what execve would leave

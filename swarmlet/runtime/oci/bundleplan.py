@@ -195,7 +195,7 @@ def birth(
     state: str,
     *,
     keyring: bool,
-    pivot: bool,
+    pivot: bool = True,
 ) -> list[Any]:
     namespaces = config.namespaces
     joined = tuple(driver.joins(group, config.resources, more=COUNTED))
