@@ -232,3 +232,7 @@ class Agent:
 
     def cluster(self) -> ClusterView | None:
         return next(self.assignment.all(Kind.CLUSTER, ClusterView), None)
+
+    @property
+    def needed_images(self) -> frozenset[str]:
+        return frozenset(self.assignment.needed_images)

@@ -119,14 +119,14 @@ Operation: TypeAlias = Prepare | Create | Start | Stop | Restart | Finish
 
 
 def next_operation(
-    desired: Desired, progress: Progress, policy: RestartPolicy, *, now: float, connected: bool
+    desired: Desired, local: Progress, policy: RestartPolicy, *, now: float, connected: bool
 ) -> Operation | None:
     """Return what to do next; None: wait until something changes."""
-    if progress.phase is Phase.ENDED:
+    if local.phase is Phase.ENDED:
         return None
     if desired > Desired.RUNNING:
-        return Stop() if progress.phase is Phase.RUNNING else Finish(TaskState.SHUTDOWN)
-    match progress.phase:
+        return Stop() if local.phase is Phase.RUNNING else Finish(TaskState.SHUTDOWN)
+    match local.phase:
         case Phase.NEW:
             return Prepare()
         case Phase.PREPARED:
@@ -134,7 +134,7 @@ def next_operation(
         case Phase.CREATED:
             return Start() if desired is Desired.RUNNING else None
         case Phase.EXITED:
-            return _after_exit(progress, policy, now, connected)
+            return _after_exit(local, policy, now, connected)
     return None
 
 
@@ -160,13 +160,13 @@ def _after_exit(
     return Restart(at, progress.attempt + 1)
 
 
-def restarted(progress: Progress, attempt: int, now: float) -> Progress:
+def restarted(local: Progress, attempt: int, now: float) -> Progress:
     """The task after its container was cleared away for another try.
 
     An end that a user brought about does not count as a failure: it delays no later restart.
     """
-    recent = _within_window(progress.recent, now)
-    if progress.exit is None or not progress.exit.by_hand:
+    recent = _within_window(local.recent, now)
+    if local.exit is None or not local.exit.by_hand:
         recent = (*recent, now)
     return Progress(phase=Phase.PREPARED, attempt=attempt, recent=recent)
 

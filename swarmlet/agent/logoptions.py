@@ -8,6 +8,7 @@ read all the same, so that a wrong value is refused: a container never waits for
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Literal
@@ -143,14 +144,14 @@ def tag_words(
 def log_config(
     driver: str,
     given: Mapping[str, str],
-    words: Mapping[str, str],
+    words: Mapping[str, str] = {},
     *,
-    labels: Mapping[str, str],
-    env: Sequence[str],
+    labels: Mapping[str, str] = {},
+    env: Sequence[str] = (),
 ) -> runtime.LogConfig:
     """Return the log of a container; *words* are what a tag may name, *labels* and *env* what the
     options of these names choose from. Raises UnusableTemplate."""
-    driver = driver or "json-file"
+    driver, words = driver or "json-file", words or defaultdict(str)
     if driver not in LOG_OPTIONS:
         raise UnusableTemplate(
             f"log driver {driver!r} is not supported; there are {', '.join(LOG_OPTIONS)}"

@@ -141,6 +141,14 @@ class Container:
         return self.stage in (Stage.RESTING, Stage.REMOVING, Stage.GONE)
 
     @property
+    def is_starting(self) -> bool:
+        return self.stage is Stage.STARTING
+
+    @property
+    def is_gone(self) -> bool:
+        return self.stage is Stage.GONE
+
+    @property
     def phase(self) -> Phase:
         match self.stage:
             case Stage.REMOVING | Stage.GONE:

@@ -35,6 +35,9 @@ class Use:
     port: int
     who: str
 
+    def meets(self, protocol: str, address: str, port: int) -> bool:
+        return (self.protocol, self.port) == (protocol, port) and _meet(self.address, address)
+
 
 class Uses:
     """The ports of this host that are in use, and by whom."""

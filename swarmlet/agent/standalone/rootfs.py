@@ -117,6 +117,14 @@ class Subject:
     at_rest: Stored
     disk: Stored
 
+    @property
+    def upper(self) -> Path:
+        return Path(self.disk.upper)
+
+    @property
+    def layers(self) -> tuple[str, ...]:
+        return self.disk.layers
+
 
 def look(view: View, work: Callable[[int], T], *, writes: bool = False) -> T:
     """Run *work* with a descriptor of the root of *view*. Blocks.
