@@ -52,7 +52,7 @@ def create(app: App, image: str, command: tuple[str, ...], **options: Any) -> No
     swarmlet create --name job busybox echo hello
     """
     try:
-        emit(running.create(app, image, command, options)[0])
+        emit(running.create(app, image, command, options))
     except Failure as exc:
         raise Failure(str(exc)) from None  # 125 is of `run`
 

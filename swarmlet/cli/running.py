@@ -54,7 +54,7 @@ def run(
     detach, terminal = options["detach"], options["tty"]
     if not detach:
         check_terminal(terminal, options["interactive"])
-    id_, body = create(app, image, command, options)
+    id_, body = _make(app, image, command, options)
     if detach:
         try:
             start(app, id_)
@@ -79,7 +79,7 @@ def check_keys(text: str) -> None:
         raise Misuse(f"--detach-keys: {exc}") from None
 
 
-def create(
+def _make(
     app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]
 ) -> tuple[str, dict[str, Any]]:
     """Make a container, of an image that is pulled if it must be; return its id and its body."""
@@ -102,6 +102,11 @@ def create(
     for warning in answer.get("Warnings") or ():
         progress(f"WARNING: {warning}")
     return str(answer["Id"]), body
+
+
+def create(app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]) -> str:
+    """Make a container, and return its id."""
+    return _make(app, image, command, options)[0]
 
 
 def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, Any]) -> Any:

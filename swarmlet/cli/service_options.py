@@ -117,15 +117,15 @@ class Scalar(_Named):
         self,
         flag: str,
         path: str,
-        kind: Any,
-        text: str,
+        type: Any,  # noqa: A002 (as click calls them)
+        help: str,  # noqa: A002
         short: str = "",
-        *,
         is_flag: bool = False,
+        *,
         group: str | None = None,
     ) -> None:
-        super().__init__(flag, path, text, short, group)
-        self.type = kind
+        super().__init__(flag, path, help, short, group)
+        self.type = type
         self.is_flag = is_flag
 
 
@@ -141,15 +141,15 @@ class Listed(_Named):
         path: str,
         parse: Callable[[str], list[Any]],
         key: Callable[[Any], Any],
-        text: str,
+        help: str,  # noqa: A002
         short: str = "",
         rm_key: Callable[[str], Any] | None = None,
+        is_map: bool = False,
         *,
         without: Callable[[list[Any], str], list[Any]] | None = None,
-        is_map: bool = False,
         group: str | None = None,
     ) -> None:
-        super().__init__(flag, path, text, short, group)
+        super().__init__(flag, path, help, short, group)
         self.parse = parse
         self.key = key
         self.rm_key = rm_key
@@ -447,10 +447,10 @@ def apply_health(spec: dict[str, Any], options: Mapping[str, Any]) -> None:
         put(spec, f"{check}.Test", [])  # as with Docker, the image's check runs again
 
 
-def apply_security(spec: dict[str, Any], given: tuple[str, ...]) -> None:
+def apply_security(spec: dict[str, Any], options: tuple[str, ...]) -> None:
     """--security-opt, as `run` has it; with an empty value it is as if it was never said."""
     privileges = f"{CONTAINER}.Privileges"
-    for text in given:
+    for text in options:
         name, _, value = text.partition("=" if "=" in text else ":")
         value = "" if value in ("default", "builtin", "docker-default") else value
         match name:

@@ -301,11 +301,23 @@ class Saved:
     names: Sequence[Reference]
 
 
-def save_archive(images: Sequence[Saved], blobs: Blobs) -> Iterator[bytes]:
+def save_archive(
+    images: Sequence[Saved | tuple[Descriptor, Manifest, Sequence[Reference]]], blobs: Blobs
+) -> Iterator[bytes]:
     """Yield an archive of *images*.
 
     The same images give the same bytes. Raises BlobNotFound when a blob went away meanwhile.
     """
+    return _archive(
+        [one if isinstance(one, Saved) else _without_index(*one) for one in images], blobs
+    )
+
+
+def _without_index(target: Descriptor, manifest: Manifest, names: Sequence[Reference]) -> Saved:
+    return Saved(target, (target, manifest.config, *manifest.layers), manifest, names)
+
+
+def _archive(images: Sequence[Saved], blobs: Blobs) -> Iterator[bytes]:
     yield from _member("oci-layout", [LAYOUT], len(LAYOUT))
     for folder in ("blobs/", BLOBS_FOLDER):  # not every reader makes the folders of a file
         yield from _member(folder, [], 0)

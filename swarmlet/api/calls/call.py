@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import field
 from typing import TYPE_CHECKING, TypeAlias
 
 import trio
@@ -35,8 +36,8 @@ class Call:
     node: LocalNode
     params: Mapping[str, str]
     execs: ExecTable
-    projects: Projects
     masked: bool = False
+    projects: Projects = field(default_factory=Projects)
     known: View | None = None  # without a leader: what this manager knew
 
     def start_soon(self, act: Callable[..., Awaitable[None]], *arguments: object) -> None:

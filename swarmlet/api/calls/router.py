@@ -142,7 +142,7 @@ class Router:
             # As Docker, for any path. Without headers of CORS it allows a web page nothing.
             return Response(200, b"", ())
         route, params = self.find(request.method, request.path)
-        call = Call(request, self._node, params, self._execs, self._projects)
+        call = Call(request, self._node, params, self._execs, projects=self._projects)
         return await answer_as(call, route.right, route.handler)
 
     def find(self, method: str, path: str) -> tuple[Route, dict[str, str]]:

@@ -22,6 +22,7 @@ from __future__ import annotations
 import dataclasses
 import json
 from collections.abc import Callable, Mapping, Sequence
+from ipaddress import ip_interface
 from typing import Any
 
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK
@@ -399,7 +400,7 @@ def _bind(
 
 def write_service(
     service: Service,
-    networks: Mapping[NetworkId, Network],
+    networks: Mapping[NetworkId, Network] = {},
     warnings: Sequence[str] = (),
     write_spec: Callable[[ServiceSpec], dict[str, Any]] | None = None,
 ) -> dict[str, Any]:
@@ -537,8 +538,12 @@ def _write_endpoint_of(service: Service, networks: Mapping[NetworkId, Network]) 
     addresses = [
         {"NetworkID": vip.network, "Addr": address}
         for vip in service.virtual_addresses
-        if (network := networks.get(vip.network)) is not None
-        for address in reversed(addresses_on(network, vip))
+        if vip.network in networks or not networks
+        for address in (
+            reversed(addresses_on(networks[vip.network], vip))
+            if networks
+            else [ip_interface(vip.address).with_prefixlen]
+        )
     ]
     endpoint = {
         "Spec": _write_endpoint(service.spec.endpoint),
