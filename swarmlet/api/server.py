@@ -29,8 +29,8 @@ from swarmlet.api.host import (
 )
 
 __all__ = [
+    "EARLY_ROUTES",
     "LATE_ROUTES",
-    "ROUTES",
     "client_context",
     "make_router",
     "serve_stream",
@@ -39,7 +39,7 @@ __all__ = [
 ]
 
 #: What a host answers also in no swarm.
-ROUTES: tuple[Route, ...] = (
+EARLY_ROUTES: tuple[Route, ...] = (
     *system.ROUTES,
     *networks.ROUTES,
     *netcheck.ROUTES,
@@ -60,7 +60,7 @@ ROUTES: tuple[Route, ...] = (
 
 
 def make_router(node: LocalNode) -> Router:
-    return Router(node, ROUTES, LATE_ROUTES)
+    return Router(node, EARLY_ROUTES, LATE_ROUTES)
 
 
 def routes_into_swarm() -> tuple[Route, ...]:

@@ -9,11 +9,14 @@ from typing import Any
 
 import click
 
+from swarmlet.api.client import Client
 from swarmlet.cli import declare, main
 from swarmlet.cli.app import App, Failure
+from swarmlet.cli.output import port_texts
 from swarmlet.cli.parsing import complete_variable
 from swarmlet.cli.table import UPDATE
-from swarmlet.docker import loglines
+from swarmlet.cli.watching import Watcher
+from swarmlet.docker import loglines, template
 
 container = main.click_group("container")
 image = main.click_group("image")
@@ -72,3 +75,29 @@ def read_frames(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     """Cut (stream, line) out of the pieces of an answer, as they come."""
     for lines in loglines.read_frames(pieces):
         yield from lines
+
+
+def ports_text(ports: Iterable[dict[str, Any]]) -> str:
+    return ", ".join(port_texts(ports))
+
+
+def watch_service(
+    client: Client,
+    id_: str,
+    name: str,
+    *,
+    quiet: bool,
+    fresh: bool = True,
+    wants_rollback: bool = False,
+) -> None:
+    """Wait until the service has converged. Raises Failure if it will not."""
+    watcher = Watcher(client, quiet=quiet)
+    watcher.add(id_, name, fresh=fresh, wants_rollback=wants_rollback)
+    watcher.wait(name)
+
+
+class Template(template.Template):
+    """Reads the escapes for tab and line end, as --format does."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text.replace("\\t", "\t").replace("\\n", "\n"))

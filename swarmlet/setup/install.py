@@ -85,8 +85,14 @@ def settings_of(command: Sequence[str]) -> dict[str, str]:
     """
     settings = options_in(command)
     config = Path("/", settings.get("config") or CONFIG)  # systemd starts it in /
+    return settings_in(text_of(config)) | settings
+
+
+def settings_in(config_text: str) -> dict[str, str]:
+    """What a configuration file says, named as the options. Pure."""
+    settings: dict[str, str] = {}
     with contextlib.suppress(tomllib.TOMLDecodeError):
-        for key, value in tomllib.loads(text_of(config)).items():
+        for key, value in tomllib.loads(config_text).items():
             settings.setdefault(key.replace("_", "-"), str(value))
     return settings
 
@@ -233,9 +239,14 @@ def reserve_interfaces(report: Callable[[str], None]) -> None:
         report(f"warning: {conflict}: {fix}")
 
 
+def write(path: Path, text: str) -> None:
+    """Replace *path* in one step, with a file that all may read."""
+    write_atomically(path, text.encode())
+    path.chmod(0o644)
+
+
 def _write(file: Path, text: str, report: Callable[[str], None]) -> None:
-    write_atomically(file, text.encode())
-    file.chmod(0o644)
+    write(file, text)
     report(f"wrote {file}")
 
 

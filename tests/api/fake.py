@@ -36,7 +36,7 @@ from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.router import Router
 from swarmlet.api.convert.task import task_name
-from swarmlet.api.server import LATE_ROUTES, ROUTES
+from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.api.sharing import Shared
 from swarmlet.boundary import Boundary
 from swarmlet.build.builder import Builder
@@ -347,7 +347,9 @@ class Fake:
     def router(self, node: NodeId) -> Router:
         """The node's one router: it remembers execs from call to call."""
         if node not in self.routers:
-            self.routers[node] = Router(self.nodes[node], (*ROUTES, *self.more_routes), LATE_ROUTES)
+            self.routers[node] = Router(
+                self.nodes[node], (*EARLY_ROUTES, *self.more_routes), LATE_ROUTES
+            )
         return self.routers[node]
 
     async def open(self) -> None:

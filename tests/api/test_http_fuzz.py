@@ -21,7 +21,7 @@ import trio.testing
 from swarmlet.api.calls import proxy
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.http import serve_stream
-from swarmlet.api.server import LATE_ROUTES, ROUTES, make_router
+from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES, make_router
 from swarmlet.model import NodeId, Role
 from tests.api.fake import H1, H2, H3, Fake
 from tests.api.test_convert import FULL
@@ -46,7 +46,7 @@ VALUES = ["web", "self", "x", "..", "%2e%2e%2f", "%00", "a" * 300, "*", "busybox
 
 
 def make_request(rng: random.Random) -> bytes:
-    route = rng.choice((*ROUTES, *(route for load in LATE_ROUTES for route in load())))
+    route = rng.choice((*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load())))
     method = route.method if rng.random() < 0.8 else rng.choice(["GET", "POST", "X", "HEAD"])
     path = route.pattern
     while "{" in path:

@@ -22,7 +22,7 @@ from swarmlet.api.cluster.merging import PARTS_AT_ONCE, Merge, Source
 from swarmlet.api.containers import logbundle
 from swarmlet.api.containers.logbundle import HEAD, WINDOW_BYTES, Bundle, Kind
 from swarmlet.api.containers.logoptions import LogOptions
-from swarmlet.api.server import ROUTES
+from swarmlet.api.server import EARLY_ROUTES
 from swarmlet.docker.times import timestamp
 from swarmlet.model import NodeId, Role, ServiceId, Task, TaskId
 from swarmlet.runtime.logentries import Entries
@@ -60,7 +60,7 @@ def write_in_turns(api: Api, rounds: int) -> list[str]:
 
 def answer_with(api: Api, node: NodeId, *bundled: Route) -> None:
     """Give *node* these routes in the place of that for bundles."""
-    others = [route for route in ROUTES if route.pattern != "/swarmlet/logs"]
+    others = [route for route in EARLY_ROUTES if route.pattern != "/swarmlet/logs"]
     api.fake.routers[node] = Router(api.fake.nodes[node], (*others, *bundled))
 
 

@@ -7,7 +7,7 @@ import pytest
 from swarmlet.api.backend import LocalState, LocalStatus, ManagerAddress
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.rights import Decision, Forward, Refuse, Right, Serve, decide
-from swarmlet.api.server import LATE_ROUTES, ROUTES
+from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.model import NodeId, Role
 
 MANAGERS = (ManagerAddress(node=NodeId("n1"), address="10.0.0.1", port=2377, name="h1"),)
@@ -88,7 +88,7 @@ def test_workers_refusal_names_the_managers() -> None:
 
 def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> None:
     """The whole table by name, so that a new route is placed on purpose."""
-    routes = (*ROUTES, *(route for load in LATE_ROUTES for route in load()))
+    routes = (*EARLY_ROUTES, *(route for load in LATE_ROUTES for route in load()))
     by_right = {
         right: sorted(f"{r.method} {r.pattern}" for r in routes if r.right is right)
         for right in Right
