@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from overlay.kernel import Pass
 from overlay.topology import HostPort, Protocol, PublishedPort, SandboxId, Topology
 from tests.lab import eventually
 from tests.overlay.lab import (
@@ -267,6 +268,12 @@ async def test_datagrams_move_on_when_their_backend_leaves(cluster: Lab) -> None
                 await ask()
             await host.reconciler.converge(serving(cluster, host, left))
             assert await ask() in [task.name for task in left]
+
+
+async def test_a_pass_that_is_not_told_where_forgets_everywhere(cluster: Lab, monkeypatch) -> None:
+    forget = Pass.forget
+    monkeypatch.setattr(Pass, "forget", lambda self, wanted, keep, _: forget(self, wanted, keep))
+    await test_datagrams_move_on_when_their_backend_leaves(cluster)
 
 
 async def test_a_connection_outlives_the_draining_of_its_backend_but_not_its_end(

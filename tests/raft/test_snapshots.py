@@ -21,6 +21,7 @@ from raft.snapshots import (
     CHUNK_BYTES,
     SnapshotDamaged,
     SnapshotStore,
+    SnapshotWriter,
     compress,
     expand_untrusted,
     snapshot_name,
@@ -82,6 +83,16 @@ def test_a_file_made_of_received_chunks_is_the_same(store: SnapshotStore) -> Non
         writer.add_untrusted(sent.chunk(position))
     writer.finish()
     assert b"".join(other.open(snapshot_name(meta(5))).state()) == state
+
+
+def test_a_file_may_be_written_piece_by_piece(store: SnapshotStore) -> None:
+    pieces = [state_of(CHUNK_BYTES), b"the rest"]
+    writer = SnapshotWriter(store, meta(5))
+    for piece in pieces:
+        writer.add(piece)
+    writer.finish()
+    assert writer.chunk_count == 2
+    assert list(store.open(snapshot_name(meta(5))).state()) == pieces
 
 
 def test_the_state_is_not_readable_without_the_key(store: SnapshotStore) -> None:
