@@ -154,7 +154,8 @@ def _elements(verdicts: Iterable[tuple[str, str]]) -> str:
 
 def _map_type(table: str, chain: Chain) -> str:
     mac = "ether_addr . " if chain.by_mac else ""
-    return f"type {mac}{_ADDRESSES[table.partition(' ')[0]]} : verdict"
+    family = table.rpartition(" ")[0] or "ip"  # as nft takes a table without one
+    return f"type {mac}{_ADDRESSES[family]} : verdict"
 
 
 def _declaration(chain: Chain) -> str:

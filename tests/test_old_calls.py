@@ -16,7 +16,8 @@ import trio
 from click.testing import CliRunner
 
 from overlay.retirement import Survivors
-from overlay.rulesets import virtual_chains
+from overlay.rulesets import sandbox_ruleset, virtual_chains
+from overlay.tables import whole
 from overlay.topology import VirtualIp
 from swarmlet import quickclass, wire
 from swarmlet.api import client
@@ -179,6 +180,8 @@ def test_wrappers_of_the_overlay():
     masked = dataclasses.replace(topology, masked=frozenset({topology.vtep_of[INGRESS, backend]}))
     assert [one.is_live(INGRESS, backend) for one in (topology, masked)] == [True, False]
     assert str(backend) in str(virtual_chains(topology)[INGRESS][address])
+    chains = sandbox_ruleset(topology, topology.sandboxes[0], virtual_chains(topology), 1450)
+    assert "type ipv4_addr : verdict" in whole("swl", chains)
     keep = Survivors(frozenset({SUBNETS[INGRESS]}), known=frozenset({backend}), live=frozenset())
     assert keep.is_over(asked=address, backend=backend, is_datagram=True)
     assert not keep.is_over(asked=address, backend=backend, is_datagram=False)
