@@ -181,6 +181,10 @@ def _place(
     return places.settle(task, chosen, candidates.version)
 
 
+def _waiting_for(load: Load, reason: str) -> str:
+    return f"waits for its node {load.node.facts.hostname} ({reason})"
+
+
 def connect_nodes(view: View, _: Attempt = straight) -> Decisions:
     """Give every node an interface on the ingress network, where it passes on published ports."""
     return Decisions(map(Connect, nodes_without_ingress(view.state)))
@@ -327,9 +331,9 @@ class _Places:
             is_soon_free = last.outcome is None and not is_wanted(last)
             if not is_soon_free and reason != BRIDGE_FULL:  # any container's end makes room there
                 return None
-        return f"waits for its node {load.node.facts.hostname} ({reason})"
+        return _waiting_for(load, reason)
 
-    def at_volume(self, task: Task, last: Task) -> Place | None:
+    def at_volume(self, task: Task, last: Task) -> Place | str | None:
         """Put *task* on the node of *last*, if it fits and that has less than its share of them.
 
         Not beside a predecessor that goes on: few programs can share their files.
@@ -344,9 +348,14 @@ class _Places:
             load is None
             or load.services.get(task.service, 0) * len(able) >= mode.replicas
             or load.failures.get(version.id, 0) >= FAILURES_MAX
-            or why_full(load, version)
         ):
             return None
+        if reason := why_full(load, version):
+            # The port or the room may be its predecessor's, whose end it waits for anyway.
+            waits = last.outcome is None and task.desired is Desired.READY
+            old = self._version_of(last) if waits else None
+            is_soon_free = old is not None and not why_full(load.without(old), version)
+            return _waiting_for(load, reason) if is_soon_free else None
         load.take(version)
         return self.settle(task, load, version)
 

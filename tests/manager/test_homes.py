@@ -4,17 +4,29 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.model import ContainerTemplate, Mount, MountType, UpdateOrder, UpdatePhase
+from swarmlet.model import (
+    ContainerTemplate,
+    EndpointSpec,
+    Mount,
+    MountType,
+    PortConfig,
+    PublishMode,
+    UpdateOrder,
+    UpdatePhase,
+)
 from tests.manager.test_updater import rolling
 from tests.manager.world import World, service_spec, with_task
 
 DATA = Mount(type=MountType.VOLUME, source="data", target="/data")
+HOST_PORTS = (PortConfig(target=1, published=1, mode=PublishMode.HOST),)
 
 
-def start(world, replicas=1, mount=DATA, **update):
+def start(world, replicas=1, mount=DATA, ports=(), **update):
     container = ContainerTemplate(image="db:1", mounts=(mount,))
     spec = with_task(service_spec("db", replicas=replicas), container=container)
-    db = world.add_service(replace(spec, update=rolling(**update)))
+    db = world.add_service(
+        replace(spec, endpoint=EndpointSpec(ports=ports), update=rolling(**update))
+    )
     world.tick(6)
     return db
 
@@ -51,6 +63,7 @@ def test_slots_that_are_updated_together_do_not_swap(replicas):
     ("options", "node"),
     [
         ({}, "n1"),
+        ({"ports": HOST_PORTS}, "n1"),
         ({"order": UpdateOrder.START_FIRST}, "n2"),
         ({"mount": replace(DATA, source="")}, "n2"),
         ({"mount": replace(DATA, driver_options={"type": "nfs", "device": ":/data"})}, "n2"),
@@ -67,6 +80,13 @@ def test_a_task_that_fails_stays_until_it_has_failed_too_often():
         world.tick(50)
         nodes += world.nodes_of(db)
     assert (nodes[0], nodes[-1]) == ("n1", "n2")
+
+
+def test_a_predecessor_that_hangs_on_to_its_port_is_not_waited_for_without_end(monkeypatch):
+    world, db = on_a_busy_node(ports=HOST_PORTS)
+    (old,), act = world.running(db), world._agent
+    monkeypatch.setattr(world, "_agent", lambda task: task.id == old.id or act(task))
+    assert updated(world, db) == {1: "n2"}
 
 
 def test_a_drain_moves_it():
