@@ -481,6 +481,7 @@ class EndpointView:
     takes_ipv6: bool = True  # not a task that has turned it off
     ipv6_ports: tuple[str, ...] | None = ()  # on the ingress network: as in Observation
     opening: bool = False  # as in Observation; not on the ingress network, which has no names
+    presumed: bool = False  # *ready* is a new leader's guess; never stored
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

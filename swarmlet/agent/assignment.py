@@ -15,7 +15,7 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Any, TypeVar
 
-from swarmlet.codec import BadMessage, partition, unpack_untrusted
+from swarmlet.codec import BadMessage, pack, partition, unpack_untrusted
 from swarmlet.model import PortConfig
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
@@ -200,9 +200,19 @@ class Receiver:
         for key in gone:
             del items[key]
             records.pop(key, None)
-        items.update(changed)
         for key, new in _read(changed, records.values()).items():
-            records[key] = _completed(new, records.get(key))
+            old = records.get(key)
+            records[key] = new = _completed(new, old)
+            if isinstance(new, EndpointView) and new.presumed:
+                # The disk may be minutes behind in who is ready (storing.py).
+                known = new if old is None or current.remembered else old
+                new = replace(new, ready=known.ready, opening=known.opening, presumed=False)
+                if new == old:
+                    records[key] = old
+                    del changed[key]
+                else:
+                    records[key], changed[key] = new, pack(new)
+        items.update(changed)
         epoch, index = (current.epoch, current.index) if hold else (last.epoch, last.index)
         self.current = Assignment(epoch, index, items, records, hold)
         return Difference(changed, gone)

@@ -401,8 +401,8 @@ class Assignments:
 
         items: dict[ItemKey, Body] = {}
         for task in tasks.values():
-            ports = self._ipv6_ports(task, network)
-            seen = self._view.is_ready(task), self._view.is_opening(task), ports
+            view, ports = self._view, self._ipv6_ports(task, network)
+            seen = view.is_ready(task), view.is_presumed_ready(task), view.is_opening(task), ports
             source = task, *seen, self._editions[version_id(task)]
             items.update(made.find(task.id, source, partial(make, task)))
         return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
@@ -463,6 +463,7 @@ class Assignments:
             address_ipv6=endpoint.address_ipv6,
             ipv6_ports=self._ipv6_ports(task, network),
             opening=network not in self._ingress and self._view.is_opening(task),
+            presumed=self._view.is_presumed_ready(task),
         )
 
     def _ipv6_ports(self, task: Task, network: NetworkId) -> tuple[str, ...] | None:

@@ -99,6 +99,7 @@ class Roster:
                 self._replace(was, task)
             elif task is not None and (
                 old.is_ready(task) != view.is_ready(task)
+                or old.is_presumed_ready(task) != view.is_presumed_ready(task)
                 or old.is_opening(task) != view.is_opening(task)
                 or (has_ipv6 and old.ipv6_ports_of(task) != view.ipv6_ports_of(task))
             ):

@@ -175,14 +175,19 @@ class View:
         """Whether its node has told this leader so: only then may it take another one's place."""
         return task.id in self.observations and self.is_ready(task)
 
+    def is_presumed_ready(self, task: Task) -> bool:
+        """Whether that is a guess: a node that the last leader has told knows better."""
+        return task.id not in self.observations and self.is_ready(task)
+
     def ipv6_ports_of(self, task: Task) -> tuple[str, ...] | None:
         """As in Observation; None also while its node has told this leader nothing."""
         seen = self.observations.get(task.id)
         return None if seen is None else seen.ipv6_ports
 
     def _ran_before(self, task: Task) -> bool:
-        """Whether an earlier leader placed *task*, and its node has told this one nothing yet."""
-        return task.node not in self.reported and task.version < self.led_from
+        """Whether an earlier leader let *task* run, and its node has told this one nothing."""
+        is_inherited = task.node not in self.reported and task.version < self.led_from
+        return is_inherited and task.desired >= Desired.RUNNING
 
     def has_acknowledged(self, task: Task) -> bool:
         """Whether the task's node knows the task as it is now, and has told all that it runs."""

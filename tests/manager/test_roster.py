@@ -54,7 +54,9 @@ def test_a_group_is_the_one_of_before_just_if_nothing_in_it_has_changed(seed: in
         for key, tasks in roster.on_network.items():
             were = before.on_network.get(key, {})
             is_same = tasks.keys() == were.keys() and all(
-                task is were[id_] and view.is_ready(task) == old.is_ready(task)
+                task is were[id_]
+                and view.is_ready(task) == old.is_ready(task)
+                and view.is_presumed_ready(task) == old.is_presumed_ready(task)
                 for id_, task in tasks.items()
             )
             assert (tasks is were) == (is_same and view.led_from == old.led_from)
