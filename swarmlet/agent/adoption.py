@@ -71,6 +71,7 @@ class Adoption:
         if state.status.running or self.companions.go_on(entry, entry.task, state.id):
             entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt)
             found = recall_checks(self.supervisor, entry, state)
+            self.companions.expect(entry, entry.task)
             entry.awaits = Doors() if found.is_opening else None  # which ones, its image will tell
             entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
             entry.message = found.message
@@ -79,6 +80,7 @@ class Adoption:
             entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, exit=exit_of(state))
             entry.reached = TaskState.RUNNING
             await self.note_exit(entry, state.id)
+            entry.changed_at = state.exit.finished_at
         else:
             # Half made, or lost in a power cut: a new one is made, which is not a failure.
             entry.container = state.id

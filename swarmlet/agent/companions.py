@@ -28,7 +28,7 @@ from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of
-from swarmlet.agent.readiness import recall_checks
+from swarmlet.agent.readiness import note_readiness, recall_checks
 from swarmlet.agent.remains import Remains
 from swarmlet.model import Companion, ContainerTemplate, RestartCondition, RestartPolicy
 from swarmlet.runtime.state import ContainerState, Status
@@ -86,6 +86,20 @@ class Companions:
                 entry.changed_at = time.time()
                 self._tell(entry)
                 return
+        self.expect(entry, task)
+
+    def expect(self, entry: Entry, task: TaskAssignment) -> None:
+        """The task is not ready while one of its containers is yet to be started, or again."""
+        for one in task.template.companions:
+            states = self._of(entry, one.name)
+            if states and states[-1].exit is not None:
+                is_due = one not in task.template.awaited and _is_started_again(
+                    one.restart, exit_of(states[-1])
+                )
+            else:
+                is_due = not states or states[-1].status is Status.CREATED
+            if is_due and not one.is_awaited:
+                entry.parts.setdefault(one.name, Part()).health = HealthLog(Health.STARTING)
 
     async def keep(self, entry: Entry, task: TaskAssignment) -> None:
         """Keep those running that live beside the task's own container, until cancelled.
@@ -187,6 +201,7 @@ class Companions:
                 part.container, part.config = state.id, self._making.recall(view, state)
                 part.restarts = len(states) - 1
                 recall_checks(self._supervisor, part, state)  # it may have ended since
+                self.expect(entry, task)
             if state is None or state.status is Status.CREATED:
                 if await self._attempt(
                     entry, companion.name, partial(self._start, entry, task, companion)
@@ -201,9 +216,11 @@ class Companions:
                 continue
             elif companion in task.template.awaited:
                 part.health = HealthLog()
+                self._tell(entry)
                 return
             elif not _is_started_again(companion.restart, exit_of(state)):
                 part.health = HealthLog()
+                self._tell(entry)
                 await trio.sleep_forever()
             else:
                 if state.started_at and state.exit.finished_at - state.started_at > LOCAL_WINDOW:
@@ -252,15 +269,26 @@ class Companions:
         part.gate = Gate() if companion.is_awaited else gate_of(companion.container)
         is_awaited = checked and not companion.is_awaited and not part.gate.is_closed
         part.health = HealthLog(Health.STARTING if is_awaited else Health.NONE)
+        part.owes_hooks = bool(companion.container.post_start)
+        note_readiness(self._supervisor, entry)
         await self._supervisor.start(part.container)
         self._tell(entry)
+        await self._after_start(entry, companion)
+
+    async def _after_start(self, entry: Entry, companion: Companion) -> None:
+        part = entry.parts[companion.name]
+        if not part.owes_hooks:
+            return
         hooks = companion.container.post_start
         if reason := await run_hooks(self._supervisor, part.container, hooks, START_SECONDS):
             await self._supervisor.stop(part.container)
             raise UnusableTemplate(f"container {companion.name}: after its start {reason}")
+        part.owes_hooks = False
+        note_readiness(self._supervisor, entry)
 
     async def _follow(self, entry: Entry, companion: Companion, state: ContainerState) -> None:
         """Return when the container has ended; one that is not healthy any more is stopped."""
+        await self._after_start(entry, companion)  # if that was cut off
         part = entry.parts[companion.name]
         check = as_asked(part.config.healthcheck) if part.config is not None else None
 

@@ -34,6 +34,7 @@ class Part:
     fault: str = ""  # what a check has said for which it was stopped
     restarts: int = 0
     partner: int = 0  # the process whose namespaces it has; 0: none
+    owes_hooks: bool = False  # what is to be run after its start has not ended
     noted: tuple[str, Standing] | None = None  # the last note for the next daemon, and whose it is
 
 
@@ -68,6 +69,7 @@ class Entry:
     ended_by_hand: str = ""  # the container that a user ended last
     is_told: bool = False  # to the managers
     parts: dict[str, Part] = field(default_factory=dict)  # its companions, by name
+    owes_hooks: bool = False  # as in Part
     noted: tuple[str, Standing] | None = None  # as in Part
 
     @property

@@ -27,6 +27,8 @@ from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountP
 from swarmlet.agent.standalone.servers import touch, wait_for_servers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
+from swarmlet.images.config import ImageConfig
+from swarmlet.images.errors import ImageError
 from swarmlet.model import HOST_NETWORK, Desired, Mount, MountType, PortConfig
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
@@ -97,6 +99,14 @@ class Making:
         image, policy = task.template.container.image, task.template.container.pull_policy
         may_ask = policy != "never"
         return await self._images.ensure(image, task.registry_auth, ask_registry=may_ask, tell=tell)
+
+    async def recall_image(self, task: TaskAssignment) -> UnpackedImage:
+        """Of an adopted container; an empty one if its name is gone: the spec's checks hold."""
+        try:
+            return await self.image_of(task, lambda _: None)
+        except ImageError as exc:
+            logger.warning("image not recalled task=%s reason=%s", task.id, exc)
+            return UnpackedImage("", ImageConfig(architecture=""), ())
 
     def recall(self, task: TaskAssignment, state: ContainerState) -> ContainerConfig:
         """From what an earlier daemon made the container of *state*."""

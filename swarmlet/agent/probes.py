@@ -90,6 +90,9 @@ class Probes:
     ) -> str:
         """Keep *log* and *tell* its changes; return what *check* has said once it is unhealthy."""
         if check is None:
+            if log.status is not Health.NONE:  # an earlier daemon had the check from the image
+                log.status = Health.NONE
+                tell(log.status)
             await trio.sleep_forever()
         container = self._container
 

@@ -49,9 +49,9 @@ _NONE: frozenset[_Port] = frozenset()
 def await_readiness(
     entry: Entry, template: ContainerTemplate, check: Healthcheck | None, doors: Doors | None
 ) -> tuple[TaskState, str]:
-    """Note what a container that was just started has to pass; return its state and message."""
+    """Note what a container that is being started has to pass; return its state and message."""
     entry.gate, entry.health, entry.awaits = gate_of(template), HealthLog(), None
-    entry.listens = None
+    entry.listens, entry.owes_hooks = None, bool(template.post_start)
     if entry.gate.is_closed:
         return TaskState.STARTING, "started, and not ready yet"
     if check is not None:
@@ -63,8 +63,14 @@ def await_readiness(
     return TaskState.RUNNING, "started"
 
 
-def note_readiness(supervisor: Supervisor, entry: Entry) -> None:
-    """Leave for the next daemon what has changed of a running task's containers."""
+def note_readiness(
+    supervisor: Supervisor, entry: Entry, coming: tuple[TaskState, str] | None = None
+) -> None:
+    """Leave for the next daemon what has changed of a task's containers.
+
+    Also before a start, which may outlive this daemon: then with the *coming* state and message.
+    """
+    state, message = coming or (entry.reached, entry.message)
     containers: list[Entry | Part] = [entry, *entry.parts.values()]
     for one in containers:
         standing = Standing(
@@ -72,13 +78,14 @@ def note_readiness(supervisor: Supervisor, entry: Entry) -> None:
             is_closed=one.gate.is_closed,
             has_started=one.gate.has_started,
             was_ready=one.gate.was_ready,
+            owes_hooks=one.owes_hooks,
         )
         if one is entry:
             standing = replace(
                 standing,
                 is_opening=entry.awaits is not None,
-                is_starting=entry.reached < TaskState.RUNNING,
-                message=entry.message,
+                is_starting=max(entry.reached, state) < TaskState.RUNNING,
+                message=message,
             )
         noted = one.noted or (one.container, Standing())
         if one.container and (one.container, standing) != noted:
@@ -91,6 +98,7 @@ def recall_checks(supervisor: Supervisor, one: Entry | Part, state: ContainerSta
     found = recall_standing(supervisor, state)
     one.health, one.noted = HealthLog(found.health), (state.id, found)
     one.gate = Gate(found.is_closed, has_started=found.has_started, was_ready=found.was_ready)
+    one.owes_hooks = found.owes_hooks
     return found
 
 
@@ -116,7 +124,7 @@ async def follow_readiness(
             reach(TaskState.RUNNING, "started")
 
     def tell_health(health: Health) -> None:
-        reach(TaskState.RUNNING if health is Health.HEALTHY else entry.reached, health.value)
+        reach(entry.reached if health is Health.UNHEALTHY else TaskState.RUNNING, health.value)
 
     async def follow_health() -> str:
         if check is None:

@@ -31,6 +31,7 @@ class Standing:
     is_opening: bool = False  # its ports are waited for
     is_starting: bool = False  # its task has never counted as running
     message: str = "started"  # its task's
+    owes_hooks: bool = False  # as in Part
 
 
 def keep_standing(supervisor: Supervisor, container: str, standing: Standing) -> None:

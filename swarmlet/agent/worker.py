@@ -79,6 +79,8 @@ logger = logging.getLogger(__name__)
 #: Seconds until a task whose container could not be made, for a reason of this host, is tried
 #: again while no manager can be asked for another place.
 RETRY_ALONE = 10.0
+#: Seconds that a limited restart waits for a leader, which alone knows how many are left.
+LEADER_PATIENCE = 10.0
 
 #: Seconds until what failed on a container that runs on is tried again, and until its health is.
 LOOK_AGAIN, CHECK_AGAIN = 10.0, 300.0
@@ -270,6 +272,9 @@ class Worker:
         if entry.progress.phase is not Phase.RUNNING:
             await entry.bell.wait_beyond(rung)
             return
+        if entry.owes_hooks:
+            await self._interruptible(entry, lambda: self._after_start(entry, task))
+            return
         if not await adjust_limits(self._supervisor, self._amendments, entry, task):
             self._tell(entry)
         unhealthy: list[str] = []
@@ -292,11 +297,11 @@ class Worker:
                 await trio.sleep(CHECK_AGAIN)
 
         async def check_health() -> None:
-            if entry.image is None:  # adopted
-                entry.image = await self._image_of(entry, task)
+            image = entry.image or await self._making.recall_image(task)
+            entry.image = image if image.digest else None
             own, reach = task.template.container, partial(self._reach, entry)
-            health = containers.healthcheck_of(own, entry.image.config)
-            doors = self._making.doors_of(task, entry.image)
+            health = containers.healthcheck_of(own, image.config)
+            doors = self._making.doors_of(task, image)
             if entry.awaits == Doors() and doors is not None:  # adopted before it listened
                 entry.awaits = doors
             async with trio.open_nursery() as nursery:
@@ -335,6 +340,11 @@ class Worker:
             case Stop():
                 await self._stop(entry, task)
             case Restart(at, attempt):
+                if task.template.restart.max_attempts and not self._connected():
+                    with trio.move_on_after(LEADER_PATIENCE):
+                        while not self._connected():  # noqa: ASYNC110 (the link rings no bell)
+                            await trio.sleep(LEADER_PATIENCE / 40)
+                        return
                 await self._restart(entry, at, attempt)
             case Finish(state, error):
                 await self._finish(entry, state, error)
@@ -349,7 +359,8 @@ class Worker:
     async def _prepare(self, entry: Entry, task: TaskAssignment) -> None:
         task = await self._making.fill_in(task)
         self._reach(entry, TaskState.PREPARING, "preparing")
-        entry.image = await self._image_of(entry, task)
+        tell = partial(self._reach, entry, TaskState.PREPARING)
+        entry.image = await self._making.image_of(task, tell)
         await filling.wait_for_binds(task.template.container.mounts)
         host = await self._making.host_of(task, "private")
         await self._announce(task, entry.image)
@@ -363,9 +374,6 @@ class Worker:
         is_due = task.endpoints and task.desired is Desired.RUNNING
         if is_due and not (is_checked or task.template.companions):
             await self._network.announce(task.id)
-
-    async def _image_of(self, entry: Entry, task: TaskAssignment) -> UnpackedImage:
-        return await self._making.image_of(task, partial(self._reach, entry, TaskState.PREPARING))
 
     async def _attach(self, task: TaskAssignment, host: containers.Host) -> str:
         """Make the task's network: its own root's, where the task has users of its own."""
@@ -405,18 +413,17 @@ class Worker:
                 return
         assert entry.image is not None
         await self._announce(task, entry.image)
-        await self._supervisor.start(entry.container)
-        state = self._supervisor.state_of(entry.container)
-        assert state is not None, entry.container
         checked = containers.healthcheck_of(task.template.container, entry.image.config)
         doors = self._making.doors_of(task, entry.image)
         reached = await_readiness(entry, task.template.container, checked, doors)
+        note_readiness(self._supervisor, entry, reached)
+        await self._supervisor.start(entry.container)
+        state = self._supervisor.state_of(entry.container)
+        assert state is not None, entry.container
         entry.pid = state.pid
         entry.error, entry.exit_code, entry.log_tail = "", None, ()
         entry.progress = replace(entry.progress, phase=Phase.RUNNING)
         self._reach(entry, *reached)
-        if task.template.container.post_start:
-            await self._interruptible(entry, lambda: self._after_start(entry, task))
 
     async def _after_start(self, entry: Entry, task: TaskAssignment) -> None:
         """Run what the service wants run; if that fails, so does the container."""
@@ -426,7 +433,8 @@ class Worker:
             await self._stop_container(entry, task)
             await self._note_exit(entry, entry.container)
             entry.error = f"task: after its start {reason}"
-            self._tell(entry)
+        entry.owes_hooks = False
+        self._tell(entry)
 
     async def _stop(self, entry: Entry, task: TaskAssignment) -> None:
         was_ready, entry.stopping = entry.ready, True

@@ -22,9 +22,9 @@ metadata: {name: pod, labels: {app: pod}}
 spec:
   terminationGracePeriodSeconds: 0
   containers:
-  - {name: main, image: busybox, command: [httpd, -f, -h, /var/www]}
+  - {name: main, image: localhost/busybox, command: [httpd, -f, -h, /var/www]}
   - name: side
-    image: busybox
+    image: localhost/busybox
     command: [sleep, "1000"]
     readinessProbe:
       {exec: {command: [sh, -c, "until ls /go; do sleep 0.1; done"]}, timeoutSeconds: 600}
@@ -50,6 +50,7 @@ async def test_containers_are_as_ready_as_they_were():
 
         await s.create("well", "--detach", "--publish=8081:80", *CHECK)
         await s.create("cold", "--detach", "--publish=8082:80", *CHECK)
+        await run("tag", "busybox", "localhost/busybox")  # so that no registry is asked
         await run("apply", "--detach", "-f", "-", stdin=POD)
         for name in ("hand", "again"):
             await run("run", "-d", "--name", name, *CHECK, "busybox", "sleep", "1000")
