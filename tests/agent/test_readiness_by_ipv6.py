@@ -35,8 +35,11 @@ class Container(Aging):
         self.pid, self._stack = pid, stack
 
     def give_ipv6(self) -> None:
-        add = "ip", "address", "add", ADDRESS, "dev", "lo", "nodad"
-        subprocess.run(("nsenter", "--net", f"--target={self.pid}", *add), check=True)
+        # The kernel adds its route later, from a work queue.
+        routed = f"ip -6 route show table local | grep -q {ADDRESS}"
+        add = f"ip address add {ADDRESS} dev lo nodad; until {routed}; do sleep 0.01; done"
+        words = "nsenter", "--net", f"--target={self.pid}", "sh", "-ec", add
+        subprocess.run(words, check=True, timeout=60)
 
     def open(self, make: Callable[[], socket.socket]) -> socket.socket:
         return self._stack.enter_context(run_in_netns(Path(f"/proc/{self.pid}/ns/net"), make))
