@@ -38,7 +38,7 @@ def test_a_detached_container_that_does_not_start_is_named(
     def refuse(_: str) -> None:
         raise Refused(500, "port is already allocated")
 
-    monkeypatch.setattr(running, "create", lambda *_: ("0123", {}))
+    monkeypatch.setattr(running, "_make", lambda *_: ("0123", {}))
     app: Any = SimpleNamespace(client=SimpleNamespace(post=refuse))
     with pytest.raises(Failure, match="already allocated"):
         running.run(app, "box", (), {"detach": True, "tty": False})

@@ -1,61 +1,179 @@
-"""What a leader makes of the tasks of nodes that have told it nothing yet."""
+"""What a leader does not know yet, or no longer, is not taken for a fact."""
 
 from __future__ import annotations
 
-from dataclasses import replace
+import dataclasses
+from ipaddress import ip_network
+from unittest.mock import Mock
 
 import pytest
+import trio
+from trio.testing import MockClock
 
-from swarmlet.agent.assignment import Assignment, Receiver
-from swarmlet.agent.storing import NOTHING
-from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.view import View
-from swarmlet.model import Desired, NodeId, TaskState
-from swarmlet.session import Assign, EndpointView, Item, Kind
-from tests.manager.world import World, on_network, service_spec
+from swarmlet.api.calls.call import Call
+from swarmlet.api.cluster.whereabouts import look_for
+from swarmlet.manager.leadership import REPORTS_PATIENCE
+from swarmlet.model import (
+    ContainerTemplate,
+    Desired,
+    EndpointSpec,
+    FailureAction,
+    NetworkSpec,
+    NodeId,
+    Observation,
+    OfflinePolicy,
+    PortConfig,
+    ServiceId,
+    ServiceSpec,
+    TaskState,
+    UpdateConfig,
+    UpdateOrder,
+    UpdatePhase,
+)
+from swarmlet.session import HostView, Report, Status, Surrounding
+from tests.manager.test_control import control_of
+from tests.manager.test_dispatcher import hello, leading, session
+from tests.manager.world import World, service_spec, with_task
+
+START_FIRST = UpdateConfig(monitor=2.0, order=UpdateOrder.START_FIRST)
 
 
-def serving() -> World:
+def spec_of(image: str, update: UpdateConfig, replicas: int = 1) -> ServiceSpec:
+    return dataclasses.replace(service_spec(replicas=replicas, image=image), update=update)
+
+
+def test_start_first_keeps_the_old_task_until_the_new_one_is_heard_to_be_ready() -> None:
+    world = World(3, start_ticks=10)
+    web = world.add_service(spec_of("busybox:1", START_FIRST))
+    world.tick(15)
+    world.update(web, spec_of("busybox:2", START_FIRST))
+    world.tick(3)
+    world.change_leader(looks_first=True)
+    assert world.images(web) == ["busybox:1"]
+    world.tick(20)
+    assert (world.images(web), world.phase(web)) == (["busybox:2"], UpdatePhase.COMPLETED)
+
+
+def test_a_drained_node_keeps_its_task_until_the_next_one_is_heard_to_be_ready() -> None:
+    world = World(3, start_ticks=10)
+    web = world.add_service(spec_of("busybox:1", START_FIRST))
+    world.tick(15)
+    (old,) = world.running(web)
+    world.drain(old.node)
+    world.tick(3)
+    world.change_leader(looks_first=True)
+    assert world.state.tasks[old.id].desired is Desired.RUNNING
+    world.tick(20)
+    assert world.nodes_of(web) not in ([], [old.node])
+
+
+def slow_update(world: World) -> ServiceId:
+    config = UpdateConfig(monitor=2.0, delay=40.0, failure_action=FailureAction.ROLLBACK)
+    web = world.add_service(spec_of("busybox:1", config, 3))
+    world.tick(6)
+    world.update(web, spec_of("busybox:2", config, 3))
+    return web
+
+
+def test_a_failure_that_the_last_leader_passed_over_rolls_nothing_back() -> None:
+    world = World(3)
+    web = slow_update(world)
+    world.tick(15)
+    (new,) = (task for task in world.running(web) if task.spec_version == 2)
+    world.fail(new.id)
+    world.tick(15)
+    world.change_leader(looks_first=True)
+    world.tick(200)
+    assert (world.images(web), world.phase(web)) == (["busybox:2"] * 3, UpdatePhase.COMPLETED)
+
+
+def test_a_version_that_fails_is_rolled_back_whenever_the_leader_changes() -> None:
+    for seconds in range(6):
+        world = World(3)
+        world.broken.add("busybox:2")
+        web = slow_update(world)
+        world.tick(seconds)
+        world.change_leader(looks_first=True)
+        world.tick(40)
+        assert world.phase(web) is UpdatePhase.ROLLBACK_COMPLETED
+
+
+def test_a_pinned_task_does_not_leave_a_node_that_has_yet_to_name_its_devices() -> None:
     world = World(2)
-    world.add_service(on_network(service_spec("web", replicas=2), world.add_network("shop")))
-    world.tick(8)
-    world.led_from = world.state.index + 1
-    return world
+    with_card = HostView(devices=("nvidia.com/gpu:1", "nvidia.com/gpu=0"))
+    world.hosts = dict.fromkeys(world.state.nodes, with_card)
+    spec = with_task(
+        service_spec(replicas=1), container=ContainerTemplate(image="a", devices=("gpu:1",))
+    )
+    model = world.add_service(dataclasses.replace(spec, offline=OfflinePolicy.PIN))
+    world.tick(5)
+    (first,) = world.running(model)
+    world.fail(first.id)
+    del world.hosts[first.node]
+    world.change_leader()
+    world.tick(2)
+    world.hosts[first.node] = with_card
+    world.tick(20)
+    assert world.nodes_of(model) == [first.node]
+    world.hosts[first.node] = HostView()
+    world.fail(world.running(model)[0].id)
+    world.tick(40)
+    assert world.nodes_of(model) not in ([], [first.node]), "now it is known to have none"
 
 
-def unheard(world: World) -> View:
-    return replace(world.view, observations={}, reported=frozenset())
+async def test_exec_finds_a_container_whose_node_reports_a_moment_later(
+    autojump_clock: MockClock,
+) -> None:
+    world = World(2)
+    web = world.add_service(service_spec(replicas=1))
+    world.tick(5)
+    (task,) = world.running(web)
+    async with leading(world) as (leadership, _), trio.open_nursery() as nursery:
+
+        async def report() -> None:
+            await trio.sleep(1)
+            seen = Observation(state=TaskState.RUNNING, container="abc")
+            leadership.observations.report(task.node, [Report(task.id, seen)], complete=True, now=0)
+
+        nursery.start_soon(report)
+        call = Call(Mock(headers={}), Mock(control=control_of(leadership)), {}, Mock())
+        assert await look_for(call, "web.1") == {"Node": task.node, "Container": "abc"}
+        assert trio.current_time() == 1, "the other node is not waited for"
 
 
-def whole(assignments: Assignments) -> Assign:
-    items = assignments.of(NodeId("n1")).items()
-    puts = tuple(Item(key.kind, key.id, body) for key, body in items.items())
-    return Assign(sequence=1, epoch=1, index=1, full=True, done=True, puts=puts)
+async def test_the_nodes_are_awaited_also_while_the_first_assignments_are_worked_out(
+    autojump_clock: MockClock,
+) -> None:
+    world = World(2)
+    world.add_service(service_spec(replicas=1000))
+    world.look()
+    async with leading(world) as (leadership, _):
+        assert leadership.view.awaits_nodes()
 
 
-@pytest.mark.parametrize("is_from_disk", [False, True])
-def test_nodes_go_by_the_last_leader_until_the_new_one_has_heard(is_from_disk: bool) -> None:
-    world, node = serving(), Receiver(Assignment())
-    cold = world.running()[0].id
+@pytest.mark.parametrize("by_a_port", [False, True])
+async def test_a_subnet_is_chosen_once_the_hosts_have_told_theirs(
+    autojump_clock: MockClock, by_a_port: bool
+) -> None:
+    lan = Surrounding(subnet="10.128.0.0/16", interface="eth1")
+    async with leading(World(2)) as (leadership, dispatcher), trio.open_nursery() as nursery:
 
-    def unready() -> list[str]:
-        return [e.task for e in node.current.all(Kind.ENDPOINT, EndpointView) if not e.ready]
+        async def tell() -> None:
+            await trio.sleep(1)
+            async with session(dispatcher, hello()) as stream:
+                await trio.sleep(1)
+                await stream.send(Status(host=HostView(surroundings=(lan,))))
+                await trio.sleep_forever()
 
-    world.observe(cold, TaskState.RUNNING, ready=False)
-    node.receive(whole(Assignments(world.view, {})))
-    node.current = replace(node.current, remembered=is_from_disk)
-    guessed = Assignments(unheard(world), {})
-    assert node.receive(whole(guessed)) == NOTHING or is_from_disk
-    assert unready() == ([] if is_from_disk else [cold])
-
-    world.observe(cold, TaskState.RUNNING, ready=True)
-    heard = node.receive(whole(Assignments(world.view, {}, before=guessed)))
-    assert unready() == []
-    assert (heard == NOTHING) == is_from_disk
-
-
-def test_a_task_that_waits_for_its_start_does_not_run() -> None:
-    world = serving()
-    view, task = unheard(world), replace(world.running()[0], desired=Desired.READY)
-    assert not view.is_ready(task)
-    assert view.status_of(task).state < TaskState.RUNNING
+        nursery.start_soon(tell)
+        leadership.observations.see_host(NodeId("n2"), HostView())
+        control = control_of(leadership)
+        if by_a_port:
+            endpoint = EndpointSpec(ports=(PortConfig(target=80, published=8080),))
+            await control.create_service(dataclasses.replace(service_spec(), endpoint=endpoint))
+        else:
+            await control.create_network(NetworkSpec(name="shop"))
+        (network,) = leadership.store.state.networks.values()
+        assert not ip_network(network.subnet).overlaps(ip_network(lan.subnet))
+        assert trio.current_time() < REPORTS_PATIENCE
+        nursery.cancel_scope.cancel()
