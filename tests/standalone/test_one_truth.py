@@ -177,6 +177,24 @@ def test_export_commit_and_diff_tell_one_truth(tmp_path: Path, seed: int, users:
         assert before == kept
 
 
+def test_hard_links_survive_the_mending_of_a_moved_folder(tmp_path):
+    base, place = tmp_path / "base", tmp_path / "place"
+    (base / "old").mkdir(parents=True)
+    place.mkdir()
+    (base / "outside").write_text("one")
+    for name in "ab":
+        (base / "old" / name).hardlink_to(base / "outside")
+    disk = Stored(layers=(str(base),), place=str(place), upper=str(tmp_path / "upper"))
+
+    def move(root):
+        os.rename("old", "new", src_dir_fd=root, dst_dir_fd=root)
+
+    look(replace(disk, whole=False), move, writes=True)
+    before = exported(disk)
+    make_whole(disk)
+    assert exported(disk) == before
+
+
 def check_changes(
     disk: Stored, before: dict[str, tuple[object, ...]], now: dict[str, tuple[object, ...]]
 ) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -39,10 +40,15 @@ def make_whole(disk: Stored) -> None:
         top = f"/proc/self/fd/{root}"
         for path in files:
             _copy_up(f"{top}{path}")
-        for folder in folders:
-            for place, names, others in os.walk(f"{top}{folder}"):
-                for name in (*names, *others):
-                    _copy_up(f"{place}/{name}")
+        moved = [path for folder in folders for path in _below(f"{top}{folder}")]
+        # Overlayfs copies each name of a file by itself, and those may be anywhere.
+        linked = _hard_links(moved)
+        names = _hard_links(_below(top)) if linked else {}
+        for path in moved:
+            _copy_up(path)
+        for inode, (first, *_) in linked.items():
+            for path in names[inode]:
+                _link_again(first, path)
 
     look(replace(disk, binds=(), whole=False), copy, writes=True)
     for folder in folders:
@@ -63,6 +69,32 @@ def _marked(upper: str) -> tuple[list[str], list[str]]:
         folders += [f"{below}/{name}" for name in names if _has(f"{place}/{name}", MOVED)]
         files += [f"{below}/{name}" for name in others if _has(f"{place}/{name}", HOLLOW)]
     return files, folders
+
+
+def _below(folder: str) -> Iterator[str]:
+    for place, names, others in os.walk(folder):
+        yield from (f"{place}/{name}" for name in (*names, *others))
+
+
+def _hard_links(paths: Iterable[str]) -> dict[tuple[int, int], list[str]]:
+    """Return those of *paths* whose file has several names, by that file."""
+    links: dict[tuple[int, int], list[str]] = {}
+    for path in paths:
+        found = os.lstat(path)
+        if found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode):
+            links.setdefault((found.st_dev, found.st_ino), []).append(path)
+    return links
+
+
+def _link_again(first: str, path: str) -> None:
+    """Make *path* a name of the file *first*, in one step. Its folder keeps its times."""
+    if os.path.samestat(os.lstat(first), os.lstat(path)):
+        return
+    folder = os.path.dirname(path)
+    before, fresh = os.stat(folder), f"{folder}/.{os.urandom(8).hex()}"
+    os.link(first, fresh, follow_symlinks=False)
+    os.replace(fresh, path)
+    os.utime(folder, ns=(before.st_atime_ns, before.st_mtime_ns))
 
 
 def _has(path: str, mark: str) -> bool:
