@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
-from swarmlet.agent.doors import Doors
+from swarmlet.agent.doors import NOT_KNOWN
 from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of
 from swarmlet.agent.lifecycle import Phase, Progress
 from swarmlet.agent.making import Making
@@ -49,8 +49,9 @@ class Adoption:
                     entry = Entry(task_id, task, changed_at=time.time())
                     for state in sorted(states, key=lambda state: state.created_at):
                         if name := companion_of(state.id):
-                            entry.parts[name] = Part()
-                            recall_checks(self.supervisor, entry.parts[name], state)
+                            part = entry.parts.setdefault(name, Part())
+                            part.made.append(state.id)
+                            recall_checks(self.supervisor, part, state)
                     await self.remains.find_again(entry, own[:-1])
                     await self._take_over(entry, own[-1])
                     entries[entry.id] = entry
@@ -72,7 +73,7 @@ class Adoption:
             entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt)
             found = recall_checks(self.supervisor, entry, state)
             self.companions.expect(entry, entry.task)
-            entry.awaits = Doors() if found.is_opening else None  # which ones, its image will tell
+            entry.awaits = NOT_KNOWN if found.is_opening else None
             entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
             entry.message = found.message
             entry.pid, entry.changed_at = state.pid, state.started_at

@@ -100,6 +100,7 @@ class Agent:
             volumes=volumes,
             amendments=amendments,
             connected=lambda: self.link.connected,
+            wait_connected=self._wait_connected,
             report=self._report,
             boundary=boundary,
         )
@@ -167,6 +168,9 @@ class Agent:
     def _has_running_tasks(self) -> bool:
         of_tasks = by_task(self._supervisor.containers.values()).values()
         return any(state.status.running for states in of_tasks for state in states)
+
+    async def _wait_connected(self) -> None:
+        await self.link.wait_connected()
 
     def _report(self, task: TaskId, seen: Observation) -> None:
         self.network.serve(task, seen.ready)

@@ -20,7 +20,7 @@ from functools import partial
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent.entry import Entry, Part, companion_id, companion_of, exit_of, task_of
+from swarmlet.agent.entry import Entry, Part, companion_id, companion_of, exit_of
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.healthcheck import as_asked
@@ -93,9 +93,7 @@ class Companions:
         for one in task.template.companions:
             states = self._of(entry, one.name)
             if states and states[-1].exit is not None:
-                is_due = one not in task.template.awaited and _is_started_again(
-                    one.restart, exit_of(states[-1])
-                )
+                is_due = _is_started_again(task, one, exit_of(states[-1]))
             else:
                 is_due = not states or states[-1].status is Status.CREATED
             if is_due and not one.is_awaited:
@@ -158,15 +156,8 @@ class Companions:
 
     def _of(self, entry: Entry, name: str = "") -> list[ContainerState]:
         """The containers of its companions, or of one of them, oldest first."""
-        if not entry.parts:
-            return []  # as most tasks
-        found = [
-            state
-            for state in self._supervisor.containers.values()
-            if task_of(state.id) == entry.id and companion_of(state.id)
-        ]
-        chosen = [state for state in found if name in ("", companion_of(state.id))]
-        return sorted(chosen, key=lambda state: state.created_at)
+        made = (id_ for key, part in entry.parts.items() if name in ("", key) for id_ in part.made)
+        return [state for state in map(self._supervisor.state_of, made) if state is not None]
 
     async def _attempt(
         self, entry: Entry, name: str, work: Callable[[], Awaitable[object]]
@@ -214,14 +205,10 @@ class Companions:
                     entry, companion.name, partial(self._follow, entry, companion, state)
                 )
                 continue
-            elif companion in task.template.awaited:
+            elif not _is_started_again(task, companion, exit_of(state)):
                 part.health = HealthLog()
                 self._tell(entry)
                 return
-            elif not _is_started_again(companion.restart, exit_of(state)):
-                part.health = HealthLog()
-                self._tell(entry)
-                await trio.sleep_forever()
             else:
                 if state.started_at and state.exit.finished_at - state.started_at > LOCAL_WINDOW:
                     part.restarts = 0
@@ -263,6 +250,7 @@ class Companions:
             host = await self._making.host_of(view, netns, partner)
             life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
             container = companion_id(entry.container, companion.name, life)
+            part.made = [*(state.id for state in states), container]
             part.config = await self._making.make(container, view, image, host)
             part.container, part.partner = container, partner
         checked = part.config is not None and as_asked(part.config.healthcheck) is not None
@@ -325,7 +313,9 @@ def _find(entry: Entry, name: str) -> ContainerTemplate:
     return next(found, ContainerTemplate(image=""))
 
 
-def _is_started_again(condition: RestartCondition, ended: Exit) -> bool:
-    if condition is RestartCondition.ON_FAILURE:
+def _is_started_again(task: TaskAssignment, companion: Companion, ended: Exit) -> bool:
+    if companion in task.template.awaited:
+        return False
+    if companion.restart is RestartCondition.ON_FAILURE:
         return not ended.succeeded
-    return condition is RestartCondition.ANY
+    return companion.restart is RestartCondition.ANY

@@ -68,6 +68,10 @@ class Doors:
         return ""
 
 
+#: Of a task that a new daemon finds opening, until its image has told which ports it has.
+NOT_KNOWN = Doors()
+
+
 def doors_of(published: Sequence[PortConfig], exposed: Iterable[str], usual: int = 0) -> Doors:
     """Return the ports to wait for; *exposed* is as images have it: "80/tcp"."""
     declared = [port.partition("/") for port in exposed]

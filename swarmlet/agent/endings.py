@@ -12,8 +12,11 @@ from typing import TypeAlias
 
 import trio
 
+from swarmlet.agent.lifecycle import DRAIN_SECONDS, LINGER_SECONDS
 from swarmlet.agent.network import HostNetwork, NetworkFailed
-from swarmlet.agent.readiness import wait_delivered
+from swarmlet.agent.readiness import wait_delivered, wait_unused
+from swarmlet.runtime.state import ContainerState
+from swarmlet.session import ServiceView, TaskAssignment
 from swarmlet.waiting import FairTurns
 
 #: Tasks at one step of their end. A start takes a hundred rounds of the loop, and in each of
@@ -73,3 +76,20 @@ class Endings:
 
     async def tidy(self, service: str, work: Work) -> None:
         await self._tidying.begin(service, work, TIDYING_TURN)
+
+
+async def let_clients_leave(
+    task: TaskAssignment,
+    service: ServiceView | None,
+    container: ContainerState | None,
+    *,
+    was_ready: bool,
+) -> None:
+    """Return when a task that is to stop may be given its signal."""
+    if was_ready and service and not all(network.address for network in service.networks):
+        await trio.sleep(LINGER_SECONDS)
+    elif task.endpoints and not task.drained:
+        await trio.sleep(DRAIN_SECONDS)
+    if task.template.drain and container is not None:
+        with trio.move_on_after(task.template.drain):
+            await wait_unused(container)

@@ -28,6 +28,7 @@ class Part:
     """A companion of a task's container, as far as this host has come with it."""
 
     container: str = ""
+    made: list[str] = field(default_factory=list)  # all its containers, oldest first
     config: ContainerConfig | None = None  # None: not made yet, or not known
     health: HealthLog = field(default_factory=HealthLog)
     gate: Gate = field(default_factory=Gate)

@@ -7,12 +7,10 @@ costs the disk nothing and goes with the container.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from pathlib import Path
 
 from swarmlet.agent.health import Health
-from swarmlet.codec import BadMessage, pack, unpack_untrusted
-from swarmlet.files.durable import write_atomically
+from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
@@ -35,20 +33,12 @@ class Standing:
 
 
 def keep_standing(supervisor: Supervisor, container: str, standing: Standing) -> None:
-    note = _note_of(supervisor, container)
-    if standing != Standing():
-        with suppress(OSError):  # the container is gone, or there is no room
-            write_atomically(note, pack(standing), sync=False)
-            return
-    with suppress(OSError):
-        note.unlink()
+    leave_note(_note_of(supervisor, container), None if standing == Standing() else standing)
 
 
 def recall_standing(supervisor: Supervisor, state: ContainerState) -> Standing:
-    if state.status.running:
-        with suppress(OSError, BadMessage):
-            return unpack_untrusted(Standing, _note_of(supervisor, state.id).read_bytes())
-    return Standing()
+    found = read_note(_note_of(supervisor, state.id), Standing) if state.status.running else None
+    return found or Standing()
 
 
 def _note_of(supervisor: Supervisor, container: str) -> Path:

@@ -20,8 +20,8 @@ from swarmlet.agent import filling
 from swarmlet.agent.adoption import Adoption
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
-from swarmlet.agent.doors import Doors
-from swarmlet.agent.endings import Endings
+from swarmlet.agent.doors import NOT_KNOWN
+from swarmlet.agent.endings import Endings, let_clients_leave
 from swarmlet.agent.entry import Entry, companion_of, exit_of, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
@@ -29,7 +29,6 @@ from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
-    LINGER_SECONDS,
     Create,
     Finish,
     Operation,
@@ -51,7 +50,6 @@ from swarmlet.agent.readiness import (
     count_ports,
     follow_readiness,
     note_readiness,
-    wait_unused,
 )
 from swarmlet.agent.remains import Remains, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
@@ -104,13 +102,14 @@ class Worker:
         report: Callable[[TaskId, Observation], None],
         boundary: Boundary,
         amendments: Amendments | None = None,
+        wait_connected: Callable[[], Awaitable[None]] = trio.sleep_forever,
     ) -> None:
         self._amendments = amendments
         self._supervisor = supervisor
         self._network = network
         self._place = place
         self._volumes = volumes
-        self._connected = connected
+        self._connected, self._wait_connected = connected, wait_connected
         self._report = report
         self._boundary = boundary
         self._remains = Remains(supervisor, volumes, self._why)
@@ -302,7 +301,7 @@ class Worker:
             own, reach = task.template.container, partial(self._reach, entry)
             health = containers.healthcheck_of(own, image.config)
             doors = self._making.doors_of(task, image)
-            if entry.awaits == Doors() and doors is not None:  # adopted before it listened
+            if entry.awaits is NOT_KNOWN and doors is not None:
                 entry.awaits = doors
             async with trio.open_nursery() as nursery:
                 if health is None and doors is not None and not doors.awaited:
@@ -342,8 +341,8 @@ class Worker:
             case Restart(at, attempt):
                 if task.template.restart.max_attempts and not self._connected():
                     with trio.move_on_after(LEADER_PATIENCE):
-                        while not self._connected():  # noqa: ASYNC110 (the link rings no bell)
-                            await trio.sleep(LEADER_PATIENCE / 40)
+                        await self._wait_connected()
+                    if self._connected():
                         return
                 await self._restart(entry, at, attempt)
             case Finish(state, error):
@@ -440,14 +439,8 @@ class Worker:
         was_ready, entry.stopping = entry.ready, True
         self._tell(entry)
         service = self._assignment.find(Kind.SERVICE, task.service, ServiceView)
-        if was_ready and service and not all(network.address for network in service.networks):
-            await trio.sleep(LINGER_SECONDS)
-        elif task.endpoints and not task.drained:
-            await trio.sleep(DRAIN_SECONDS)
         container = self._supervisor.state_of(entry.container)
-        if task.template.drain and container is not None:
-            with trio.move_on_after(task.template.drain):
-                await wait_unused(container)
+        await let_clients_leave(task, service, container, was_ready=was_ready)
         await self._stop_container(entry, task)
         await self._endings.note(task.service, partial(self._note_exit, entry, entry.container))
 
