@@ -64,7 +64,9 @@ class Programs:
 class Runtime:
     """As much of a Supervisor as a worker uses."""
 
-    table = SimpleNamespace(place_of=lambda _: SimpleNamespace(run="/dev/null/nowhere"))
+    table = SimpleNamespace(
+        place_of=lambda _: SimpleNamespace(run="/dev/null/a", state="/dev/null/b")
+    )
 
     def __init__(self) -> None:
         self.containers: dict[str, ContainerState] = {}

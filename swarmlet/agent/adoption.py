@@ -10,14 +10,15 @@ from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
 from swarmlet.agent.doors import NOT_KNOWN
-from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, exit_of
+from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of
+from swarmlet.agent.hooks import is_signalled
 from swarmlet.agent.lifecycle import Phase, Progress
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.readiness import recall_checks
-from swarmlet.agent.remains import Remains, by_task
+from swarmlet.agent.remains import Remains, by_task, is_own_end
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.model import TaskId, TaskState
+from swarmlet.model import Desired, TaskId, TaskState
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
@@ -48,6 +49,7 @@ class Adoption:
                 if task is not None and own:
                     entry = Entry(task_id, task, changed_at=time.time())
                     for state in sorted(states, key=lambda state: state.created_at):
+                        self.remains.recall_cause(entry, state.id)
                         if name := companion_of(state.id):
                             part = entry.parts.setdefault(name, Part())
                             part.made.append(state.id)
@@ -69,8 +71,11 @@ class Adoption:
         attempt = attempt_of(state.id)
         assert entry.task is not None
         entry.config = self.making.recall(entry.task, state)
+        recent = tuple(end.at for end in entry.ends if is_own_end(end))
+        is_to_stop = entry.task.desired > Desired.RUNNING
         if state.status.running or self.companions.go_on(entry, entry.task, state.id):
-            entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt)
+            entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt, recent=recent)
+            entry.stopping = is_to_stop
             found = recall_checks(self.supervisor, entry, state)
             self.companions.expect(entry, entry.task)
             entry.awaits = NOT_KNOWN if found.is_opening else None
@@ -78,9 +83,11 @@ class Adoption:
             entry.message = found.message
             entry.pid, entry.changed_at = state.pid, state.started_at
         elif state.status is Status.EXITED and state.exit is not None and not state.exit.lost:
-            entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, exit=exit_of(state))
+            entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, recent=recent)
+            entry.stopping = is_to_stop and is_signalled(self.supervisor, state.id)
             entry.reached = TaskState.RUNNING
-            await self.note_exit(entry, state.id)
+            failed = entry.exit_of(state).succeeded and self.companions.failed(entry, entry.task)
+            await self.note_exit(entry, failed or state.id)
             entry.changed_at = state.exit.finished_at
         else:
             # Half made, or lost in a power cut: a new one is made, which is not a failure.
@@ -89,7 +96,7 @@ class Adoption:
                 await self.remains.forget(entry)
             else:
                 entry.log_tail = await self.remains.tail(state.id)
-                await self.remains.lay_aside(entry, exit_of(state))
+                await self.remains.lay_aside(entry, entry.exit_of(state))
                 entry.log_tail = ()
             entry.progress = Progress(phase=Phase.NEW, attempt=attempt + 1)
             return

@@ -20,7 +20,7 @@ from functools import partial
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent.entry import Entry, Part, companion_id, companion_of, exit_of
+from swarmlet.agent.entry import Entry, Part, companion_id, companion_of
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.healthcheck import as_asked
@@ -77,7 +77,7 @@ class Companions:
             tell(f"{companion.name} runs first")
             container = entry.parts[companion.name].container
             await self._supervisor.wait(container)
-            ended = exit_of(self._supervisor.state_of(container))
+            ended = entry.exit_of(self._supervisor.state_of(container))
             if not ended.succeeded:
                 entry.log_tail = await self._remains.tail(container)
                 entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=ended)
@@ -93,7 +93,7 @@ class Companions:
         for one in task.template.companions:
             states = self._of(entry, one.name)
             if states and states[-1].exit is not None:
-                is_due = _is_started_again(task, one, exit_of(states[-1]))
+                is_due = _is_started_again(task, one, entry.exit_of(states[-1]))
             else:
                 is_due = not states or states[-1].status is Status.CREATED
             if is_due and not one.is_awaited:
@@ -111,13 +111,13 @@ class Companions:
                         ends = companion in task.template.awaited
                         place = awaited if ends else nursery
                         place.start_soon(self._keep_one, entry, task, companion)
-            if not self._has_ended(entry.container):
+            if not self._has_ended(entry, entry.container):
                 await trio.sleep_forever()
             nursery.cancel_scope.cancel()
 
     def go_on(self, entry: Entry, task: TaskAssignment, container: str) -> bool:
         """Whether the task goes on without its own *container*, which has ended well."""
-        return self._has_ended(container) and any(
+        return self._has_ended(entry, container) and any(
             not states or states[-1].exit is None
             for states in (self._of(entry, one.name) for one in task.template.awaited)
         )
@@ -125,23 +125,23 @@ class Companions:
     def failed(self, entry: Entry, task: TaskAssignment) -> str:
         """The container, of those that the task waits for, that did not end well; "": none."""
         found = (state for one in task.template.awaited for state in self._of(entry, one.name))
-        return next((one.id for one in found if one.exit and not exit_of(one).succeeded), "")
+        return next((one.id for one in found if one.exit and not entry.exit_of(one).succeeded), "")
 
-    def _has_ended(self, container: str) -> bool:
+    def _has_ended(self, entry: Entry, container: str) -> bool:
         state = self._supervisor.state_of(container)
-        return state is not None and state.exit is not None and exit_of(state).succeeded
+        return state is not None and state.exit is not None and entry.exit_of(state).succeeded
 
     async def end(self, entry: Entry) -> None:
         """Stop all that run."""
         async with trio.open_nursery() as nursery:
             for state in self._of(entry):
                 if state.status.alive:
-                    hooks = _find(entry, companion_of(state.id)).pre_stop
-                    stop = partial(
-                        stop_politely, self._supervisor, state.id, hooks, state.spec.stop_grace
-                    )
-                    name = companion_of(state.id)
-                    nursery.start_soon(self._attempt, entry, name, stop)
+                    stop = partial(self._stop, entry, state)
+                    nursery.start_soon(self._attempt, entry, companion_of(state.id), stop)
+
+    async def _stop(self, entry: Entry, state: ContainerState) -> None:
+        hooks = _find(entry, companion_of(state.id)).pre_stop
+        await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
 
     async def keep_logs(self, entry: Entry) -> None:
         """The task has ended: of its companions only the logs are kept."""
@@ -205,7 +205,7 @@ class Companions:
                     entry, companion.name, partial(self._follow, entry, companion, state)
                 )
                 continue
-            elif not _is_started_again(task, companion, exit_of(state)):
+            elif not _is_started_again(task, companion, entry.exit_of(state)):
                 part.health = HealthLog()
                 self._tell(entry)
                 return
@@ -213,8 +213,7 @@ class Companions:
                 if state.started_at and state.exit.finished_at - state.started_at > LOCAL_WINDOW:
                     part.restarts = 0
                 part.health = absent
-                text = exit_of(state).text.removeprefix("task: ") or "ended"
-                text, part.fault = f"unhealthy: {part.fault}" if part.fault else text, ""
+                text = entry.exit_of(state).text.removeprefix("task: ") or "ended"
                 self._complain(entry, companion.name, f"{text}; it is started again")
                 await trio.sleep(RESTARTS.delay_after(part.restarts))
                 part.restarts += 1
@@ -269,6 +268,7 @@ class Companions:
             return
         hooks = companion.container.post_start
         if reason := await run_hooks(self._supervisor, part.container, hooks, START_SECONDS):
+            await self._remains.blame(entry, part.container, f"after its start {reason}")
             await self._supervisor.stop(part.container)
             raise UnusableTemplate(f"container {companion.name}: after its start {reason}")
         part.owes_hooks = False
@@ -287,8 +287,10 @@ class Companions:
         async def look() -> None:
             probes = Probes(self._supervisor, state, part.gate, tell)
             health = partial(probes.follow_health, check, part.health, lambda _: self._tell(entry))
-            part.fault = await probes.follow(companion.container, health)
-            await self._supervisor.stop(state.id)
+            if not entry.cause_of(state.id).fault:
+                said = await probes.follow(companion.container, health)
+                await self._remains.blame(entry, state.id, f"unhealthy: {said}")
+            await self._stop(entry, state)
 
         async def settle() -> None:
             await trio.sleep(SETTLED_SECONDS)

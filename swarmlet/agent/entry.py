@@ -23,6 +23,17 @@ from swarmlet.session import TaskAssignment
 from swarmlet.waiting import Bell
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Cause:
+    """Why a container was ended, which its exit status does not tell. The fields are Exit's."""
+
+    fault: str = ""
+    by_hand: bool = False
+
+
+NO_CAUSE = Cause()
+
+
 @dataclass(slots=True)
 class Part:
     """A companion of a task's container, as far as this host has come with it."""
@@ -32,7 +43,6 @@ class Part:
     config: ContainerConfig | None = None  # None: not made yet, or not known
     health: HealthLog = field(default_factory=HealthLog)
     gate: Gate = field(default_factory=Gate)
-    fault: str = ""  # what a check has said for which it was stopped
     restarts: int = 0
     partner: int = 0  # the process whose namespaces it has; 0: none
     owes_hooks: bool = False  # what is to be run after its start has not ended
@@ -67,7 +77,7 @@ class Entry:
     listens: int | None = None  # as in Observation
     changed_at: float = 0.0
     stopping: bool = False
-    ended_by_hand: str = ""  # the container that a user ended last
+    causes: dict[str, Cause] = field(default_factory=dict)  # by container
     is_told: bool = False  # to the managers
     parts: dict[str, Part] = field(default_factory=dict)  # its companions, by name
     owes_hooks: bool = False  # as in Part
@@ -89,9 +99,29 @@ class Entry:
             self.progress.phase is Phase.RUNNING
             and not self.stopping
             and all(
-                one.health.status in (Health.NONE, Health.HEALTHY) and not one.gate.is_closed
+                one.health.status in (Health.NONE, Health.HEALTHY)
+                and not one.gate.is_closed
+                and not self.cause_of(one.container).fault
                 for one in containers
             )
+        )
+
+    def cause_of(self, container: str) -> Cause:
+        return self.causes.get(container, NO_CAUSE)
+
+    def exit_of(self, state: ContainerState | None) -> Exit:
+        """How one of its containers has ended; None: it has vanished."""
+        if state is None or state.exit is None:
+            return Exit(code=255, at=time.time())
+        exited, cause = state.exit, self.cause_of(state.id)
+        return Exit(
+            code=exited.code,
+            signal=exited.signal,
+            oom_killed=exited.oom_killed,
+            at=exited.finished_at,
+            lost=exited.lost,
+            by_hand=cause.by_hand,
+            fault=cause.fault,
         )
 
     def observation(self) -> Observation:
@@ -150,17 +180,3 @@ def _parts(container: str) -> tuple[str, str, str]:
     if len(parts) == 5:
         return parts[1], parts[2], parts[3]
     return parts[0], parts[-1], ""
-
-
-def exit_of(state: ContainerState | None, *, by_hand: bool = False) -> Exit:
-    exited = state.exit if state is not None else None
-    if exited is None:
-        return Exit(code=255, at=time.time())
-    return Exit(
-        code=exited.code,
-        signal=exited.signal,
-        oom_killed=exited.oom_killed,
-        at=exited.finished_at,
-        lost=exited.lost,
-        by_hand=by_hand,
-    )

@@ -5,19 +5,31 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
+from pathlib import Path
 
 import trio
 
 from swarmlet.agent.building import merge_env
 from swarmlet.agent.health import reason_of, run_inside
+from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.model import Hook
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.waiting import wait_any
 
 #: Seconds for all that is run after a start.
 START_SECONDS = 300.0
 #: A container is given so long in any case to heed its stop signal.
 STOP_SECONDS_MIN = 1.0
+#: In the run folder of a container that outlasts its stop signal by so many seconds. Most do not.
+STOP_NOTE, NOTE_AFTER = "signalled", 0.25
+
+
+@dataclass(frozen=True, slots=True)
+class Signalled:
+    grace_ends: float  # when the container has been up for so many seconds
 
 
 async def run_hooks(
@@ -51,9 +63,35 @@ async def run_hooks(
 async def stop_politely(
     supervisor: Supervisor, container: str, hooks: Iterable[Hook], grace: float
 ) -> None:
-    """Run what is to be run before the stop signal, within the *grace* of both."""
+    """Run what is to be run before the stop signal, within the *grace* of both.
+
+    One that has its signal from an earlier daemon is left alone for the rest of its grace: many
+    programs take a second signal as the order to drop their work.
+    """
+    state, note = supervisor.state_of(container), _stop_note(supervisor, container)
+    if state is not None and (signalled := read_note(note, Signalled)):
+        with trio.move_on_after(max(0.0, signalled.grace_ends - state.seconds_up)):
+            await supervisor.wait(container)
+        await supervisor.stop(container, grace=0)
+        return
     began = trio.current_time()
     if hooks:
         await run_hooks(supervisor, container, hooks, grace)
-    left = grace - (trio.current_time() - began)
-    await supervisor.stop(container, grace=max(left, min(grace, STOP_SECONDS_MIN)))
+    left = max(grace - (trio.current_time() - began), min(grace, STOP_SECONDS_MIN))
+
+    async def note_signal() -> None:
+        await trio.sleep(NOTE_AFTER)
+        if state is not None:
+            leave_note(note, Signalled(state.seconds_up + left - NOTE_AFTER))
+        await trio.sleep_forever()
+
+    await wait_any([partial(supervisor.stop, container, grace=left), note_signal])
+
+
+def is_signalled(supervisor: Supervisor, container: str) -> bool:
+    """Whether a daemon has been waiting for *container* to heed its stop signal."""
+    return _stop_note(supervisor, container).exists()
+
+
+def _stop_note(supervisor: Supervisor, container: str) -> Path:
+    return Path(supervisor.table.place_of(container).run, STOP_NOTE)

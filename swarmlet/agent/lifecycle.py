@@ -47,13 +47,16 @@ class Exit:
     at: float = 0.0
     lost: bool = False  # it was not observed
     by_hand: bool = False  # a user ended it, as with `docker stop`
+    fault: str = ""  # for which it was stopped. Many programs end with 0 at their signal
 
     @property
     def succeeded(self) -> bool:
-        return self.code == 0
+        return self.code == 0 and not self.fault
 
     @property
     def text(self) -> str:
+        if self.fault:
+            return f"task: {self.fault}"
         if self.lost:
             return "its host went down while it ran"
         if self.oom_killed:

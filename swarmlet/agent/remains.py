@@ -10,12 +10,16 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from pathlib import Path
+
+import trio
 
 from swarmlet.agent import filling, imagevolumes
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.entry import Entry, attempt_of, exit_of
+from swarmlet.agent.entry import Cause, Entry, attempt_of
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit
+from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.plaintext import plain
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.model import (
@@ -26,10 +30,16 @@ from swarmlet.model import (
     TaskId,
     last_words,
 )
+from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
+
+#: Beside the log of a container that did not end by itself, and kept as long.
+CAUSE_NOTE = "cause"
+#: Seconds by which the news of a container's end may follow that of a command that ended with it.
+END_FOLLOWS = 1.0
 
 
 class Remains:
@@ -41,6 +51,30 @@ class Remains:
         self._supervisor = supervisor
         self._volumes = volumes
         self._why = why
+
+    async def blame(self, entry: Entry, container: str, fault: str) -> None:
+        """Note that *container* is to be stopped for a *fault* that a check or a hook has found.
+
+        Not if it has ended by itself: those fail with a job that is done, too.
+        """
+        with trio.move_on_after(END_FOLLOWS) as patience, suppress(NoSuchContainer):
+            await self._supervisor.wait(container)
+        if patience.cancelled_caught:
+            await self.note_cause(entry, container, Cause(fault=fault))
+
+    async def note_cause(self, entry: Entry, container: str, cause: Cause) -> None:
+        """Keep why one of the entry's containers is ended, also for the next daemon."""
+        there = self._supervisor.state_of
+        entry.causes = {id_: one for id_, one in entry.causes.items() if there(id_)}
+        entry.causes[container] = cause
+        await trio.to_thread.run_sync(leave_note, self._cause_note(container), cause)
+
+    def recall_cause(self, entry: Entry, container: str) -> None:
+        if cause := read_note(self._cause_note(container), Cause):
+            entry.causes[container] = cause
+
+    def _cause_note(self, container: str) -> Path:
+        return Path(self._supervisor.table.place_of(container).state, CAUSE_NOTE)
 
     async def lay_aside(self, entry: Entry, exited: Exit) -> None:
         """The entry's container has ended, and another one is to take its place."""
@@ -55,7 +89,7 @@ class Remains:
         ends = []
         for state in states:
             if state.status is Status.EXITED:
-                ends.append(_end_of(state.id, exit_of(state), await self.tail(state.id)))
+                ends.append(_end_of(state.id, entry.exit_of(state), await self.tail(state.id)))
             else:
                 await self.remove(state.id)
         await self._remember(entry, ends)
@@ -123,13 +157,15 @@ def by_task(states: Iterable[ContainerState]) -> dict[TaskId, list[ContainerStat
     return found
 
 
-def recall_failure(entry: Entry) -> None:
-    """Of a task that was stopped just after it had failed, show the failure.
+def is_own_end(end: End) -> bool:
+    """A power cut is not the task's doing, nor is an end that a user brought about."""
+    return end.exit_code is not None and not end.by_hand
 
-    A power cut is not its failure, nor is an end that a user brought about.
-    """
+
+def recall_failure(entry: Entry) -> None:
+    """Of a task that was stopped just after it had failed, show the failure."""
     last = entry.ends[-1] if entry.ends else None
-    if last is None or last.exit_code is None or last.by_hand:
+    if last is None or not is_own_end(last):
         return
     if not entry.error and time.time() - last.at < LOCAL_WINDOW:
         entry.error, entry.exit_code = last.error, last.exit_code

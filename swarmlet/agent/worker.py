@@ -22,10 +22,10 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
 from swarmlet.agent.doors import NOT_KNOWN
 from swarmlet.agent.endings import Endings, let_clients_leave
-from swarmlet.agent.entry import Entry, companion_of, exit_of, newer
+from swarmlet.agent.entry import Entry, companion_of, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
-from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
+from swarmlet.agent.hooks import START_SECONDS, is_signalled, run_hooks, stop_politely
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
@@ -234,10 +234,12 @@ class Worker:
 
     async def _look(self, entry: Entry) -> None:
         """Do what is next for the task."""
-        rung, task = entry.bell.rung, entry.task
         self._making.claim_volumes(entry)
         if not entry.is_told:
             self._tell(entry)
+        if entry.progress.phase is Phase.EXITED and entry.parts:
+            await self._companions.end(entry)
+        rung, task = entry.bell.rung, entry.task
         if task is None:
             await self._clear(entry)
             return
@@ -270,6 +272,10 @@ class Worker:
         """Return when the assignment changed, or the container did something."""
         if entry.progress.phase is not Phase.RUNNING:
             await entry.bell.wait_beyond(rung)
+            return
+        if entry.cause_of(entry.container).fault:
+            await self._stop_container(entry, task)
+            await self._note_exit(entry, entry.container)
             return
         if entry.owes_hooks:
             await self._interruptible(entry, lambda: self._after_start(entry, task))
@@ -318,9 +324,8 @@ class Worker:
             waits.append(lambda: self._companions.keep(entry, task))
         await wait_any(waits)
         if unhealthy and entry.task is not None and entry.task.desired <= Desired.RUNNING:
-            await self._stop_container(entry, task)
-            await self._note_exit(entry, entry.container)
-            entry.error = f"task: unhealthy container ({unhealthy[0] or 'its check failed'})"
+            fault = f"unhealthy container ({unhealthy[0] or 'its check failed'})"
+            await self._remains.blame(entry, entry.container, fault)
             logger.info("container unhealthy id=%s check=%r", entry.container, unhealthy[0])
             return
         state = self._supervisor.state_of(entry.container)
@@ -429,9 +434,7 @@ class Worker:
         hooks = task.template.container.post_start
         reason = await run_hooks(self._supervisor, entry.container, hooks, START_SECONDS)
         if reason:
-            await self._stop_container(entry, task)
-            await self._note_exit(entry, entry.container)
-            entry.error = f"task: after its start {reason}"
+            await self._remains.blame(entry, entry.container, f"after its start {reason}")
         entry.owes_hooks = False
         self._tell(entry)
 
@@ -440,7 +443,8 @@ class Worker:
         self._tell(entry)
         service = self._assignment.find(Kind.SERVICE, task.service, ServiceView)
         container = self._supervisor.state_of(entry.container)
-        await let_clients_leave(task, service, container, was_ready=was_ready)
+        if not is_signalled(self._supervisor, entry.container):
+            await let_clients_leave(task, service, container, was_ready=was_ready)
         await self._stop_container(entry, task)
         await self._endings.note(task.service, partial(self._note_exit, entry, entry.container))
 
@@ -450,7 +454,7 @@ class Worker:
         async def stop() -> None:
             try:
                 await stop_politely(self._supervisor, entry.container, own.pre_stop, own.stop_grace)
-            except NoSuchContainer:
+            except* NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
 
         await self._endings.stop(task.service, stop)
@@ -499,8 +503,9 @@ class Worker:
 
     async def _note_exit(self, entry: Entry, container: str) -> None:
         """The container ended: keep its exit status and its last output."""
-        state = self._supervisor.state_of(container)
-        exited = exit_of(state, by_hand=entry.ended_by_hand == container)
+        exited = entry.exit_of(self._supervisor.state_of(container))
+        if exited.by_hand:
+            await self._remains.note_cause(entry, container, entry.cause_of(container))
         entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=exited)
         entry.exit_code, entry.pid = exited.code, 0
         self._network.retract(entry.id)
@@ -509,7 +514,6 @@ class Worker:
         entry.log_tail = await self._remains.tail(container)
         entry.changed_at = time.time()
         self._tell(entry)
-        await self._companions.end(entry)
 
     async def _fail(self, entry: Entry, failure: BaseException, reason: str) -> None:
         """An operation failed: give the task back with the reason, or try again alone."""

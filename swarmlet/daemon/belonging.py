@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.entry import Entry, task_of
+from swarmlet.agent.entry import Cause, Entry, task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
@@ -330,7 +330,7 @@ class Belonging:
 
     def note_end_by_hand(self, container: str) -> None:
         if (entry := self._entry_of(container)) is not None:
-            entry.ended_by_hand = container
+            entry.causes.setdefault(container, Cause(by_hand=True))
 
     def _entry_of(self, container: str) -> Entry | None:
         return self.node.agent.worker.tasks.get(task_of(container)) if self.node else None

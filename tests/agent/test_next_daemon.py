@@ -12,8 +12,18 @@ import pytest
 import trio
 
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.entry import Cause
 from swarmlet.images.errors import ImageError
-from swarmlet.model import Companion, ContainerTemplate, Hook, RestartPolicy, TaskState
+from swarmlet.model import (
+    Companion,
+    ContainerTemplate,
+    Desired,
+    Hook,
+    RestartCondition,
+    RestartPolicy,
+    TaskState,
+)
+from swarmlet.runtime.state import ContainerState, ExitStatus
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 from tests.doubles import Session, do_without_threads
 
@@ -26,7 +36,7 @@ either_container = pytest.mark.parametrize("is_companion", [False, True])
 def host(monkeypatch, tmp_path: Path) -> Host:
     def place_of(container: str) -> SimpleNamespace:
         (tmp_path / container).mkdir(exist_ok=True)
-        return SimpleNamespace(run=tmp_path / container)
+        return SimpleNamespace(run=tmp_path / container, state=tmp_path / container)
 
     do_without_threads(monkeypatch)
     made = Host(tmp_path)
@@ -128,3 +138,170 @@ async def test_limited_restarts_are_left_to_a_leader_that_comes_soon(
         host.is_connected = True
         await trio.sleep(60)
     assert len(host.runtime.starts) == starts
+
+
+ON_FAILURE = RestartPolicy(condition=RestartCondition.ON_FAILURE, delay=0)
+FIRST = f"{VICTIM}.0"
+
+
+def fail_checks(host: Host) -> None:
+    """Those of each first container. It ends with 0 at its signal, as nginx does."""
+
+    async def enter(container, process):
+        session = Session()
+        if container.endswith(".0"):
+            session.wait = AsyncMock(return_value=ExitStatus(1))
+        return session
+
+    host.runtime.enter = enter
+
+
+def stop_slowly(host: Host, monkeypatch) -> list[tuple[float, float]]:
+    """Have containers take all their grace; return when each signal came, and with what grace."""
+    signals = []
+
+    async def stop(container, *, grace):
+        signals.append((trio.current_time(), grace))
+        await trio.sleep(grace)
+        host.runtime.end(container, code=137)
+
+    host.runtime.stop = stop
+    monkeypatch.setattr(ContainerState, "seconds_up", property(lambda _: trio.current_time()))
+    return signals
+
+
+def shut_down(given: Assignment) -> Assignment:
+    return Assignment(records={KEY: replace(given.records[KEY], desired=Desired.SHUTDOWN)})
+
+
+@pytest.mark.parametrize(
+    ("container", "reason"),
+    [(CHECKED, "unhealthy"), (replace(PLAIN, post_start=(Hook(command=("x",)),)), "its start")],
+)
+async def test_a_container_that_was_stopped_for_a_fault_has_failed_whatever_its_exit_code(
+    autojump_clock, host, container, reason
+):
+    fail_checks(host)
+    for _ in range(2):
+        await run_daemon(host, with_one(container, restart=ON_FAILURE), 60)
+        seen = host.told[VICTIM][-1]
+        assert (seen.ready, seen.attempt) == (True, 1)
+        assert reason in seen.ends[0].error
+
+
+@either_container
+async def test_a_job_that_was_stopped_as_unhealthy_is_not_complete(
+    autojump_clock, host, is_companion
+):
+    fail_checks(host)
+    never = RestartCondition.NONE
+    side = (Companion(name="side", container=CHECKED, restart=never),) if is_companion else ()
+    given = with_one(
+        PLAIN if side else CHECKED, restart=RestartPolicy(condition=never), companions=side
+    )
+    async with host.daemon(given):
+        await trio.sleep(60)
+        host.runtime.end(FIRST, code=0)
+        await trio.sleep(60)
+    seen = host.told[VICTIM][-1]
+    assert (seen.state, "unhealthy" in seen.error) == (TaskState.FAILED, True)
+
+
+async def test_an_unhealthy_companion_is_started_again_whatever_its_exit_code(autojump_clock, host):
+    fail_checks(host)
+    side = Companion(name="side", container=CHECKED, restart=RestartCondition.ON_FAILURE)
+    await run_daemon(host, with_one(PLAIN, companions=(side,)), 60)
+    assert host.runtime.starts[-1].endswith("side.1")
+
+
+async def test_a_job_whose_companion_fails_while_no_daemon_runs_has_failed(autojump_clock, host):
+    never = RestartCondition.NONE
+    side = Companion(name="side", container=PLAIN, restart=never)
+    given = with_one(PLAIN, restart=RestartPolicy(condition=never), companions=(side,))
+    await run_daemon(host, given)
+    for container in host.runtime.starts:
+        host.runtime.end(container, code=3 if "side" in container else 0)
+    await run_daemon(host, given)
+    seen = host.told[VICTIM][-1]
+    assert (seen.state, seen.error) == (TaskState.FAILED, "container side: non-zero exit (3)")
+
+
+async def test_a_stop_goes_on_without_a_second_signal(autojump_clock, host, monkeypatch):
+    signals = stop_slowly(host, monkeypatch)
+    host.runtime.enter = AsyncMock(side_effect=lambda *_: Session())
+    given = with_one(replace(PLAIN, stop_grace=60, pre_stop=(Hook(command=("leave",)),)))
+    await run_daemon(host, given)
+    host.told.clear()
+    for seconds in 20, 20, 30:
+        await run_daemon(host, shut_down(given), seconds)
+    assert signals == [(1, 60), (61, 0)]
+    assert host.runtime.enter.call_count == 1
+    assert not any(seen.ready for seen in host.told[VICTIM])
+    assert host.told[VICTIM][-1].state is TaskState.SHUTDOWN
+
+
+async def test_a_stop_that_ends_while_no_daemon_runs_is_not_a_failure(
+    autojump_clock, host, monkeypatch
+):
+    stop_slowly(host, monkeypatch)
+    await run_daemon(host, with_one(PLAIN))
+    await run_daemon(host, shut_down(with_one(PLAIN)), 5)
+    host.runtime.end(FIRST, code=143)
+    await run_daemon(host, shut_down(with_one(PLAIN)))
+    seen = host.told[VICTIM][-1]
+    assert (seen.state, seen.error, seen.exit_code) == (TaskState.SHUTDOWN, "", 143)
+
+
+@either_container
+async def test_an_unhealthy_container_that_has_its_signal_does_not_come_back(
+    autojump_clock, host, monkeypatch, is_companion
+):
+    signals, enter = stop_slowly(host, monkeypatch), host.runtime.enter
+    fail_checks(host)
+    given = with_one(replace(CHECKED, stop_grace=60), is_companion)
+    await run_daemon(host, given, 30)
+    host.runtime.enter = enter
+    await run_daemon(host, given, 35)
+    assert not any(seen.ready for seen in host.told[VICTIM])
+    await run_daemon(host, given, 30)
+    assert [grace for _, grace in signals] == [60, 0]
+    assert host.runtime.starts[-1].endswith(".1")
+
+
+@pytest.mark.parametrize(("by_hand", "starts"), [(False, 3), (True, 6)])
+async def test_restarts_are_counted_across_daemons(autojump_clock, host, by_hand, starts):
+    host.is_connected = False
+    given = with_one(PLAIN, restart=RestartPolicy(delay=0, max_attempts=2))
+    for _ in range(5):
+        async with host.daemon(given) as worker:
+            await trio.sleep(1)
+            if by_hand:
+                worker.tasks[VICTIM].causes[host.runtime.starts[-1]] = Cause(by_hand=True)
+            host.runtime.end(host.runtime.starts[-1], code=1)
+            await trio.sleep(60)
+    assert len(host.runtime.starts) == starts
+    assert {end.by_hand for end in host.told[VICTIM][-1].ends} == {by_hand}
+
+
+async def test_a_companion_that_is_slow_to_stop_does_not_hold_up_a_daemons_start(
+    autojump_clock, host, monkeypatch
+):
+    signals = stop_slowly(host, monkeypatch)
+    given = with_one(replace(PLAIN, stop_grace=300), True)
+    await run_daemon(host, given)
+    host.runtime.end(FIRST, code=1)
+    async with host.daemon(given):
+        assert trio.current_time() == 1
+        await trio.sleep(299)
+        assert (signals, len(host.runtime.starts)) == ([(1, 300)], 2)
+        await until(lambda: len(host.runtime.starts) == 4)
+
+
+async def test_a_job_that_is_done_before_its_hook_is_complete(autojump_clock, host):
+    fail_checks(host)
+    given = with_one(replace(PLAIN, post_start=(Hook(command=("x",)),)), restart=ON_FAILURE)
+    async with host.daemon(given):
+        await trio.sleep(0.1)
+        host.runtime.end(FIRST, code=0)
+        await trio.sleep(60)
+    assert (host.told[VICTIM][-1].state, host.runtime.starts) == (TaskState.COMPLETE, [FIRST])
