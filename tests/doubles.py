@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from ipaddress import ip_network
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -64,8 +65,9 @@ class Programs:
 class Runtime:
     """As much of a Supervisor as a worker uses."""
 
+    run_dir = Path("/dev/null/run")
     table = SimpleNamespace(
-        place_of=lambda _: SimpleNamespace(run="/dev/null/a", state="/dev/null/b")
+        boot_id="boot", place_of=lambda _: SimpleNamespace(run="/dev/null/a", state="/dev/null/b")
     )
 
     def __init__(self) -> None:

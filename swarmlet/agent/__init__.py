@@ -22,7 +22,7 @@ The life of an assignment
 
 After a reboot the same begins at 4, from the journal: no manager is asked. After a restart of the
 daemon the worker finds the containers that run, and adopts them (adoption.py), as ready as they
-were (standing.py).
+were (standing.py), as are the tasks of other nodes (unready.py).
 
 What always holds
     - A container that ends is started again here, by the service's restart policy. The managers

@@ -25,6 +25,7 @@ from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.storing import Storing
 from swarmlet.agent.templates import Place
+from swarmlet.agent.unready import UnreadyNote
 from swarmlet.agent.worker import Worker
 from swarmlet.boundary import Boundary
 from swarmlet.images.store import ImageStore
@@ -82,7 +83,8 @@ class Agent:
         self._boundary = boundary
         self._welcomed = welcomed
         self._other_managers = other_managers
-        self._receiver = Receiver(journal.load_assignment())
+        self._unready = UnreadyNote(supervisor.run_dir, supervisor.table.boot_id)
+        self._receiver = Receiver(self._unready.complete(journal.load_assignment()))
         self._supervisor = supervisor
         self._is_told = trio.Event()  # what is to run here, now or before this start
         if self._receiver.current.remembered:
@@ -201,6 +203,7 @@ class Agent:
             if difference is None:
                 return None
             current = self.assignment
+            self._unready.keep(current)
             if current.hold and current.hold != before.hold:
                 logger.warning("removals postponed reason=%s", current.hold)
             if difference.puts or difference.removes:

@@ -48,6 +48,7 @@ class Assignment:
     An item that only a newer release can read has no record, or still the one before.
 
     *remembered*: it comes from this disk, and no manager has said since what holds now.
+    *noted*: but who is ready is as the last daemon knew it (unready.py).
     """
 
     epoch: int = 0
@@ -56,6 +57,12 @@ class Assignment:
     records: Mapping[ItemKey, Any] = field(default_factory=dict)
     hold: str = ""
     remembered: bool = False
+    noted: bool = False
+
+    @property
+    def knows_ready(self) -> bool:
+        """The disk alone may be minutes behind in who is ready (storing.py)."""
+        return self.noted or not self.remembered
 
     def all(self, kind: Kind, cls: type[R]) -> Iterator[R]:
         """Every record of *kind*, in the order of their ids."""
@@ -204,8 +211,7 @@ class Receiver:
             old = records.get(key)
             records[key] = new = _completed(new, old)
             if isinstance(new, EndpointView) and new.presumed:
-                # The disk may be minutes behind in who is ready (storing.py).
-                known = new if old is None or current.remembered else old
+                known = old if old is not None and current.knows_ready else new
                 new = replace(new, ready=known.ready, opening=known.opening, presumed=False)
                 if new == old:
                     records[key] = old

@@ -120,7 +120,9 @@ def build(
     begun = {t.id for t in tasks if t.id in announced and t.desired is Desired.RUNNING}
     if assignment.remembered:
         up = {e.task for e in endpoints if e.node in alive or (restarted and e.ready)}
-        if restarted:
+        if assignment.knows_ready:
+            up = {e.task for e in endpoints if e.ready}
+        elif restarted:
             # It may not be on the disk yet which task became ready last: of a service that would
             # have none, all count.
             served = {e.service for e in endpoints if e.task in up}

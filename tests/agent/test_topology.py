@@ -187,6 +187,12 @@ def test_after_a_boot_without_a_manager_the_host_and_gossip_say_who_is_ready() -
     assert [str(address) for address in vip.backends] == ["10.128.0.6", "10.128.0.7"]
 
 
+def test_what_the_last_daemon_has_noted_counts_more_than_gossip() -> None:
+    stored = replace(usual(), remembered=True, noted=True)
+    (vip,) = built(stored, alive={"b"}, restarted=True).virtual_ips
+    assert [str(address) for address in vip.backends] == ["10.128.0.6"]
+
+
 def test_names_mean_the_virtual_address_the_tasks_and_the_task() -> None:
     names = {n.name: [str(a) for a in n.addresses] for n in built(usual()).names}
     assert names["web"] == names["www"] == ["10.128.0.2"]

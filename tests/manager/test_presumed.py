@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.agent.assignment import Assignment, Receiver
+from swarmlet.agent.assignment import Assignment, Receiver, load
 from swarmlet.agent.storing import NOTHING
+from swarmlet.agent.unready import UnreadyNote
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NodeId, TaskState
@@ -52,6 +53,24 @@ def test_nodes_go_by_the_last_leader_until_the_new_one_has_heard(is_from_disk: b
     heard = node.receive(whole(Assignments(world.view, {}, before=guessed)))
     assert unready() == []
     assert (heard == NOTHING) == is_from_disk
+
+
+@pytest.mark.parametrize("has_rebooted", [False, True])
+def test_a_daemon_goes_by_what_the_last_one_was_told(tmp_path, has_rebooted):
+    world, node = serving(), Receiver(Assignment())
+    first, second = (task.id for task in world.running())
+    world.observe(first, TaskState.RUNNING, ready=False)
+    node.receive(whole(Assignments(world.view, {})))
+    on_disk = load(1, 1, node.current.items)
+    world.observe(first, TaskState.RUNNING, ready=True)
+    world.observe(second, TaskState.RUNNING, ready=False)
+    node.receive(whole(Assignments(world.view, {})))
+    UnreadyNote(tmp_path, "boot").keep(node.current)
+
+    node = Receiver(UnreadyNote(tmp_path, "other" if has_rebooted else "boot").complete(on_disk))
+    node.receive(whole(Assignments(unheard(world), {})))
+    ready = {e.task: e.ready for e in node.current.all(Kind.ENDPOINT, EndpointView)}
+    assert ready == {first: True, second: has_rebooted}
 
 
 def test_a_task_that_waits_for_its_start_does_not_run() -> None:

@@ -75,3 +75,39 @@ async def test_containers_are_as_ready_as_they_were():
             await run("exec", name, "touch", "/go")
             await eventually(partial(answers, port), until=bool)
         await s.wait_running("cold", 1)
+
+
+async def test_a_stop_and_another_nodes_readiness_outlast_the_daemon():
+    patient = "trap 'echo signal' TERM; echo up; while :; do sleep 0.1; done"
+    async with swarm(workers=1) as s:
+        h1, h2 = s.hosts
+        run = partial(h1.run, "swarmlet")
+
+        async def servers():
+            return {await s.ask(h1) for _ in range(12)}
+
+        async def said():
+            return (await run("logs", slow)).stdout.split()
+
+        async def container(host, service):
+            return (await host.run("swarmlet", "ps", "-qf", f"name={service}")).stdout.strip()
+
+        ready = ("--ready-cmd=test ! -e /busy", "--ready-interval=200ms")
+        await s.create("web", "--mode=global", "--publish=8080:80", *ready)
+        here = ("--constraint=node.role==manager", "--stop-grace-period=10m")
+        await s.create("slow", *here, command=("sh", "-c", patient))
+        slow = await container(h1, "slow")
+        await eventually(said, until=bool)
+        await run("service", "scale", "-d", "slow=0")
+        await eventually(said, until=lambda words: "signal" in words)
+        await eventually(servers, until=lambda found: len(found) == 2)
+        await h2.run("swarmlet", "exec", await container(h2, "web"), "touch", "/busy")
+        own = await eventually(servers, until=lambda found: len(found) == 1)
+
+        await h2.stop_daemon()  # so that the next leader has to guess
+        await h1.stop_daemon()
+        await h1.start_daemon()
+        await h1.wait_ready()
+        await s.create("later", here[0])  # by then the leader has told h1 everything
+        assert await servers() == own
+        assert await said() == ["up", "signal"]
