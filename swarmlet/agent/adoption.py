@@ -45,17 +45,8 @@ class Adoption:
         for task_id, states in by_task(self.supervisor.containers.values()).items():
             try:
                 task = assignment.find(Kind.TASK, task_id, TaskAssignment)
-                own = [state for state in states if not companion_of(state.id)]
-                if task is not None and own:
-                    entry = Entry(task_id, task, changed_at=time.time())
-                    for state in sorted(states, key=lambda state: state.created_at):
-                        self.remains.recall_cause(entry, state.id)
-                        if name := companion_of(state.id):
-                            part = entry.parts.setdefault(name, Part())
-                            part.made.append(state.id)
-                            recall_checks(self.supervisor, part, state)
-                    await self.remains.find_again(entry, own[:-1])
-                    await self._take_over(entry, own[-1])
+                entry = Entry(task_id, task, changed_at=time.time())
+                if task is not None and await self._find_again(entry, task, states):
                     entries[entry.id] = entry
                     continue
             except* Exception as failures:
@@ -67,12 +58,38 @@ class Adoption:
             if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
                 await filling.clear_volumes(self.volumes, self.supervisor, task_id)
 
+    async def _find_again(
+        self, entry: Entry, task: TaskAssignment, states: list[ContainerState]
+    ) -> bool:
+        """Fill *entry* in by its containers; False if they tell nothing to go on from."""
+        for state in sorted(states, key=lambda state: state.created_at):
+            self.remains.recall_cause(entry, state.id)
+            if name := companion_of(state.id):
+                part = entry.parts.setdefault(name, Part())
+                part.made.append(state.id)
+                recall_checks(self.supervisor, part, state)
+        if own := [state for state in states if not companion_of(state.id)]:
+            await self.remains.find_again(entry, own[:-1])
+            await self._take_over(entry, own[-1])
+            return True
+        # The own container never ran, and so was not kept, if one has failed that comes first.
+        first = [one for one in task.template.companions if one.is_awaited]
+        failed = self.supervisor.state_of(self.companions.failed(entry, first))
+        if failed is None or entry.exit_of(failed).lost:
+            return False
+        entry.progress, entry.reached = Progress(attempt=attempt_of(failed.id)), TaskState.STARTING
+        await self.note_exit(entry, failed.id)
+        return True
+
     async def _take_over(self, entry: Entry, state: ContainerState) -> None:
         attempt = attempt_of(state.id)
         assert entry.task is not None
         entry.config = self.making.recall(entry.task, state)
         recent = tuple(end.at for end in entry.ends if is_own_end(end))
         is_to_stop = entry.task.desired > Desired.RUNNING
+        # Once the own container has ended well, one that a job waits for can still spoil it.
+        awaited = entry.task.template.awaited if entry.exit_of(state).succeeded else ()
+        last = self.supervisor.state_of(self.companions.failed(entry, awaited)) or state
         if state.status.running or self.companions.go_on(entry, entry.task, state.id):
             entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt, recent=recent)
             entry.stopping = is_to_stop
@@ -82,13 +99,15 @@ class Adoption:
             entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
             entry.message = found.message
             entry.pid, entry.changed_at = state.pid, state.started_at
-        elif state.status is Status.EXITED and state.exit is not None and not state.exit.lost:
+        elif last.status is Status.EXITED and last.exit is not None and not last.exit.lost:
             entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, recent=recent)
             entry.stopping = is_to_stop and is_signalled(self.supervisor, state.id)
             entry.reached = TaskState.RUNNING
-            failed = entry.exit_of(state).succeeded and self.companions.failed(entry, entry.task)
-            await self.note_exit(entry, failed or state.id)
-            entry.changed_at = state.exit.finished_at
+            await self.note_exit(entry, last.id)
+            entry.changed_at = last.exit.finished_at
+        elif state.status is Status.CREATED and self.companions.have_begun(entry, attempt):
+            entry.progress = Progress(phase=Phase.CREATED, attempt=attempt, recent=recent)
+            entry.reached, entry.message = TaskState.STARTING, "starting"
         else:
             # Half made, or lost in a power cut: a new one is made, which is not a failure.
             entry.container = state.id

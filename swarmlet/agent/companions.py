@@ -20,7 +20,7 @@ from functools import partial
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent.entry import Entry, Part, companion_id, companion_of
+from swarmlet.agent.entry import Entry, Part, attempt_of, companion_id, companion_of
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.healthcheck import as_asked
@@ -64,14 +64,20 @@ class Companions:
     async def begin(self, entry: Entry, task: TaskAssignment, tell: Callable[[str], None]) -> None:
         """Start what comes before the task's own container, which is made already.
 
-        If one does not end well, the task has ended as that did.
+        If one does not end well, the task has ended as that did. What an earlier daemon has begun
+        goes on: it may be in the middle of a database's migration.
         """
-        await self.clear(entry)
+        if not self.have_begun(entry, entry.progress.attempt):
+            await self.clear(entry)
         for companion in task.template.companions:
             if not companion.init:
                 continue
             tell(f"starting {companion.name}")
-            await self._start(entry, task, companion)
+            states = self._recall(entry, task, companion)
+            if not states or states[-1].status is Status.CREATED:
+                await self._start(entry, task, companion)
+            elif states[-1].exit is None:
+                await self._after_start(entry, companion)
             if not companion.is_awaited:
                 continue
             tell(f"{companion.name} runs first")
@@ -87,6 +93,24 @@ class Companions:
                 self._tell(entry)
                 return
         self.expect(entry, task)
+
+    def have_begun(self, entry: Entry, attempt: int) -> bool:
+        """Whether there are any of that *attempt* at the task."""
+        return any(attempt_of(state.id) == attempt for state in self._of(entry))
+
+    def _recall(
+        self, entry: Entry, task: TaskAssignment, companion: Companion
+    ) -> list[ContainerState]:
+        """Return a companion's containers; take over the last if an earlier daemon made it."""
+        states = self._of(entry, companion.name)
+        if states and (part := entry.parts[companion.name]).container != states[-1].id:
+            state = states[-1]
+            view = containers.part_of(task, companion, _users_of(state))
+            part.container, part.config = state.id, self._making.recall(view, state)
+            part.restarts = len(states) - 1
+            recall_checks(self._supervisor, part, state)  # it may have ended since
+            self.expect(entry, task)
+        return states
 
     def expect(self, entry: Entry, task: TaskAssignment) -> None:
         """The task is not ready while one of its containers is yet to be started, or again."""
@@ -122,9 +146,9 @@ class Companions:
             for states in (self._of(entry, one.name) for one in task.template.awaited)
         )
 
-    def failed(self, entry: Entry, task: TaskAssignment) -> str:
-        """The container, of those that the task waits for, that did not end well; "": none."""
-        found = (state for one in task.template.awaited for state in self._of(entry, one.name))
+    def failed(self, entry: Entry, among: Sequence[Companion]) -> str:
+        """A container of these that did not end well; "": none."""
+        found = (state for one in among for state in self._of(entry, one.name))
         return next((one.id for one in found if one.exit and not entry.exit_of(one).succeeded), "")
 
     def _has_ended(self, entry: Entry, container: str) -> bool:
@@ -185,14 +209,8 @@ class Companions:
         absent = HealthLog(Health.STARTING)
         part = entry.parts.setdefault(companion.name, Part(health=absent))
         while True:
-            states = self._of(entry, companion.name)
+            states = self._recall(entry, task, companion)
             state = states[-1] if states else None
-            if state is not None and part.container != state.id:  # an earlier daemon made it
-                view = containers.part_of(task, companion, _users_of(state))
-                part.container, part.config = state.id, self._making.recall(view, state)
-                part.restarts = len(states) - 1
-                recall_checks(self._supervisor, part, state)  # it may have ended since
-                self.expect(entry, task)
             if state is None or state.status is Status.CREATED:
                 if await self._attempt(
                     entry, companion.name, partial(self._start, entry, task, companion)

@@ -331,7 +331,8 @@ class Worker:
         state = self._supervisor.state_of(entry.container)
         has_ended = state is None or state.status is Status.EXITED
         if has_ended and not self._companions.go_on(entry, task, entry.container):
-            await self._note_exit(entry, self._companions.failed(entry, task) or entry.container)
+            failed = self._companions.failed(entry, task.template.awaited)
+            await self._note_exit(entry, failed or entry.container)
 
     async def _perform(self, entry: Entry, task: TaskAssignment, operation: Operation) -> None:
         match operation:
@@ -415,7 +416,7 @@ class Worker:
             begin = partial(self._companions.begin, entry, task, tell)
             if not await self._interruptible(entry, begin) or entry.progress.exit is not None:
                 return
-        assert entry.image is not None
+        entry.image = entry.image or await self._making.image_of(task, lambda _: None)
         await self._announce(task, entry.image)
         checked = containers.healthcheck_of(task.template.container, entry.image.config)
         doors = self._making.doors_of(task, entry.image)

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.entry import Cause
+from swarmlet.agent.entry import Cause, companion_of
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
     Companion,
@@ -305,3 +305,19 @@ async def test_a_job_that_is_done_before_its_hook_is_complete(autojump_clock, ho
         host.runtime.end(FIRST, code=0)
         await trio.sleep(60)
     assert (host.told[VICTIM][-1].state, host.runtime.starts) == (TaskState.COMPLETE, [FIRST])
+
+
+@pytest.mark.parametrize("code", [0, 1])
+async def test_an_init_container_is_not_begun_again(autojump_clock, host, code):
+    first = [
+        Companion(name=name, container=PLAIN, init=True, restart=restart)
+        for name, restart in [("proxy", RestartCondition.ANY), ("migrate", RestartCondition.NONE)]
+    ]
+    given = with_one(PLAIN, companions=tuple(first), restart=ON_FAILURE)
+    await run_daemon(host, given)
+    await run_daemon(host, given)
+    _, migration = host.runtime.starts
+    host.runtime.end(migration, code=code)
+    await run_daemon(host, given)
+    assert [*map(companion_of, host.runtime.starts[2:])] == (["proxy", "migrate"] if code else [""])
+    assert host.told[VICTIM][-1].ready == (not code)

@@ -32,6 +32,15 @@ spec:
 kind: Service
 metadata: {name: pod}
 spec: {type: NodePort, selector: {app: pod}, ports: [{port: 80, nodePort: 8083}]}
+---
+kind: Pod
+metadata: {name: late}
+spec:
+  terminationGracePeriodSeconds: 0
+  initContainers:
+  - {name: init, image: localhost/busybox, command: [sh, -c, "until ls /go; do sleep 0.1; done"]}
+  containers:
+  - {name: main, image: localhost/busybox, command: [sleep, "1000"]}
 """
 
 
@@ -62,6 +71,7 @@ async def test_containers_are_as_ready_as_they_were():
         for name in ("well.1", "hand", "again"):
             await run("exec", name, "rm", "/go")  # so that only the last daemon knows
         await run("restart", "-t0", "again")
+        await eventually(partial(run, "exec", "default_late.1.init", "touch", "/half"))
 
         await h1.stop_daemon()
         await h1.start_daemon()
@@ -75,6 +85,8 @@ async def test_containers_are_as_ready_as_they_were():
             await run("exec", name, "touch", "/go")
             await eventually(partial(answers, port), until=bool)
         await s.wait_running("cold", 1)
+        await run("exec", "-d", "default_late.1.init", "mv", "/half", "/go")
+        await s.wait_running("default_late", 1)
 
 
 async def test_a_stop_and_another_nodes_readiness_outlast_the_daemon():
