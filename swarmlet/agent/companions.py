@@ -30,7 +30,7 @@ from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of
 from swarmlet.agent.readiness import note_readiness, recall_checks
 from swarmlet.agent.remains import Remains
-from swarmlet.model import Companion, ContainerTemplate, RestartCondition, RestartPolicy
+from swarmlet.model import Companion, RestartCondition, RestartPolicy
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import TaskAssignment
@@ -164,7 +164,9 @@ class Companions:
                     nursery.start_soon(self._attempt, entry, companion_of(state.id), stop)
 
     async def _stop(self, entry: Entry, state: ContainerState) -> None:
-        hooks = _find(entry, companion_of(state.id)).pre_stop
+        task, name = entry.task or entry.gone, companion_of(state.id)
+        assert task is not None
+        hooks = next((c.container.pre_stop for c in task.template.companions if c.name == name), ())
         await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
 
     async def keep_logs(self, entry: Entry) -> None:
@@ -324,13 +326,6 @@ class Companions:
 
 def _users_of(state: ContainerState) -> containers.Users:
     return "host" if state.spec.namespaces.user == "host" else "private"
-
-
-def _find(entry: Entry, name: str) -> ContainerTemplate:
-    """What a companion was made from; nothing is known of one whose task has gone."""
-    companions = entry.task.template.companions if entry.task is not None else ()
-    found = (companion.container for companion in companions if companion.name == name)
-    return next(found, ContainerTemplate(image=""))
 
 
 def _is_started_again(task: TaskAssignment, companion: Companion, ended: Exit) -> bool:

@@ -51,7 +51,7 @@ class Part:
 
 @dataclass(slots=True)
 class Entry:
-    """One task of this host. Owned by its loop; assign() only sets *task* and rings."""
+    """One task of this host. Owned by its loop; assign() only sets *task* and *gone*."""
 
     id: TaskId
     task: TaskAssignment | None
@@ -82,6 +82,7 @@ class Entry:
     parts: dict[str, Part] = field(default_factory=dict)  # its companions, by name
     owes_hooks: bool = False  # as in Part
     noted: tuple[str, Standing] | None = None  # as in Part
+    gone: TaskAssignment | None = None  # what *task* was before it left the assignment
 
     @property
     def key(self) -> str:

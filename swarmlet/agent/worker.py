@@ -195,7 +195,7 @@ class Worker:
             entry = self._entries[id_] = Entry(id_, task, changed_at=time.time())
             self._nursery.start_soon(self._run_task, entry)
         elif entry.task is not task and entry.task != task:  # most are the same object
-            entry.task = task
+            entry.task, entry.gone = task, None if task else entry.task
             if entry.interrupt is not None and (task is None or task.desired > Desired.RUNNING):
                 entry.interrupt.cancel()
             entry.bell.ring()
@@ -552,14 +552,15 @@ class Worker:
 
     async def _clear(self, entry: Entry) -> None:
         """The task is gone from the assignment: leave nothing of it."""
-        if entry.progress.phase is Phase.RUNNING:
+        task = entry.gone
+        if entry.progress.phase is Phase.RUNNING and task is not None:
             await trio.sleep(DRAIN_SECONDS)
             try:
-                await self._endings.stop("", partial(self._supervisor.stop, entry.container))
+                await self._stop_container(entry, task)
             except* Exception as failures:
                 reason = self._why(entry.key, failures)
                 logger.warning("container not stopped id=%s reason=%s", entry.container, reason)
-            await self._companions.end(entry)
+        await self._companions.end(entry)
         await self._companions.clear(entry)
         if entry.container:
             remove = partial(self._supervisor.remove, entry.container, force=True)

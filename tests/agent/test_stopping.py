@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -10,9 +12,11 @@ from trio.testing import MockClock
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.lifecycle import LINGER_SECONDS
-from swarmlet.model import Desired, NetworkId, ServiceId
+from swarmlet.model import Desired, Hook, NetworkId, ServiceId
 from swarmlet.session import ItemKey, Kind, ServiceNetwork, ServiceView
+from tests.agent.test_next_daemon import PLAIN, with_one
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
+from tests.doubles import Session
 
 
 @pytest.mark.parametrize(("virtual_ip", "serves_on"), [("", True), ("10.128.0.2", False)])
@@ -29,3 +33,14 @@ async def test_a_task_without_a_virtual_ip_outlives_its_name(
         await trio.sleep(0.9 * LINGER_SECONDS)
         assert host.runtime.containers[f"{VICTIM}.0"].status.running == serves_on
         await until(lambda: worker.observations[VICTIM].state.is_terminal)
+
+
+@pytest.mark.parametrize("is_companion", [False, True])
+async def test_hooks_are_run_when_a_node_leaves(autojump_clock, tmp_path, is_companion):
+    host = Host(tmp_path)
+    host.runtime.enter = AsyncMock(return_value=Session())
+    given = with_one(replace(PLAIN, pre_stop=(Hook(command=("sign-off",)),)), is_companion)
+    async with host.daemon(given) as worker:
+        await until(lambda: worker.observations[VICTIM].ready)
+        await worker.stop_all()
+    assert [call.args[1].args for call in host.runtime.enter.call_args_list] == [("sign-off",)]
