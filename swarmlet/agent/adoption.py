@@ -73,8 +73,7 @@ class Adoption:
             await self._take_over(entry, own[-1])
             return True
         # The own container never ran, and so was not kept, if one has failed that comes first.
-        first = [one for one in task.template.companions if one.is_awaited]
-        failed = self.supervisor.state_of(self.companions.failed(entry, first))
+        failed = self.companions.failed(entry, task)
         if failed is None or entry.exit_of(failed).lost:
             return False
         entry.progress, entry.reached = Progress(attempt=attempt_of(failed.id)), TaskState.STARTING
@@ -87,9 +86,10 @@ class Adoption:
         entry.config = self.making.recall(entry.task, state)
         recent = tuple(end.at for end in entry.ends if is_own_end(end))
         is_to_stop = entry.task.desired > Desired.RUNNING
-        # Once the own container has ended well, one that a job waits for can still spoil it.
-        awaited = entry.task.template.awaited if entry.exit_of(state).succeeded else ()
-        last = self.supervisor.state_of(self.companions.failed(entry, awaited)) or state
+        is_beginning = state.status is Status.CREATED and self.companions.have_begun(entry, attempt)
+        # Before the own container runs, and after it has ended well, others can fail the task.
+        others_count = is_beginning or entry.exit_of(state).succeeded
+        last = (self.companions.failed(entry, entry.task) if others_count else None) or state
         if state.status.running or self.companions.go_on(entry, entry.task, state.id):
             entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt, recent=recent)
             entry.stopping = is_to_stop
@@ -102,10 +102,10 @@ class Adoption:
         elif last.status is Status.EXITED and last.exit is not None and not last.exit.lost:
             entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, recent=recent)
             entry.stopping = is_to_stop and is_signalled(self.supervisor, state.id)
-            entry.reached = TaskState.RUNNING
+            entry.reached = TaskState.STARTING if is_beginning else TaskState.RUNNING
             await self.note_exit(entry, last.id)
             entry.changed_at = last.exit.finished_at
-        elif state.status is Status.CREATED and self.companions.have_begun(entry, attempt):
+        elif is_beginning:
             entry.progress = Progress(phase=Phase.CREATED, attempt=attempt, recent=recent)
             entry.reached, entry.message = TaskState.STARTING, "starting"
         else:

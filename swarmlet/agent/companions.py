@@ -1,9 +1,9 @@
 """The companions of a task's container: made with it, kept running beside it, ended after it.
 
-Those that come first are started before the task's own container and, unless they are side cars,
-have to end well. The others are started after it, because they may share its namespaces. One that
-ends is started again by itself. When the task's own container has ended all of them are ended, and
-another attempt at the task makes new ones.
+Those that come first are started before the task's own container. Each has to end well or, if it is
+a side car, to pass its start check. The others are started after it, because they may share its
+namespaces. One that ends is started again by itself. When the task's own container has ended all of
+them are ended, and another attempt at the task makes new ones.
 
 A job is done when those have ended too that end by themselves (TaskTemplate.awaited). Such a one is
 not started again: if it fails, so does the task, and that is tried again as a whole.
@@ -24,7 +24,7 @@ from swarmlet.agent.entry import Entry, Part, attempt_of, companion_id, companio
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.healthcheck import as_asked
-from swarmlet.agent.hooks import START_SECONDS, run_hooks, stop_politely
+from swarmlet.agent.hooks import run_after_start, stop_politely
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of
@@ -34,6 +34,7 @@ from swarmlet.model import Companion, RestartCondition, RestartPolicy
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import TaskAssignment
+from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
 
@@ -60,6 +61,7 @@ class Companions:
         self._remains = remains
         self._why = why
         self._tell = tell
+        self._probed = Bell()  # the gate of some companion has changed
 
     async def begin(self, entry: Entry, task: TaskAssignment, tell: Callable[[str], None]) -> None:
         """Start what comes before the task's own container, which is made already.
@@ -69,30 +71,41 @@ class Companions:
         """
         if not self.have_begun(entry, entry.progress.attempt):
             await self.clear(entry)
-        for companion in task.template.companions:
-            if not companion.init:
-                continue
-            tell(f"starting {companion.name}")
-            states = self._recall(entry, task, companion)
-            if not states or states[-1].status is Status.CREATED:
-                await self._start(entry, task, companion)
-            elif states[-1].exit is None:
-                await self._after_start(entry, companion)
-            if not companion.is_awaited:
-                continue
-            tell(f"{companion.name} runs first")
-            container = entry.parts[companion.name].container
-            await self._supervisor.wait(container)
-            ended = entry.exit_of(self._supervisor.state_of(container))
-            if not ended.succeeded:
-                entry.log_tail = await self._remains.tail(container)
-                entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=ended)
-                reason = ended.text.removeprefix("task: ")
-                entry.exit_code, entry.error = ended.code, f"container {companion.name}: {reason}"
-                entry.changed_at = time.time()
-                self._tell(entry)
-                return
+        async with trio.open_nursery() as side_cars:
+            for companion in (one for one in task.template.companions if one.init):
+                tell(f"starting {companion.name}")
+                states = self._recall(entry, task, companion)
+                if not states or states[-1].status is Status.CREATED:
+                    await self._start(entry, task, companion)
+                elif states[-1].exit is None:
+                    await self._after_start(entry, companion)
+                if companion.is_awaited:
+                    tell(f"{companion.name} runs first")
+                    if not await self._ends_well(entry, companion):
+                        break
+                else:
+                    side_cars.start_soon(self._keep_one, entry, task, companion)
+                    await self._wait_started(entry.parts[companion.name], companion)
+            side_cars.cancel_scope.cancel()  # keep() takes them over
         self.expect(entry, task)
+
+    async def _ends_well(self, entry: Entry, companion: Companion) -> bool:
+        container = entry.parts[companion.name].container
+        await self._supervisor.wait(container)
+        ended = entry.exit_of(self._supervisor.state_of(container))
+        if not ended.succeeded:
+            entry.log_tail = await self._remains.tail(container)
+            entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=ended)
+            reason = ended.text.removeprefix("task: ")
+            entry.exit_code, entry.error = ended.code, f"container {companion.name}: {reason}"
+            entry.changed_at = time.time()
+            self._tell(entry)
+        return ended.succeeded
+
+    async def _wait_started(self, part: Part, side_car: Companion) -> None:
+        """What follows may need it, as a migration needs the proxy to its database."""
+        while as_asked(side_car.container.start_check) and not part.gate.has_started:
+            await self._probed.wait()
 
     def have_begun(self, entry: Entry, attempt: int) -> bool:
         """Whether there are any of that *attempt* at the task."""
@@ -146,27 +159,27 @@ class Companions:
             for states in (self._of(entry, one.name) for one in task.template.awaited)
         )
 
-    def failed(self, entry: Entry, among: Sequence[Companion]) -> str:
-        """A container of these that did not end well; "": none."""
+    def failed(self, entry: Entry, task: TaskAssignment) -> ContainerState | None:
+        """A container that the task waits for, at its start or its end, and that has failed."""
+        among = (c for c in task.template.companions if c.is_awaited or c in task.template.awaited)
         found = (state for one in among for state in self._of(entry, one.name))
-        return next((one.id for one in found if one.exit and not entry.exit_of(one).succeeded), "")
+        return next((one for one in found if one.exit and not entry.exit_of(one).succeeded), None)
 
     def _has_ended(self, entry: Entry, container: str) -> bool:
         state = self._supervisor.state_of(container)
         return state is not None and state.exit is not None and entry.exit_of(state).succeeded
 
     async def end(self, entry: Entry) -> None:
-        """Stop all that run."""
-        async with trio.open_nursery() as nursery:
-            for state in self._of(entry):
-                if state.status.alive:
-                    stop = partial(self._stop, entry, state)
-                    nursery.start_soon(self._attempt, entry, companion_of(state.id), stop)
+        """Stop all that run; last those that came first, which the others may need."""
+        for came_first in (False, True) if entry.parts else ():
+            async with trio.open_nursery() as nursery:
+                for state in self._of(entry):
+                    if state.status.alive and _find(entry, state).init == came_first:
+                        stop = partial(self._stop, entry, state)
+                        nursery.start_soon(self._attempt, entry, companion_of(state.id), stop)
 
     async def _stop(self, entry: Entry, state: ContainerState) -> None:
-        task, name = entry.task or entry.gone, companion_of(state.id)
-        assert task is not None
-        hooks = next((c.container.pre_stop for c in task.template.companions if c.name == name), ())
+        hooks = _find(entry, state).container.pre_stop
         await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
 
     async def keep_logs(self, entry: Entry) -> None:
@@ -221,18 +234,18 @@ class Companions:
                     continue
                 failures += 1
             elif state.exit is None:
-                await self._attempt(
+                if await self._attempt(
                     entry, companion.name, partial(self._follow, entry, companion, state)
-                )
-                continue
+                ):
+                    continue
             elif not _is_started_again(task, companion, entry.exit_of(state)):
-                part.health = HealthLog()
+                part.health, part.gate = HealthLog(), Gate()
                 self._tell(entry)
                 return
             else:
                 if state.started_at and state.exit.finished_at - state.started_at > LOCAL_WINDOW:
                     part.restarts = 0
-                part.health = absent
+                part.health, part.gate = absent, Gate()
                 text = entry.exit_of(state).text.removeprefix("task: ") or "ended"
                 self._complain(entry, companion.name, f"{text}; it is started again")
                 await trio.sleep(RESTARTS.delay_after(part.restarts))
@@ -287,10 +300,10 @@ class Companions:
         if not part.owes_hooks:
             return
         hooks = companion.container.post_start
-        if reason := await run_hooks(self._supervisor, part.container, hooks, START_SECONDS):
-            await self._remains.blame(entry, part.container, f"after its start {reason}")
+        if fault := await run_after_start(self._supervisor, part.container, hooks):
+            await self._remains.blame(entry, part.container, fault)
             await self._supervisor.stop(part.container)
-            raise UnusableTemplate(f"container {companion.name}: after its start {reason}")
+            raise UnusableTemplate(f"container {companion.name}: {fault}")
         part.owes_hooks = False
         note_readiness(self._supervisor, entry)
 
@@ -301,6 +314,7 @@ class Companions:
         check = as_asked(part.config.healthcheck) if part.config is not None else None
 
         def tell() -> None:
+            self._probed.ring()
             self._complain(entry, companion.name, part.gate.error)
             self._tell(entry)
 
@@ -321,11 +335,17 @@ class Companions:
             nursery.start_soon(look)
             await self._supervisor.wait(state.id)
             nursery.cancel_scope.cancel()
-        part.gate = Gate()  # of one that has ended its health tells
 
 
 def _users_of(state: ContainerState) -> containers.Users:
     return "host" if state.spec.namespaces.user == "host" else "private"
+
+
+def _find(entry: Entry, state: ContainerState) -> Companion:
+    """What one of the entry's containers was made from."""
+    task = entry.task or entry.gone
+    assert task is not None, "an entry is made for a task"
+    return {one.name: one for one in task.template.companions}[companion_of(state.id)]
 
 
 def _is_started_again(task: TaskAssignment, companion: Companion, ended: Exit) -> bool:

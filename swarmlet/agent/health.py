@@ -170,13 +170,18 @@ async def ask_unless_paused(
         return None
     code, output = await ask(supervisor, container, spec, check, tell)
     if code == KILLED:
-        # The kernel kills a container's other processes before it reports the end of the first.
-        with trio.move_on_after(ENDING_SECONDS), suppress(NoSuchContainer):
-            await supervisor.wait(container)
+        await is_ending(supervisor, container)
     after = supervisor.state_of(container)
     has_ended = before is not None and (after is None or not after.status.alive)
     was_paused = before is not None and after is not None and after.pauses > before.pauses
     return None if code != 0 and (was_paused or has_ended) else (code, output)
+
+
+async def is_ending(supervisor: Supervisor, container: str) -> bool:
+    """The kernel kills a container's other processes before it reports the end of the first."""
+    with trio.move_on_after(ENDING_SECONDS) as patience, suppress(NoSuchContainer):
+        await supervisor.wait(container)
+    return not patience.cancelled_caught
 
 
 async def ask(

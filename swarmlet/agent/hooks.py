@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent.building import merge_env
-from swarmlet.agent.health import reason_of, run_inside
+from swarmlet.agent.health import is_ending, reason_of, run_inside
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.model import Hook
 from swarmlet.quickclass import dataclass
@@ -58,6 +58,14 @@ async def run_hooks(
         if code:
             return f"{' '.join(hook.command)[:100]!r} failed: {reason_of(code, output)[-200:]}"
     return ""
+
+
+async def run_after_start(supervisor: Supervisor, container: str, hooks: Iterable[Hook]) -> str:
+    """Return what has failed; "" also if the container has ended, as a short job does."""
+    reason = await run_hooks(supervisor, container, hooks, START_SECONDS)
+    if not reason or await is_ending(supervisor, container):
+        return ""
+    return f"after its start {reason}"
 
 
 async def stop_politely(

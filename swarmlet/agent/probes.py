@@ -111,8 +111,11 @@ class Probes:
 
     async def _wait_started(self, check: Healthcheck) -> str:
         gate = self._gate
-        if gate.has_started or (self._is_late(check) and not gate.is_closed):
-            return ""  # if it is late and still runs, an earlier daemon has seen it pass
+        if not gate.has_started and self._is_late(check) and not gate.is_closed:
+            gate.has_started = True  # since it still runs, an earlier daemon has seen it pass
+            self._tell()
+        if gate.has_started:
+            return ""
         reasons: list[str] = []
 
         async def note_start() -> None:

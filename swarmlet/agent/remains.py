@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from pathlib import Path
 
 import trio
@@ -30,7 +30,6 @@ from swarmlet.model import (
     TaskId,
     last_words,
 )
-from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 
@@ -38,8 +37,6 @@ logger = logging.getLogger(__name__)
 
 #: Beside the log of a container that did not end by itself, and kept as long.
 CAUSE_NOTE = "cause"
-#: Seconds by which the news of a container's end may follow that of a command that ended with it.
-END_FOLLOWS = 1.0
 
 
 class Remains:
@@ -53,14 +50,8 @@ class Remains:
         self._why = why
 
     async def blame(self, entry: Entry, container: str, fault: str) -> None:
-        """Note that *container* is to be stopped for a *fault* that a check or a hook has found.
-
-        Not if it has ended by itself: those fail with a job that is done, too.
-        """
-        with trio.move_on_after(END_FOLLOWS) as patience, suppress(NoSuchContainer):
-            await self._supervisor.wait(container)
-        if patience.cancelled_caught:
-            await self.note_cause(entry, container, Cause(fault=fault))
+        """Note that *container* is to be stopped for a *fault* that a check or a hook has found."""
+        await self.note_cause(entry, container, Cause(fault=fault))
 
     async def note_cause(self, entry: Entry, container: str, cause: Cause) -> None:
         """Keep why one of the entry's containers is ended, also for the next daemon."""

@@ -25,7 +25,7 @@ from swarmlet.agent.endings import Endings, let_clients_leave
 from swarmlet.agent.entry import Entry, companion_of, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
-from swarmlet.agent.hooks import START_SECONDS, is_signalled, run_hooks, stop_politely
+from swarmlet.agent.hooks import is_signalled, run_after_start, stop_politely
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
@@ -331,8 +331,8 @@ class Worker:
         state = self._supervisor.state_of(entry.container)
         has_ended = state is None or state.status is Status.EXITED
         if has_ended and not self._companions.go_on(entry, task, entry.container):
-            failed = self._companions.failed(entry, task.template.awaited)
-            await self._note_exit(entry, failed or entry.container)
+            failed = self._companions.failed(entry, task)
+            await self._note_exit(entry, failed.id if failed else entry.container)
 
     async def _perform(self, entry: Entry, task: TaskAssignment, operation: Operation) -> None:
         match operation:
@@ -433,9 +433,8 @@ class Worker:
     async def _after_start(self, entry: Entry, task: TaskAssignment) -> None:
         """Run what the service wants run; if that fails, so does the container."""
         hooks = task.template.container.post_start
-        reason = await run_hooks(self._supervisor, entry.container, hooks, START_SECONDS)
-        if reason:
-            await self._remains.blame(entry, entry.container, f"after its start {reason}")
+        if fault := await run_after_start(self._supervisor, entry.container, hooks):
+            await self._remains.blame(entry, entry.container, fault)
         entry.owes_hooks = False
         self._tell(entry)
 

@@ -14,12 +14,13 @@ import trio
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.entry import companion_of
 from swarmlet.model import Companion, RestartCondition, RestartPolicy, TaskState
-from tests.agent.test_next_daemon import CHECKED, PLAIN, host, run_daemon, shut_down, with_one  # noqa: F401
+from tests.agent.test_next_daemon import CHECKED, PLAIN, run_daemon, shut_down, with_one
 from tests.agent.test_worker_faults import VICTIM
 from tests.seeds import IS_LONG, fresh
 
 RUNS = 300 if IS_LONG else 10
 NEVER, ALWAYS = RestartCondition.NONE, RestartCondition.ANY
+KINDS = PLAIN, CHECKED, replace(PLAIN, start_check=CHECKED.healthcheck)
 COMPANIONS = {
     "proxy": (True, ALWAYS),
     "migrate": (True, NEVER),
@@ -31,7 +32,7 @@ COMPANIONS = {
 
 def some_companions(rng):
     return tuple(
-        Companion(name=name, container=rng.choice([PLAIN, CHECKED]), init=init, restart=restart)
+        Companion(name=name, container=rng.choice(KINDS), init=init, restart=restart)
         for name, (init, restart) in COMPANIONS.items()
         if rng.random() < 0.6
     )
@@ -69,7 +70,7 @@ async def taking_time(runtime, rng, codes):
 
 
 @pytest.mark.parametrize("seed", fresh("jobs across daemons", RUNS))
-async def test_each_container_of_a_job_runs_once(autojump_clock, host, seed):  # noqa: F811
+async def test_each_container_of_a_job_runs_once(autojump_clock, host, seed):
     rng, runtime = random.Random(seed), host.runtime
     companions = some_companions(rng)
     ending = ["", *(one.name for one in companions if one.restart is NEVER)]
@@ -98,7 +99,7 @@ def cut_power(runtime):
 
 
 @pytest.mark.parametrize("seed", fresh("jobs across power cuts", RUNS))
-async def test_a_job_is_done_whole_despite_power_cuts(autojump_clock, host, seed):  # noqa: F811
+async def test_a_job_is_done_whole_despite_power_cuts(autojump_clock, host, seed):
     rng, runtime = random.Random(seed), host.runtime
     companions = some_companions(rng)
     codes = {"": 0} | {one.name: 0 for one in companions if one.restart is NEVER}
@@ -115,7 +116,7 @@ async def test_a_job_is_done_whole_despite_power_cuts(autojump_clock, host, seed
 
 
 @pytest.mark.parametrize("seed", fresh("pods across daemons", RUNS))
-async def test_a_pod_comes_back_whole_and_leaves_nothing(autojump_clock, host, seed):  # noqa: F811
+async def test_a_pod_comes_back_whole_and_leaves_nothing(autojump_clock, host, seed):
     rng, runtime = random.Random(seed), host.runtime
     host.is_connected = False
     companions = some_companions(rng)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -25,23 +23,11 @@ from swarmlet.model import (
 )
 from swarmlet.runtime.state import ContainerState, ExitStatus
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
-from tests.doubles import Session, do_without_threads
+from tests.doubles import Session
 
 ((KEY, TASK),) = assigned(VICTIM).records.items()
 CHECKED, PLAIN = TASK.template.container, ContainerTemplate(image="web:1")
 either_container = pytest.mark.parametrize("is_companion", [False, True])
-
-
-@pytest.fixture
-def host(monkeypatch, tmp_path: Path) -> Host:
-    def place_of(container: str) -> SimpleNamespace:
-        (tmp_path / container).mkdir(exist_ok=True)
-        return SimpleNamespace(run=tmp_path / container, state=tmp_path / container)
-
-    do_without_threads(monkeypatch)
-    made = Host(tmp_path)
-    made.runtime.table = SimpleNamespace(place_of=place_of)
-    return made
 
 
 def with_one(container: ContainerTemplate, is_companion: bool = False, **more: Any) -> Assignment:
