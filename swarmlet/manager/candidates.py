@@ -76,6 +76,14 @@ class Pool:
                 self.refused[reason] += 1
         self.nodes = _arrange(self.able.values(), needs.placement.spread)
 
+    def beyond_share(self, nodes: Sequence[NodeId], total: int) -> Iterator[int]:
+        """Which of some tasks must move for an even spread of *total*: as few as can be.
+
+        *nodes* has the node of each; the last move first. The answers are indexes into it.
+        """
+        claims = [(rank, self.able[node]) for rank, node in enumerate(nodes) if node in self.able]
+        return _beyond_share(self.nodes, claims, total)
+
 
 class _Groups:
     """Nodes by their value of the first of some preferences, in the order of the values."""
@@ -91,6 +99,9 @@ class _Order:
     def __init__(self, loads: Iterable[Load]) -> None:
         self._loads = {load.node.id: load for load in loads}
         self._burdens = sorted(map(_burden, self._loads.values()))
+
+    def __len__(self) -> int:
+        return len(self._loads)
 
     def walk(self) -> Iterator[Load]:
         """Give each node once: always the one of the rest that has the least to do by then.
@@ -237,6 +248,27 @@ def _arrange(loads: Collection[Load], preferences: Sequence[str]) -> _Groups | _
         if len(parts := _by_value(loads, preference)) > 1:
             return _Groups(parts, preferences[position:])
     return _Order(loads)
+
+
+def _beyond_share(
+    nodes: _Groups | _Order, claims: list[tuple[int, Load]], total: int
+) -> Iterator[int]:
+    key, count = (
+        (nodes.preference, len(nodes.parts)) if isinstance(nodes, _Groups) else ("", len(nodes))
+    )
+    parts: dict[str, list[tuple[int, Load]]] = {}
+    for claim in claims:
+        node = claim[1].node
+        parts.setdefault((attribute(node, key) or "") if key else node.id, []).append(claim)
+    each, rest = divmod(total, count or 1)
+    asking = sorted((part[each][0], value) for value, part in parts.items() if len(part) > each)
+    with_more = {value for _, value in asking[:rest]}
+    for value, part in parts.items():
+        share = each + (value in with_more)
+        if isinstance(nodes, _Groups):
+            yield from _beyond_share(nodes.parts[value], part, share)
+        else:
+            yield from (rank for rank, _ in part[share:])
 
 
 def _choice_of(

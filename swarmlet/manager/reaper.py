@@ -21,7 +21,7 @@ from swarmlet.manager.decisions import (
     paced,
     straight,
 )
-from swarmlet.manager.homes import is_pinned, last_at_home
+from swarmlet.manager.homes import has_home, last_with_data
 from swarmlet.manager.payloads import named_again, unneeded
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -111,7 +111,7 @@ def _beyond_history(state: ClusterState, id_: ServiceId, tasks: list[Task]) -> S
         ended.sort(
             key=lambda task: (task.completed and task.spec_version == run, task.created_at, task.id)
         )
-        home = last_at_home(ended) if is_pinned(service) else None
+        home = last_with_data(service, ended) if has_home(service) else None
         found += (Forget(task) for task in ended[:-kept] if task is not home)
     return found
 

@@ -22,6 +22,7 @@ from swarmlet.manager.decisions import (
     Place,
     Steps,
     at_once,
+    attempt_steps,
     paced,
     straight,
 )
@@ -40,7 +41,7 @@ from swarmlet.manager.fitting import (
     why_full,
     why_unfit,
 )
-from swarmlet.manager.homes import has_home, is_pinned, last_at_home
+from swarmlet.manager.homes import has_home, is_pinned, predecessor_at_home
 from swarmlet.manager.hosts import bridge_ports_of, devices_of, ports_in_use, swarm_ports
 from swarmlet.manager.placement import NodeIndex, may_keep
 from swarmlet.manager.view import View, is_wanted
@@ -56,7 +57,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
-from swarmlet.state import ClusterState
+from swarmlet.state import ClusterState, by_service
 
 #: Where a task finds ports that its service does not name; published ones are below (ports.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)
@@ -126,22 +127,17 @@ def schedule_in_steps(
     places = _Places(view, waiting, misfits.versions)
     services, asked = view.state.services, {task.service for task in waiting}
     yield from places.count(asked)
-    homed = {id_ for id_ in asked if has_home(services.get(id_))}
-    pinned = {id_ for id_ in homed if is_pinned(services[id_])}
-    slots: dict[tuple[ServiceId, int], list[Task]] = {
-        (task.service, task.slot): [] for task in waiting if task.service in homed
-    }
-    for task in tasks if slots else ():
-        if (task.service, task.slot) in slots:
-            slots[task.service, task.slot].append(task)
-    homes = {slot: last for slot, its in slots.items() if (last := last_at_home(its))}
+    pinned = {id_ for id_ in asked if is_pinned(services.get(id_))}
+    homes = yield from _homes(view, attempt, places, waiting)
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
-    # But first those that have a node of their own, before others take their room there.
+    # But first those that have a node of their own, before others take their room there;
+    # and of these first those whose predecessors have ended, since the free room was theirs.
     waiting.sort(
         key=lambda t: (
-            t.service not in pinned or (t.service, t.slot) not in homes,
+            t.service not in pinned or t.id not in homes,
             not t.only_node,
-            (t.service, t.slot) not in homes,
+            t.id not in homes,
+            t.id in homes and homes[t.id].outcome is None,
             t.created_at,
             t.service,
             t.id,
@@ -150,13 +146,43 @@ def schedule_in_steps(
     for number, task in enumerate(waiting, 1):
         if number % PLACED_A_STEP == 0:
             yield
-        last = homes.get((task.service, task.slot))
+        last = homes.get(task.id)
         match attempt(task, partial(_place, view, places, misfits, task, last)):
             case Place() as place:
                 decisions.append(place)
             case str(explanation):
                 explanations[task.id] = explanation
     return decisions, explanations
+
+
+def _homes(
+    view: View, attempt: Attempt, places: _Places, waiting: list[Task]
+) -> Steps[dict[TaskId, Task]]:
+    """For each of the *waiting* tasks that is to go back to a node, its predecessor there."""
+    services = view.state.services
+    homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
+    if not homed:
+        return {}
+    homes: dict[TaskId, Task] = {}
+    for id_, tasks in by_service(
+        [t for t in view.state.tasks.values() if t.service in homed]
+    ).items():
+        yield
+        service = services[id_]
+        slots: dict[int, list[Task]] = {task.slot: [] for task in homed[id_]}
+        for task in tasks:
+            if task.node and task.slot in slots:
+                slots[task.slot].append(task)
+        lasts: dict[int, Task] = {}
+        for (slot, its), pause in paced(slots.items()):
+            yield from pause
+            if last := predecessor_at_home(service, its):
+                lasts[slot] = last
+        if not is_pinned(service):
+            steps = places.returning(service, homed[id_][0], lasts, tasks)
+            lasts = (yield from attempt_steps(attempt, service, steps)) or {}
+        homes.update((task.id, lasts[task.slot]) for task in homed[id_] if task.slot in lasts)
+    return homes
 
 
 def _place(
@@ -333,22 +359,42 @@ class _Places:
                 return None
         return _waiting_for(load, reason)
 
-    def at_volume(self, task: Task, last: Task) -> Place | str | None:
-        """Put *task* on the node of *last*, if it fits and that has less than its share of them.
+    def returning(
+        self, service: Service, like: Task, lasts: dict[int, Task], tasks: list[Task]
+    ) -> Steps[dict[int, Task]]:
+        """Those of *lasts*, by slot, whose nodes are to get their successors, such as *like*.
 
-        Not beside a predecessor that goes on: few programs can share their files.
+        Not beside one that goes on: few programs can share their files. An update that is forced or
+        changes the placement spreads the service's *tasks* evenly, and moves the youngest for that.
         """
-        version, mode = self._version_of(task), self._view.state.services[task.service].spec.mode
+        version, mode = self._version_of(like), service.spec.mode
         assert isinstance(mode, Replicated)
-        if version is None or version.needs.placement.spread or is_wanted(last):
-            return None
-        able = self._pool_for(version.needs).able
-        load = able.get(last.node)
-        if (
-            load is None
-            or load.services.get(task.service, 0) * len(able) >= mode.replicas
-            or load.failures.get(version.id, 0) >= FAILURES_MAX
-        ):
+        if version is None:
+            return {}
+        pool, new = self._pool_for(version.needs), version.template
+        lasts = {slot: t for slot, t in lasts.items() if t.node in pool.able and not is_wanted(t)}
+        movable = {
+            number
+            for number, task in {task.spec_version: task for task in lasts.values()}.items()
+            if (old := self._view.state.template_of(task))
+            if (old.force_update, old.placement) != (new.force_update, new.placement)
+        }
+        if not movable:
+            return lasts
+        claims = [*lasts.values(), *(t for t in tasks if t.node and is_wanted(t))]
+        yield
+        claims.sort(key=lambda t: (t.spec_version != like.spec_version, t.created_at, t.slot))
+        yield
+        for index in pool.beyond_share([task.node for task in claims], mode.replicas):
+            if claims[index].spec_version in movable:
+                lasts.pop(claims[index].slot, None)
+        return lasts
+
+    def at_volume(self, task: Task, last: Task) -> Place | str | None:
+        """Put *task* on the node of *last*, if it fits and has not failed there too often."""
+        version = self._version_of(task)
+        load = self._pool_for(version.needs).able.get(last.node) if version else None
+        if version is None or load is None or load.failures.get(version.id, 0) >= FAILURES_MAX:
             return None
         if reason := why_full(load, version):
             # The port or the room may be its predecessor's, whose end it waits for anyway.

@@ -4,26 +4,32 @@ from dataclasses import replace
 
 import pytest
 
+from swarmlet.manager.homes import RAN_AFTER
 from swarmlet.model import (
+    Availability,
     ContainerTemplate,
     EndpointSpec,
     Mount,
     MountType,
+    OfflinePolicy,
+    Placement,
     PortConfig,
     PublishMode,
+    Resources,
     UpdateOrder,
     UpdatePhase,
 )
-from tests.manager.test_updater import rolling
-from tests.manager.world import World, service_spec, with_task
+from tests.manager.test_updater import rolling, with_image
+from tests.manager.world import GIB, World, service_spec, with_task
 
 DATA = Mount(type=MountType.VOLUME, source="data", target="/data")
 HOST_PORTS = (PortConfig(target=1, published=1, mode=PublishMode.HOST),)
+SPREAD = {"placement": Placement(spread=("node.hostname",))}
 
 
-def start(world, replicas=1, mount=DATA, ports=(), **update):
+def start(world, replicas=1, mount=DATA, ports=(), task=None, **update):
     container = ContainerTemplate(image="db:1", mounts=(mount,))
-    spec = with_task(service_spec("db", replicas=replicas), container=container)
+    spec = with_task(service_spec("db", replicas=replicas), container=container, **task or {})
     db = world.add_service(
         replace(spec, endpoint=EndpointSpec(ports=ports), update=rolling(**update))
     )
@@ -35,8 +41,9 @@ def places(world, db):
     return {task.slot: task.node for task in world.running(db)}
 
 
-def updated(world, db):
-    world.update(db, with_task(world.state.services[db].spec, force_update=1))
+def updated(world, db, image=""):
+    spec = world.state.services[db].spec
+    world.update(db, with_image(spec, image) if image else with_task(spec, force_update=1))
     world.tick(100)
     assert world.phase(db) is UpdatePhase.COMPLETED
     return places(world, db)
@@ -67,6 +74,10 @@ def test_slots_that_are_updated_together_do_not_swap(replicas):
         ({"order": UpdateOrder.START_FIRST}, "n2"),
         ({"mount": replace(DATA, source="")}, "n2"),
         ({"mount": replace(DATA, driver_options={"type": "nfs", "device": ":/data"})}, "n2"),
+        ({"mount": replace(DATA, driver_options={"type": "cifs", "device": "//nas/a"})}, "n2"),
+        ({"mount": replace(DATA, driver_options={"o": "bind", "device": "/srv/data"})}, "n1"),
+        ({"task": {"placement": Placement(spread=("node.labels.rack",))}}, "n1"),
+        ({"task": {"placement": Placement(max_replicas_per_node=1)}}, "n1"),
     ],
 )
 def test_data_counts_for_more_than_an_idle_node(options, node):
@@ -101,3 +112,71 @@ def test_a_forced_update_still_spreads_crowded_tasks():
     db = start(world, 4)
     world.add_node("n2")
     assert sorted(updated(world, db).values()) == ["n1", "n1", "n2", "n2"]
+
+
+def test_a_new_node_takes_no_replica_from_its_data_at_a_crash_or_a_plain_update():
+    world = World(1)
+    db = start(world, 2)
+    world.add_node("n2")
+    world.fail(world.running(db)[0].id)
+    world.tick(15)
+    assert places(world, db) == updated(world, db, "db:2") == {1: "n1", 2: "n1"}
+
+
+@pytest.mark.parametrize("task", [{}, SPREAD])
+@pytest.mark.parametrize("parallelism", [0, 1])
+@pytest.mark.parametrize("replicas", [3, 4, 7])
+def test_force_gives_a_node_that_is_back_the_replicas_that_it_had(replicas, parallelism, task):
+    world = World(3)
+    db = start(world, replicas, task=task, parallelism=parallelism)
+    before = places(world, db)
+    world.drain("n3")
+    world.tick(10)
+    world.drain("n3", Availability.ACTIVE)
+    assert updated(world, db) == before
+
+
+@pytest.mark.parametrize("history", [0, 1, 5])
+def test_a_rollback_finds_the_data_after_a_broken_version_has_tried_other_nodes(history):
+    world, db = on_a_busy_node()
+    cluster = world.state.cluster
+    world.write(replace(cluster, spec=replace(cluster.spec, task_history=history)))
+    world.broken.add("db:2")
+    world.update(db, with_image(world.state.services[db].spec, "db:2"))
+    world.tick(30)
+    assert world.tasks(db)[-1].node == "n2"
+    world.roll_back(db)
+    world.tick(20)
+    assert places(world, db) == {1: "n1"}
+
+
+def test_a_rollback_waits_for_the_port_that_a_second_try_has():
+    world, db = on_a_busy_node(ports=HOST_PORTS)
+    world.broken.add("db:2")
+    world.update(db, with_image(world.state.services[db].spec, "db:2"))
+    world.tick(6)
+    assert world.tasks(db)[-1].attempt == 1
+    world.roll_back(db)
+    world.tick(20)
+    assert places(world, db) == {1: "n1"}
+
+
+def test_a_replica_that_has_settled_elsewhere_after_failures_stays_there():
+    world, db = on_a_busy_node()
+    for _ in range(3):
+        world.fail(world.running(db)[0].id)
+        world.tick(30)
+    world.now += RAN_AFTER
+    assert places(world, db) == updated(world, db) == {1: "n2"}
+
+
+@pytest.mark.parametrize("offline", [OfflinePolicy.KEEP, OfflinePolicy.PIN])
+@pytest.mark.parametrize("slow", [0, 1])
+def test_the_room_of_a_task_goes_to_its_own_successor(monkeypatch, slow, offline):
+    world = World(1)
+    db = start(world, 2, task={"reservations": Resources(memory_bytes=GIB // 2)}, parallelism=0)
+    world.update(db, replace(world.state.services[db].spec, offline=offline))
+    world.add_node("n2")
+    old, act, until = world.running(db)[slow], world._agent, world.now + 8
+    monkeypatch.setattr(world, "_agent", lambda t: (t.id == old.id and world.now < until) or act(t))
+    assert updated(world, db, "db:2") == {1: "n1", 2: "n1"}
