@@ -81,6 +81,8 @@ class Observations:
             if since is not None:
                 until = down_at if since <= down_at <= now else now
                 self._held[task] = max(until - since, self._held.get(task, 0.0))
+        if seen.held:  # its node has watched it under earlier leaders, too
+            self._held[task] = max(seen.held, self._held.get(task, 0.0))
         if seen.ready:
             self._ready_since.setdefault(task, now)
         has_ended = seen.exit_code is not None and (

@@ -41,11 +41,13 @@ from swarmlet.model import (
     Availability,
     Connection,
     Desired,
+    End,
     FailureAction,
     Global,
     Node,
     NodeId,
     NodeState,
+    Observation,
     Replicated,
     Service,
     Task,
@@ -445,12 +447,7 @@ def _failures(
             continue
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:
-            seen = view.status_of(task)
-            # Its message may still be "started": an end with code 0 is not an error.
-            why = seen.error or (
-                "it ended with exit code 0" if seen.exit_code == 0 else seen.message
-            )
-            failed[task.place] = Failure(f"task {task.id}: {why}")
+            failed[task.place] = Failure(f"task {task.id}: {_why_ended(view.status_of(task))}")
         elif lost := _losses(view, task, service.update.started_at, config.monitor):
             count = losses[task.place] = losses.get(task.place, 0) + lost
             if count >= LOSSES_THAT_FAIL:
@@ -474,16 +471,32 @@ def _losses(view: View, task: Task, since: float, monitor: float) -> int:
 
 
 def _failed_at(view: View, task: Task) -> float | None:
-    """When *task* failed; None while it has not, is ready again or was told to stop.
+    """When *task* failed; None while it has not, or was told to stop.
 
-    Its node starts it again after a while. An update does not wait for that.
+    Its node starts it again after a while. An update does not wait for that. Once it is ready
+    again, the crash counts only if its node can tell how soon that came.
     """
     if task.outcome is not None:
         gave_up = task.desired >= Desired.REMOVE  # the place, not the task
         return task.updated_at if task.outcome.state in _FAILED and not gave_up else None
-    if task.desired > Desired.RUNNING or view.status_of(task).ready:
+    heard_at = view.failed_at.get(task.id)
+    if heard_at is None or task.desired > Desired.RUNNING:
         return None
-    return view.failed_at.get(task.id)
+    seen = view.status_of(task)
+    if not seen.ready:
+        return heard_at
+    crash = _last_crash(seen)
+    return None if crash is None or seen.held is None else min(crash.at, heard_at)
+
+
+def _last_crash(seen: Observation) -> End | None:
+    return next((end for end in reversed(seen.ends) if end.exit_code is not None), None)
+
+
+def _why_ended(seen: Observation) -> str:
+    end = (_last_crash(seen) if seen.ready else None) or seen
+    # Its message may still be "started": an end with code 0 is not an error.
+    return end.error or ("it ended with exit code 0" if end.exit_code == 0 else seen.message)
 
 
 _FAILED = {TaskState.FAILED, TaskState.REJECTED, TaskState.COMPLETE}

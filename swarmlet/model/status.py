@@ -62,7 +62,8 @@ class Observation:
     only because nothing listens yet on the ports of its service. *listens*: on how many TCP ports,
     where neither its service nor its image names one; None: not counted, or too early to say.
     *ipv6_ports*: at which of its ports, such as "80/tcp", it takes clients of IPv6 by the ingress
-    network; None: too early to say.
+    network; None: too early to say. *held*: the most seconds for which it was ready, and then no
+    longer; None: its daemon has not watched it from the start, or is of an older release.
     """
 
     state: TaskState
@@ -80,6 +81,7 @@ class Observation:
     opening: bool = False
     listens: int | None = None
     ipv6_ports: tuple[str, ...] | None = ()
+    held: float | None = None
 
     @property
     def losses(self) -> int:

@@ -16,6 +16,7 @@ from swarmlet.manager.leadership import REPORTS_PATIENCE
 from swarmlet.model import (
     ContainerTemplate,
     Desired,
+    End,
     EndpointSpec,
     FailureAction,
     NetworkSpec,
@@ -25,6 +26,7 @@ from swarmlet.model import (
     PortConfig,
     ServiceId,
     ServiceSpec,
+    TaskId,
     TaskState,
     UpdateConfig,
     UpdateOrder,
@@ -177,3 +179,59 @@ async def test_a_subnet_is_chosen_once_the_hosts_have_told_theirs(
         assert not ip_network(network.subnet).overlaps(ip_network(lan.subnet))
         assert trio.current_time() < REPORTS_PATIENCE
         nursery.cancel_scope.cancel()
+
+
+def watched(world: World) -> tuple[ServiceId, TaskId]:
+    """A slow update, and its first new task, which has just become ready."""
+    web = slow_update(world)
+    while "busybox:2" not in world.images(web):
+        world.tick()
+    return web, next(task.id for task in world.running(web) if task.spec_version == 2)
+
+
+def crash(world: World, task: TaskId, held: float | None, *, is_back: bool) -> None:
+    ends = (End(attempt=0, at=world.now, exit_code=3, error="task: non-zero exit (3)"),)
+    told = {"ready": True, "attempt": 1} if is_back else {"exit_code": 3}
+    world.observe(task, TaskState.RUNNING, ends=ends, held=held, **told)
+
+
+@pytest.mark.parametrize("is_back", [False, True])
+def test_a_crash_while_nobody_leads_counts_against_the_update(is_back: bool) -> None:
+    world = World(3)
+    web, task = watched(world)
+    crash(world, task, 1.0, is_back=is_back)
+    world.now += 20
+    world.change_leader(looks_first=True)
+    world.look()
+    assert world.phase(web) is UpdatePhase.ROLLBACK_STARTED
+    assert not is_back or "exit (3)" in str(world.state.services[web].update)
+
+
+@pytest.mark.parametrize("leads_before", [False, True])
+@pytest.mark.parametrize(("held", "is_back"), [(10.0, False), (10.0, True), (None, True)])
+def test_a_new_leader_passes_over_a_crash_after_the_watch(held, is_back, leads_before) -> None:
+    world = World(3)
+    web, task = watched(world)
+    world.tick(10)
+    if leads_before:
+        world.change_leader()
+    crash(world, task, held, is_back=is_back)
+    if not leads_before:
+        world.change_leader()
+    world.look()
+    assert world.phase(web) is UpdatePhase.UPDATING
+
+
+def test_a_new_leader_forgets_a_crash_from_before_the_update_was_resumed() -> None:
+    world = World(3)
+    web, task = watched(world)
+    spec = spec_of("busybox:2", UpdateConfig(), 3)
+    world.update(web, spec)
+    crash(world, task, 1.0, is_back=True)
+    world.look()
+    assert world.phase(web) is UpdatePhase.PAUSED
+    world.now += 1
+    world.update(web, spec)
+    world.change_leader()
+    world.look()
+    assert world.phase(web) is UpdatePhase.UPDATING
