@@ -39,7 +39,7 @@ from swarmlet.manager.placement import NodeIndex, may_keep, may_start
 from swarmlet.manager.resting import Resting
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import UNDER_WAY, advance_in_steps, missed_update
-from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
+from swarmlet.manager.view import PlaceKey, View, history_key, is_wanted, place_key
 from swarmlet.model import (
     Desired,
     Global,
@@ -413,7 +413,7 @@ def _start_again(
 
     Where a task *must_move*, its successors are tried until one has run, whatever the policy is.
     """
-    ended = sorted((t for t in tasks if t.outcome), key=lambda t: (t.created_at, t.id))
+    ended = sorted((t for t in tasks if t.outcome), key=history_key)
     if not ended:
         return Decisions([new])
     last = ended[-1]

@@ -23,7 +23,7 @@ from swarmlet.manager.decisions import (
 )
 from swarmlet.manager.homes import has_home, last_with_data
 from swarmlet.manager.payloads import named_again, unneeded
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, history_key
 from swarmlet.model import (
     Desired,
     NodeId,
@@ -109,7 +109,7 @@ def _beyond_history(state: ClusterState, id_: ServiceId, tasks: list[Task]) -> S
     for ended, pause in paced(crowded.values()):
         yield from pause
         ended.sort(
-            key=lambda task: (task.completed and task.spec_version == run, task.created_at, task.id)
+            key=lambda task: (task.completed and task.spec_version == run, history_key(task))
         )
         home = last_with_data(service, ended) if has_home(service) else None
         found += (Forget(task) for task in ended[:-kept] if task is not home)

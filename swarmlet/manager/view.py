@@ -236,5 +236,14 @@ def place_key(task: Task) -> PlaceKey:
     return task.slot or task.only_node
 
 
+def history_key(task: Task) -> tuple[float, float, TaskId]:
+    """Orders the ended tasks of a place: the restart policy goes by the last.
+
+    One that ended by itself comes after the replacements that were called off while it ran.
+    """
+    at = task.updated_at if task.desired <= Desired.RUNNING else task.created_at
+    return at, task.created_at, task.id
+
+
 def is_wanted(task: Task) -> bool:
     return task.outcome is None and task.desired <= Desired.RUNNING

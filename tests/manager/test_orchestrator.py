@@ -450,3 +450,23 @@ def test_a_lost_task_that_is_never_replaced_lets_the_leader_rest(kind) -> None:
     world.lose("n1")
     world.tick(10)
     assert orchestrator.reconcile(world.view).wake_at is None
+
+
+@pytest.mark.parametrize("history", [1, 5])
+def test_the_restart_policy_holds_for_a_task_that_outlived_its_replacement(history: int) -> None:
+    world = World(2)
+    cluster = world.state.cluster
+    assert cluster
+    spec = dataclasses.replace(cluster.spec, task_history=history)
+    world.write(dataclasses.replace(cluster, spec=spec))
+    never = RestartPolicy(condition=RestartCondition.NONE)
+    once = world.add_service(with_task(service_spec(replicas=1), restart=never))
+    world.tick(5)
+    (task,) = world.running(once)
+    world.lose(task.node)
+    world.tick()
+    world.find_again(task.node)
+    world.tick(5)
+    world.complete(task.id)
+    world.tick(15)
+    assert not world.running(once)
