@@ -20,7 +20,7 @@ from typing import TypeAlias
 from swarmlet.manager.fitting import Load, Needs, Version, why_away, why_full, why_unfit
 from swarmlet.manager.placement import NodeIndex, attribute
 from swarmlet.manager.view import View
-from swarmlet.model import NodeId
+from swarmlet.model import Availability, NodeId, NodeState
 from swarmlet.texts import shortened
 
 #: Failures of one version of a service that make a node the last choice for it (swarmkit's
@@ -88,7 +88,10 @@ class Pool:
 class _Groups:
     """Nodes by their value of the first of some preferences, in the order of the values."""
 
-    def __init__(self, parts: Mapping[str, list[Load]], preferences: Sequence[str]) -> None:
+    def __init__(
+        self, parts: Mapping[str, list[Load]], preferences: Sequence[str], common: Mapping[str, str]
+    ) -> None:
+        self.common = common  # the values of earlier preferences, in which all of them agree
         self.preference = preferences[0]
         self.parts = {value: _arrange(parts[value], preferences[1:]) for value in sorted(parts)}
 
@@ -127,7 +130,7 @@ class Candidates:
     """The nodes for the tasks of one version, and how many were refused for which reason."""
 
     def __init__(
-        self, pool: Pool, version: Version, used: Iterable[NodeId], like: Candidates | None = None
+        self, pool: Pool, version: Version, used: Iterable[Load], like: Candidates | None = None
     ) -> None:
         """*used*: the nodes that have tasks of the service.
 
@@ -143,7 +146,7 @@ class Candidates:
             self._refused = like._refused
             return
         self._refused = pool.refused.copy()
-        loads = [pool.able[node] for node in used if node in pool.able]
+        loads = [load for load in used if load.node.id in pool.able or _is_paused(load)]
         self._all = _choice_of(pool.nodes, version, loads, self._give)
 
     def take(self) -> Load | None:
@@ -177,6 +180,8 @@ class _GroupChoice:
     """Chooses for one version the group that has the fewest of its tasks, and a node in that."""
 
     def __init__(self, groups: _Groups, version: Version, used: list[Load], give: _Give) -> None:
+        for preference, value in groups.common.items():
+            used = _by_value(used, preference).get(value, [])
         by_value = _by_value(used, groups.preference)
         self._unused = (
             (value, _choice_of(part, version, [], give))
@@ -186,6 +191,8 @@ class _GroupChoice:
         #: Peers, and all tasks of the service. No two values are equal: no choice is compared.
         self._heap: list[tuple[int, int, str, _GroupChoice | _NodeChoice]] = []
         for value, loads in by_value.items():
+            if value not in groups.parts:
+                continue  # none of its nodes takes a task
             own = sum(load.peers(version) for load in loads)
             all_ = sum(load.services[version.id[0]] for load in loads)
             choice = _choice_of(groups.parts[value], version, loads, give)
@@ -242,11 +249,18 @@ class _NodeChoice:
         return has_failed, load.peers(self._version), load.services.get(id_[0], 0)
 
 
+def _is_paused(load: Load) -> bool:
+    """Such a node takes no task, but those that it has count for its group."""
+    return load.node.state is NodeState.READY and load.node.spec.availability is Availability.PAUSE
+
+
 def _arrange(loads: Collection[Load], preferences: Sequence[str]) -> _Groups | _Order:
     """A preference in which all nodes agree decides nothing, and gets no level of the tree."""
+    common: dict[str, str] = {}
     for position, preference in enumerate(preferences):
         if len(parts := _by_value(loads, preference)) > 1:
-            return _Groups(parts, preferences[position:])
+            return _Groups(parts, preferences[position:], common)
+        common[preference] = next(iter(parts), "")
     return _Order(loads)
 
 

@@ -71,10 +71,10 @@ def attribute(node: Node, key: str) -> str | None:
     """The value of *key* (node.labels.x, node.hostname, ...) on *node*; None without one."""
     if key in _FACTS:
         return _FACTS[key](node)
-    if key.startswith(_NODE_LABEL):
-        return node.spec.labels.get(key.removeprefix(_NODE_LABEL))
-    if key.startswith(_ENGINE_LABEL):
-        return node.facts.engine_labels.get(key.removeprefix(_ENGINE_LABEL))
+    if key.lower().startswith(_NODE_LABEL):
+        return node.spec.labels.get(key[len(_NODE_LABEL) :])
+    if key.lower().startswith(_ENGINE_LABEL):
+        return node.facts.engine_labels.get(key[len(_ENGINE_LABEL) :])
     return None
 
 

@@ -319,7 +319,8 @@ class _Places:
         if known is None or known.version is not version:
             pool = self._pool_for(version.needs)
             key = pool, size_of(version)
-            known = Candidates(pool, version, self._used[task.service], self._tried.get(key))
+            used = (self._loads[node] for node in self._used[task.service])
+            known = Candidates(pool, version, used, self._tried.get(key))
             self._candidates[task.service] = self._tried[key] = known
         return known
 

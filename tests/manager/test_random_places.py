@@ -89,6 +89,8 @@ class PlainCandidates:
         self.version = version
         self._why = {load.node.id: why_unfit(view, load.node, version.needs) for load in loads}
         self._able = [load for load in loads if not self._why[load.node.id]]
+        up = (load for load in loads if view.is_up(load.node.id))
+        self._paused = [load for load in up if load.node.spec.availability is Availability.PAUSE]
         self.has_able_nodes = bool(self._able)
         #: A spread counts what was there at first, and what was chosen here.
         self._own = Counter({load.node.id: load.peers(version) for load in loads})
@@ -111,7 +113,7 @@ class PlainCandidates:
 
     def _rank(self, load: Load) -> list[object]:
         rank: list[object] = []
-        group = [other.node for other in self._able]
+        group = [other.node for other in self._able + self._paused]
         for preference in self.version.template.placement.spread:
             value = attribute(load.node, preference) or ""
             group = [node for node in group if (attribute(node, preference) or "") == value]

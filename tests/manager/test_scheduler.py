@@ -11,6 +11,7 @@ from swarmlet.agent.surroundings import Surroundings
 from swarmlet.manager.hosts import usable_host
 from swarmlet.model import (
     HOST_NETWORK,
+    Availability,
     ClusterSpec,
     Companion,
     ContainerTemplate,
@@ -271,3 +272,18 @@ async def test_tasks_get_what_a_host_has_left_of_its_bridge(subnet, by_hand, tmp
     web = world.add_service(service_spec(replicas=6))
     world.tick(5)
     assert world.nodes_of(web) == ["n1"] * 2 + ["n2"] * 4
+
+
+@pytest.mark.parametrize("key", ["node.labels.Zone", "Node.Labels.Zone"])
+@pytest.mark.parametrize("availability", [Availability.ACTIVE, Availability.PAUSE])
+def test_a_second_replica_goes_to_the_other_zone(key: str, availability: Availability) -> None:
+    world = World(3)
+    for node, zone in zip(world.state.nodes.values(), "aab", strict=True):
+        world.edit_node(node.id, spec=dataclasses.replace(node.spec, labels={"Zone": zone}))
+    placement = Placement(spread=(key,))
+    web = world.add_service(with_task(service_spec(replicas=1), placement=placement))
+    world.tick(5)
+    world.drain("n1", availability)
+    world.update(web, with_task(service_spec(replicas=2), placement=placement))
+    world.tick(5)
+    assert world.nodes_of(web) == ["n1", "n3"]
