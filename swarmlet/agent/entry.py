@@ -75,6 +75,8 @@ class Entry:
     gate: Gate = field(default_factory=Gate)
     awaits: Doors | None = None  # not listened on yet, so no client is sent to it
     listens: int | None = None  # as in Observation
+    held: float | None = None  # as in Observation
+    ready_since: float | None = None  # by Trio's clock
     changed_at: float = 0.0
     stopping: bool = False
     causes: dict[str, Cause] = field(default_factory=dict)  # by container
@@ -125,6 +127,13 @@ class Entry:
             fault=cause.fault,
         )
 
+    def time_readiness(self, now: float) -> None:
+        """Keep for how long it was ready: a new leader judges a crash by that."""
+        if self.ready and self.ready_since is None:
+            self.ready_since = now
+        elif not self.ready and self.ready_since is not None and self.held is not None:
+            self.held, self.ready_since = max(self.held, now - self.ready_since), None
+
     def observation(self) -> Observation:
         return Observation(
             state=self.reached,
@@ -141,6 +150,7 @@ class Entry:
             restarts_at=self.restarts_at,
             opening=self.awaits is not None and self._is_well,
             listens=self.listens,
+            held=self.held,
         )
 
 

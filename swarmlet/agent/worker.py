@@ -192,7 +192,7 @@ class Worker:
         entry = self._entries.get(id_)
         if entry is None:
             assert self._nursery is not None
-            entry = self._entries[id_] = Entry(id_, task, changed_at=time.time())
+            entry = self._entries[id_] = Entry(id_, task, held=0.0, changed_at=time.time())
             self._nursery.start_soon(self._run_task, entry)
         elif entry.task is not task and entry.task != task:  # most are the same object
             entry.task, entry.gone = task, None if task else entry.task
@@ -584,6 +584,7 @@ class Worker:
 
     def _tell(self, entry: Entry) -> None:
         entry.is_told = True
+        entry.time_readiness(trio.current_time())
         if entry.progress.phase is Phase.RUNNING and not entry.stopping:
             note_readiness(self._supervisor, entry)
         self._report(entry.id, entry.observation())

@@ -9,6 +9,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 from trio.testing import MockClock
 
 from swarmlet.agent.assignment import Assignment
@@ -124,3 +125,18 @@ async def test_what_a_program_wrote_is_quoted_without_its_colours(
         await until(lambda: bool(worker.observations[VICTIM].ends))
         assert worker.observations[VICTIM].ends[0].last_words == "no database"
     assert reason_of(1, written.decode()) == "no database"
+
+
+async def test_how_long_a_task_was_ready_is_told_by_a_daemon_that_saw_it_all(
+    autojump_clock: MockClock, tmp_path: Path
+) -> None:
+    host = Host(tmp_path)
+    async with host.daemon(assigned(VICTIM)) as worker:
+        await until(lambda: worker.observations[VICTIM].ready)
+        await trio.sleep(100)
+        assert worker.observations[VICTIM].held == 0
+        await crash(host, 2)
+        await until(lambda: worker.observations[VICTIM].attempt == 2)
+        assert worker.observations[VICTIM].held == pytest.approx(100, abs=2)
+    async with host.daemon(assigned(VICTIM)) as worker:
+        assert worker.observations[VICTIM].held is None
