@@ -1,7 +1,8 @@
 """The published ports of one host, as its nft table has them. Pure.
 
-Neighbouring ports that lead to neighbouring ports of the same backends are one range: a telephone
-exchange publishes ten thousand, for one rule.
+Neighbouring ports that lead to neighbouring ports of the same backends, or to one port, are one
+range: a telephone exchange publishes ten thousand, for one rule. While an update changes the
+targets, each version of the service has a rule.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
-from itertools import groupby
+from itertools import chain, groupby
 from typing import TypeAlias
 
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translations
@@ -47,7 +48,7 @@ _Targets: TypeAlias = list[tuple[list[Backend], int]]
 class PortRange:
     """Ports *first* to *last* of either mode, with the backends that live now.
 
-    A backend's port is what *first* leads to.
+    A backend's port is what *first* leads to; for those that are *fixed*, what all lead to.
     """
 
     protocol: str
@@ -56,6 +57,7 @@ class PortRange:
     backends: tuple[Backend, ...]
     within: IPNetwork | None
     interface: str | None
+    fixed: frozenset[Backend] = frozenset()
 
     @property
     def numbers(self) -> str:
@@ -83,11 +85,27 @@ class PortRange:
     def _translations(self) -> tuple[str, ...]:
         if self.first == self.last:
             return translations(self.backends)
-        to_address = translations([replace(backend, port=None) for backend in self.backends])
-        (target,) = {backend.port for backend in self.backends}
+        by_target: dict[int | None, list[Backend]] = {}
+        for backend in self.backends:
+            by_target.setdefault(None if backend in self.fixed else backend.port, []).append(
+                backend
+            )
+        *earlier, last = by_target.items()
+        rules, left = [], sum(backend.weight for backend in self.backends)
+        for target, backends in earlier:
+            # Each takes its share of the connections that those before it have left.
+            share = sum(backend.weight for backend in backends)
+            rules.append(f"numgen inc mod {left} < {share} {self._toward(target, backends)[0]}")
+            left -= share
+        return *rules, *self._toward(*last)
+
+    def _toward(self, target: int | None, backends: Sequence[Backend]) -> tuple[str, ...]:
+        """The translations to *backends*, whose ports begin at *target*; None: they are fixed."""
+        if target is None:
+            return translations(backends)
+        to_address = translations([replace(backend, port=None) for backend in backends])
         if target == self.first:
             return to_address  # the port stays as it is
-        assert target is not None
         pairs = (f"{n} : {target + n - self.first}" for n in range(self.first, self.last + 1))
         # Without the map the port is not known. The client sends again; refused, it would give up.
         return f"{to_address[0]} : th dport map {{ {', '.join(pairs)} }}", "drop"
@@ -168,19 +186,31 @@ def _port_of(listener: Listener) -> str:
 
 
 def _joined(ports: Mapping[_Where, _Targets]) -> Iterator[PortRange]:
-    def likeness(where: _Where) -> object:
-        protocol, port, *place = where
-        shifted = [(backends, target - port) for backends, target in ports[where]]
-        is_alone = len({shift for _, shift in shifted}) > 1  # a range has one target
-        return where if is_alone else (protocol, place, shifted)
+    def steps_after(where: _Where, port: int) -> list[int] | None:
+        protocol, _, within, interface = where
+        following = ports.get((protocol, port + 1, within, interface))
+        return _steps(ports[protocol, port, within, interface], following)
 
-    in_order = sorted(ports, key=lambda where: (where[0].value, str(where[2:]), where[1]))
-    for _, group in groupby(in_order, likeness):
-        alike = {where[1]: where for where in group}
-        for first, last in runs(alike):
-            protocol, _, within, interface = where = alike[first]
-            backends = tuple(replace(one, port=to) for some, to in ports[where] for one in some)
-            yield PortRange(protocol.value, first, last, backends, within, interface)
+    in_order = iter(sorted(ports, key=lambda where: (where[0].value, str(where[2:]), where[1])))
+    for where in in_order:
+        protocol, first, within, interface = where
+        last, steps = first, steps_after(where, first)
+        while steps is not None and steps_after(where, last) == steps:
+            _, last, _, _ = next(in_order)
+        versions = [[replace(one, port=to) for one in some] for some, to in ports[where]]
+        fixed = (some for some, step in zip(versions, steps or (), strict=False) if step == 0)
+        backends = tuple(chain(*versions))
+        yield PortRange(
+            protocol.value, first, last, backends, within, interface, frozenset(chain(*fixed))
+        )
+
+
+def _steps(targets: _Targets, following: _Targets | None) -> list[int] | None:
+    """How each target grows from one port to the next; None if they are not of one range."""
+    if following is None or [some for some, _ in targets] != [some for some, _ in following]:
+        return None
+    steps = [then - now for (_, now), (_, then) in zip(targets, following, strict=True)]
+    return steps if {0, 1}.issuperset(steps) else None
 
 
 def _is_ipv4(port: PublishedPort | HostPort) -> bool:
@@ -290,8 +320,8 @@ def onward_rules(
     for one in redirects:
         if one.onward:
             verdict = f"dnat ip6 to [{one.onward[0]}]:{one.onward[1]}"
-        elif chains and (chain := chains.get((one.protocol, one.port, one.within))):
-            verdict = f"goto {chain}"
+        elif chains and (name := chains.get((one.protocol, one.port, one.within))):
+            verdict = f"goto {name}"
         else:
             continue
         # The same port may be another's at some address.

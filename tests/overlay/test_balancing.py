@@ -296,11 +296,11 @@ def test_a_range_costs_no_call_for_each_backend_of_each_port() -> None:
     assert calls_of(survivors, many, replace(many)) < 1000
 
 
-def test_ports_with_two_targets_or_a_gap_between_them_are_no_range() -> None:
+def test_ports_with_other_targets_or_a_gap_between_them_are_no_range() -> None:
     pairs = (1, 1), (1, 5), (2, 2), (2, 6), (3, 3), (4, 4), (6, 6)
     ports = tuple(published(port=port, target_port=target) for port, target in pairs)
     found = port_ranges(replace(cluster(), published_ports=ports))
-    assert [one.numbers for one in found] == ["1", "2", "3-4", "6"]
+    assert [one.numbers for one in found] == ["1-2", "3-4", "6"]
 
 
 def test_what_a_program_of_the_host_serves_is_not_taken_from_it() -> None:
@@ -339,7 +339,7 @@ def test_one_port_more_leaves_the_chains_of_the_others_alone() -> None:
         )
         return next(chain for chain in chains if chain.name == f"tcp-{numbers[0]}")
 
-    assert chain_of_first(8080) is chain_of_first(8080, 8081)
+    assert chain_of_first(8080) is chain_of_first(8080, 8082)
 
 
 def test_single_chains_give_a_small_service_the_same_table() -> None:

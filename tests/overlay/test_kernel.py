@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
@@ -116,6 +116,28 @@ async def test_a_range_of_ports_leads_to_each_of_them(cluster: Lab, first: int) 
     for port in (first, first + 2, 7001):  # the task listens on 80 alone
         with pytest.raises(ConnectionRefusedError):
             await ask_tcp(cluster.client, OUTSIDE[1], port)
+
+
+async def test_a_range_stays_one_chain_while_an_update_changes_its_targets(cluster: Lab) -> None:
+    host = cluster.hosts[0]
+    versions = (80, 80, 80), (8990, 8991, 8992), (9000, 9001, 9002)
+    targets = dict(zip(WEB, versions, strict=True))
+    ports = tuple(
+        PublishedPort(
+            protocol=Protocol.TCP, port=port, target_port=target, backends=(task.address(INGRESS),)
+        )
+        for task in WEB
+        for port, target in enumerate(targets[task], 9000)
+    )
+    await host.reconciler.converge(wanted(cluster, host, published_ports=ports))
+    assert await host.reconciler.heal() == 0
+    assert run_in(host.namespace, "nft", "list chains").count("chain tcp-900") == 1
+    async with AsyncExitStack() as stack:
+        for task in WEB[1:]:
+            server = answering(place(cluster, task), task.name, targets[task][1])
+            await stack.enter_async_context(server)
+        answers = [await ask_tcp(cluster.client, OUTSIDE[1], 9001) for _ in range(8)]
+    assert Counter(answer.split()[0] for answer in answers) == {"web1": 4, "web2": 2, "web3": 2}
 
 
 async def test_a_port_may_be_published_on_some_addresses_only(cluster: Lab) -> None:
