@@ -70,8 +70,8 @@ Invariants
 - The host's namespace holds two interfaces of ours, however many tasks there are; the bridges
   have namespaces of their own (desired.py), where no firewall of the host meets our frames.
   Each internal network of this host alone adds one, by which nothing is forwarded (internal.py).
-- No frame is learned from, and none is flooded beyond its host but on networks for multicast; no
-  ARP request that has an answer crosses the underlay.
+- No frame is learned from, and none is flooded beyond its host but on networks for multicast; only
+  there does ARP cross the underlay.
 - A sandbox's port accepts its own MAC only; the mesh accepts entry hosts' MACs only; VXLAN frames
   of our networks are accepted from the cluster's VTEPs only, and no sandbox can send any, but one
   on a LAN by a packet socket (underlay.py); nothing on the wire reaches 127/8.

@@ -19,7 +19,8 @@ applies to our frames. Only an internal network of this host adds one (internal.
 Nothing learns and nothing floods. A frame for a local MAC leaves through the port that the
 bridge's static table names. Any other unicast frame goes to vx0 only (no other port floods),
 and vx0 knows the VTEP of the MAC or drops it. ARP requests reach the local ports and vx0, which
-answers them itself for every endpoint elsewhere; none crosses the underlay.
+answers them itself for every endpoint elsewhere; none crosses the underlay. On a network for
+multicast vx0 passes them on instead, so that addresses which members add themselves are found.
 
 Members of all networks share the gateway's link and the ingress network. There the neighbours are
 set, in the host and in sandboxes: by ARP any member could have another's packets sent to itself.
@@ -336,13 +337,13 @@ class _Builder:
         if network.encrypted:
             # The tunnel's route says from which of its addresses packets come.
             device, local = naming.ENCRYPTED_VXLAN, IPv4Address(0)
-        yield Vxlan(namespace, device, network.vni, local, underlay.port)
+        proxy = not self._topology.floods_arp(network)
+        yield Vxlan(namespace, device, network.vni, local, underlay.port, proxy=proxy)
         yield wiring.settings(namespace, device, mtu_bytes, naming.BRIDGE)
         yield PortSettings(
             namespace=namespace, name=device, learning=False, flood=True, locked=False
         )
-        has_ipv6 = any(subnet.version == 6 for subnet in network.subnets)
-        if has_ipv6:
+        if proxy and any(subnet.version == 6 for subnet in network.subnets):
             # Only so it answers for neighbours of IPv6. It needs no address of its own.
             yield wiring.sysctl_of(namespace, device, "ipv6", "addr_gen_mode", "1")
             yield wiring.sysctl_of(namespace, device, "ipv6", "disable_ipv6", "0")
@@ -357,12 +358,10 @@ class _Builder:
                     continue  # its key is not known: nothing can be sent there
                 vtep = self._topology.tunnels[vtep]
             remote[mac] = vtep
-            yield Neighbour(namespace, device, address, mac)
+            if proxy:
+                yield Neighbour(namespace, device, address, mac)
         for mac, vtep in remote.items():
             yield FdbEntry(namespace, device, mac, vtep)
-            if network.multicast and has_ipv6:
-                # A search by multicast comes from this address, and is answered there.
-                yield Neighbour(namespace, device, naming.link_local_of(mac), mac)
         if network.multicast:
             for vtep in set(remote.values()):
                 yield FdbEntry(namespace, device, EVERYBODY, vtep)

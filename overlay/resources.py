@@ -68,7 +68,8 @@ class Bridge:
 
 @dataclass(frozen=True, slots=True)
 class Vxlan:
-    """The VTEP of one overlay network (RFC 7348): no learning, ARP answered from neighbours.
+    """The VTEP of one overlay network (RFC 7348): no learning. A *proxy* answers ARP from its
+    neighbours, and passes none on.
 
     Its UDP socket stays in the host's namespace, whatever namespace it is in; that of an encrypted
     network's, which naming.ENCRYPTED_VXLAN tells, in the namespace of the tunnel.

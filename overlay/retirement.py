@@ -214,10 +214,12 @@ def _announced(
 ) -> frozenset[tuple[NetworkId, IPAddress]]:
     """Return those of the *new* addresses that their network's bridge can announce.
 
-    None of IPv6: the owner would hear it too, and write a conflict to the kernel's log.
+    None of IPv6: the owner would hear it too, and write a conflict to the kernel's log. None
+    that other hosts would hear: each would tell all, and one that lags would tell an old MAC.
     """
     ingress = topology.ingress and topology.ingress.network
     bridged = {n.id for n in topology.networks if not (n.parent or n.apart or n.id == ingress)}
+    bridged -= {n.id for n in topology.networks if topology.floods_arp(n)}
     found = [(network, one) for network, one in new if network in bridged and one.version == 4]
     return frozenset(found if len(found) <= ANNOUNCED_MAX else ())
 

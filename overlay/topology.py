@@ -514,6 +514,14 @@ class Topology:
         addresses = *own, gateway.address, gateway.address_ipv6
         return next((one for one in addresses if one and one.version == version), None)
 
+    def floods_arp(self, network: Network) -> bool:
+        """Whether ARP and neighbour discovery go from host to host on *network*.
+
+        Never on the ingress network, which the members of all others share.
+        """
+        is_ingress = self.ingress is not None and self.ingress.network == network.id
+        return bool(network.vni) and network.multicast and not is_ingress
+
     def is_local(self, network: NetworkId, address: IPAddress) -> bool:
         return self.vtep_of.get((network, address)) == self.underlay.address
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from ipaddress import IPv4Network
 from pathlib import Path
 
@@ -12,8 +13,21 @@ import pytest
 import trio
 
 from overlay import netns
+from overlay.announcing import announce
+from overlay.retirement import survivors
 from overlay.topology import Network, NetworkId
-from tests.overlay.lab import PATIENCE, Task, laboratory, reconciling, settle, topology_of
+from tests.overlay.lab import (
+    INGRESS,
+    PATIENCE,
+    Task,
+    answering,
+    ask_tcp,
+    laboratory,
+    reconciling,
+    run_in,
+    settle,
+    topology_of,
+)
 
 pytestmark = pytest.mark.level4
 
@@ -79,3 +93,37 @@ async def test_groups_and_broadcasts_reach_all_hosts_of_a_network_that_asks_for_
 
 async def test_on_others_they_stay_on_their_host(tmp_path: Path) -> None:
     assert await heard(QUIET, tmp_path) == set()
+
+
+async def test_a_floating_address_is_followed_from_host_to_host(tmp_path: Path) -> None:
+    floating = LOUD.subnet[200]
+    tasks = [Task(f"t{number}", number, (LOUD,), 11 + number) for number in range(3)]
+    stranger = Task("stranger", 0, (replace(QUIET, multicast=True),), 20)  # in the same subnet
+    with laboratory(tmp_path, hosts=3) as lab:
+        first = lab.hosts[0]
+        async with reconciling(*lab.hosts):
+            for host in lab.hosts:
+                plain = topology_of(lab, host, [*tasks, stranger])
+                free = tuple(replace(one, manages_itself=True) for one in plain.sandboxes)
+                await host.reconciler.converge(replace(plain, sandboxes=free))
+                settle(*host.namespaces)
+            for host, task in zip(lab.hosts[1:], tasks[1:], strict=True):
+                master = host.sandbox(task.name)
+                run_in(master, "ip", "address", "add", f"{floating}/24", "dev", "eth0")
+                (own,) = topology_of(lab, host, tasks).sandboxes[0].attachments
+                netns.run_in_netns(master, partial(announce, replace(own, address=floating)))
+                async with answering(master, task.name, PORT):
+                    with pytest.raises(trio.TooSlowError):
+                        await ask_tcp(first.sandbox(stranger.name), floating, PORT, 0.2)
+                    said = await ask_tcp(first.sandbox("t0"), floating, PORT)
+                assert said == f"{task.name} 10.5.0.11"
+
+
+def test_no_host_announces_the_addresses_of_others_to_all_hosts(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        tasks = [Task("loud", 0, (LOUD,), 11), Task("quiet", 0, (QUIET,), 12)]
+        old, new = (topology_of(lab, lab.hosts[0], some) for some in ([], tasks))
+    found = survivors(old, new)
+    assert found is not None
+    assert ([network for network, _ in found.arrived], [*found.moved]) == ([QUIET.id], [LOUD.id])
+    assert not new.floods_arp(replace(INGRESS, multicast=True))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from overlay.naming import TUNNEL_NAMESPACE, Naming
+from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming
 from swarmlet.model.attachments import SYSCTLS_OPTION
 from tests.lab import Host, eventually
 from tests.standalone.test_compose import PROGRAMS
@@ -52,13 +52,16 @@ async def compose_joins(host: Host, folder: Path) -> None:
     await host.run(*compose, "down")
 
 
-async def entries_are_missed(host: Host, network: str, address: str) -> None:
-    """`net check` names the entries for the container db at *address*, and they come back."""
+async def entries_are_missed(host: Host, other: Host, task: str) -> None:
+    """`net check` names the entries for a *task* of the *other* host, and they come back."""
+    shown = json.loads((await other.run("docker", "container", "inspect", task)).stdout)[0]
+    name, there = shown["Name"][1:], shown["NetworkSettings"]["Networks"]["vault"]
+    network, address, device = there["NetworkID"], there["IPAddress"], ENCRYPTED_VXLAN
     inside = "nsenter", f"--net={host.run_dir}/netns/overlay@{network}"
     neighbour = await host.run(*inside, "ip", "neigh", "show", address)
     mac = neighbour.stdout.split()[4]
-    damage = f"ip neigh del {address} dev vx0; bridge fdb del {mac} dev vx0 self"
-    check = "swarmlet", "net", "check", "--format", "{{.To}}: {{.Hop}}: {{.Advice}}", "shop"
+    damage = f"ip neigh del {address} dev {device}; bridge fdb del {mac} dev {device} self"
+    check = "swarmlet", "net", "check", "--format", "{{.To}}: {{.Hop}}: {{.Advice}}", "vault"
 
     async def damage_and_check() -> str:
         await host.run(*inside, "sh", "-c", damage)
@@ -67,9 +70,9 @@ async def entries_are_missed(host: Host, network: str, address: str) -> None:
     # The daemon's own look, every 30 seconds, may come between the two.
     said = await eventually(damage_and_check, until=lambda said: "ARP" in said)
     advice = "missing or wrong, and right again: another program changes the host's network"
-    assert said.splitlines() == [f"db: ARP: {advice}", f"db: forwarding entry: {advice}"]
+    assert said.splitlines() == [f"{name}: ARP: {advice}", f"{name}: forwarding entry: {advice}"]
     await host.run(*check)
-    damage = "ip link set vx0 mtu 1300"
+    damage = f"ip link set {device} mtu 1300"
     said = await eventually(damage_and_check, until=bool)
     assert said == f"this host: interface: {advice}\n"
     await host.run(*check)
@@ -173,7 +176,7 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         for host in s.hosts:
             misspelt = await host.run("swarmlet", "net", "check", "shpo", check=False)
             assert (misspelt.code, "network shpo not found" in misspelt.stderr) == (1, True)
-        await entries_are_missed(h1, shown["Id"], await address_of(h2, "db", "shop"))
+        await entries_are_missed(h1, h2, peer)
         closed = "add table inet t; add chain inet t i { type filter hook input priority 0; };"
         await h2.run("nft", f"{closed} add rule inet t i udp dport 4789 drop")
         found = await h1.run("swarmlet", "net", "check", "shop", check=False)
