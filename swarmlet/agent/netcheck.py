@@ -336,14 +336,11 @@ class NetCheck:
         source = self._source_on(network, on_their_own) or self._source_on(network)
         if source is None:
             return
-        answered: dict[str, list[bool]] = {}
-        silent: dict[str, list[IPAddress]] = {}
+        lost: set[IPAddress] = set()
 
-        async def ask(vtep: str, address: IPAddress) -> None:
-            heard = await ping(source, address)
-            answered.setdefault(vtep, []).append(heard)
-            if not heard:
-                silent.setdefault(vtep, []).append(address)
+        async def ask(address: IPAddress) -> None:
+            if not await ping(source, address):
+                lost.add(address)
 
         remote = {
             address: str(vtep)
@@ -356,28 +353,62 @@ class NetCheck:
             if not self._topology.enters_by_ipv6 or any(a.version == 6 for a in self._misrouted):
                 # They would go by another route, to strangers.
                 remote = {address: at for address, at in remote.items() if address.version == 4}
-        await self._at_once(partial(ask, vtep, address) for address, vtep in remote.items())
+        await self._at_once(partial(ask, address) for address in remote)
+        heard = {vtep for address, vtep in remote.items() if address not in lost}
+        if source == HOST:
+            remote = self._past_own_firewall(remote, lost, heard)
+        silent: dict[str, list[IPAddress]] = {}
+        for address in lost.intersection(remote):
+            silent.setdefault(remote[address], []).append(address)
+        macs = self._topology.mac_of
+        alive = {macs[network.id, address] for address in remote.keys() - lost}
         for vtep, addresses in silent.items():
-            ends = {self._name_of(network, address) for address in addresses}
-            self._explain(network, vtep, ends, any(answered[vtep]))
+            ends = {
+                self._name_of(network, one): one.version if macs[network.id, one] in alive else 0
+                for one in addresses
+            }
+            self._explain(network, vtep, ends, vtep in heard)
         # By IPv6 where a host has both: its packets may be the larger ones.
         in_order = sorted(remote, key=lambda address: address.version)
-        reached = {remote[one]: one for one in in_order if all(answered[remote[one]])}
+        reached = {remote[one]: one for one in in_order if remote[one] not in silent}
         reached.pop(self._own, None)
         checks = [partial(self._check_size, network, source, v, a) for v, a in reached.items()]
-        lost = {address for addresses in silent.values() for address in addresses}
         await self._at_once([*checks, *self._name_checks(network, source, lost)])
 
-    def _explain(self, network: Network, vtep: str, ends: Set[str], others: bool) -> None:
-        """A broken way to a host is one fault, however many *ends* are silent behind it."""
+    def _past_own_firewall(
+        self, remote: dict[IPAddress, str], lost: Set[IPAddress], heard: Set[str]
+    ) -> dict[IPAddress, str]:
+        """Return *remote* without the versions of IP whose pings end in this host, and name those.
+
+        That is likely if all are *lost*, even those to this host's tasks or to hosts that are
+        *heard* by the other version. The pings of containers meet no firewall of a host.
+        """
+        for version, icmp in (4, "ICMP"), (6, "ICMPv6"):
+            asked = {address: at for address, at in remote.items() if address.version == version}
+            if asked.keys() <= lost and {self._own, *heard}.intersection(asked.values()):
+                advice = (
+                    f"no task answers its pings by IPv{version}: unless they all drop pings, let "
+                    f"IPv{version}, with {icmp}, pass from and to {NAMING.ingress_link}"
+                )
+                self._fault("", "this host", "firewall", advice)
+                remote = {address: at for address, at in remote.items() if address not in asked}
+        return remote
+
+    def _explain(self, network: Network, vtep: str, ends: Mapping[str, int], others: bool) -> None:
+        """A broken way to a host is one fault, however many *ends* are silent behind it.
+
+        Each comes with the only version of IP in which it is silent, or with 0.
+        """
         node = self._nodes.get(vtep)
         name = node.name if node is not None else vtep
         if vtep in self._silent:
             return  # said already, once for all that is there
-        to = f"{in_short(ends)} on {name}"
+        to = f"{in_short(ends.keys())} on {name}"
         if others or vtep == self._own:
-            advice = "others on that host answer: it has just ended, or drops pings itself"
-            for end in ends:
+            for end, version in ends.items():
+                advice = "others on that host answer: it has just ended, or drops pings itself"
+                if version:
+                    advice = f"it is silent by IPv{version} alone: it has that off, or drops it"
                 self._fault(network.name, f"{end} on {name}", "container", advice)
         elif node is not None and vtep in self._undialled:
             advice = f"this host is behind a router: open UDP {detour_port(node.port)} on {name}"
@@ -463,6 +494,11 @@ class NetCheck:
             advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
             if failure != REFUSED:
                 advice = f"a firewall is between, or on {node.name}, or on its way to a task"
+            elif node.ingress is None:
+                advice = (
+                    f"{node.name} has no address on the ingress network, which may be full: "
+                    "scale down a service that publishes ports"
+                )
             elif any(p.port == port and p.backends_ipv6 for p in self._topology.published_ports):
                 advice = "its tasks listen by IPv6 alone, or a program there has the port"
             self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")

@@ -15,7 +15,7 @@ import trio
 
 from swarmlet.agent import netcheck, netprobes
 from swarmlet.session import Kind
-from tests.agent.test_topology import INGRESS, SHOP, built, network, node, usual
+from tests.agent.test_topology import INGRESS, SHOP, built, endpoint, network, node, usual
 
 
 class Host:
@@ -136,9 +136,9 @@ async def test_a_port_that_refuses_is_told_from_one_that_is_silent():
 async def test_a_broken_hop_is_waited_for_once_for_all_networks_and_ports(
     monkeypatch, autojump_clock
 ):
-    async def ping(*_, **__):
+    async def ping(_, address, **__):
         await trio.sleep(3)
-        return False
+        return str(address) == "10.128.1.5"  # this host's own task
 
     async def connect(_, port, **__):
         if port == 7947:
@@ -183,3 +183,55 @@ async def test_behind_a_router_the_detour_and_the_relay_are_named(monkeypatch):
     assert {fault.hop for fault in faults} == {"detour"}
     faults = await faults_with(monkeypatch, set(), netprobes.SILENT, host)
     assert [fault.to for fault in faults if "b, which relays" in fault.advice] == ["c"]
+
+
+async def found_on_dual_stack(monkeypatch, is_lost, *more):
+    host = Host(
+        (Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00::/64")),
+        (Kind.NETWORK, INGRESS, replace(network(INGRESS, ingress=True), subnet_ipv6="fd01::/64")),
+        *more,
+    )
+
+    async def ping(source, address, **_):
+        return not is_lost(source, address)
+
+    monkeypatch.setattr(netcheck, "ping", ping)
+    monkeypatch.setattr(netcheck, "resolves", AsyncMock(return_value=True))
+    monkeypatch.setattr(netcheck, "connect", AsyncMock(return_value=""))
+    monkeypatch.setattr(netcheck.NetCheck, "_check_routes", lambda _: None)
+    monkeypatch.setattr(netcheck.NetCheck, "_own_ipv6", lambda _: None)
+    monkeypatch.setattr(netcheck.NetCheck, "_notes_on_ipv6", AsyncMock(return_value=[]))
+    return (await netcheck.check(host)).faults
+
+
+@pytest.mark.parametrize("version", [4, 6])
+async def test_a_host_that_drops_a_version_of_ip_is_named_and_no_task(monkeypatch, version):
+    (fault,) = await found_on_dual_stack(
+        monkeypatch, lambda source, to: source == netprobes.HOST and to.version == version
+    )
+    assert (fault.network, fault.to, fault.hop) == ("", "this host", "firewall")
+    assert f"by IPv{version}" in fault.advice
+
+
+async def test_no_vxlan_port_is_blamed_by_a_host_that_does_not_hear_its_own_tasks(monkeypatch):
+    own = Kind.ENDPOINT, "t5.ingr1", endpoint("t5", "a", 5, ready=True, on=INGRESS)
+    faults = await found_on_dual_stack(monkeypatch, lambda by, _: by == netprobes.HOST, own)
+    assert {fault.hop for fault in faults} == {"firewall"}
+
+
+async def test_a_container_that_is_silent_by_ipv6_alone_has_not_ended(monkeypatch):
+    (fault,) = await found_on_dual_stack(monkeypatch, lambda _, to: str(to) == "fd00::6")
+    assert fault.hop == "container"
+    assert "IPv6 alone" in fault.advice
+
+
+async def test_a_node_that_found_the_ingress_network_full_is_named(monkeypatch):
+    async def connect(*to, **_):
+        return netprobes.REFUSED if to == ("10.0.0.2", 8080) else ""
+
+    monkeypatch.setattr(netcheck, "ping", AsyncMock(return_value=True))
+    monkeypatch.setattr(netcheck, "resolves", AsyncMock(return_value=True))
+    monkeypatch.setattr(netcheck, "connect", connect)
+    host = Host((Kind.NODE, "b", replace(node("b", 2), ingress=None)))
+    (fault,) = (await netcheck.check(host)).faults
+    assert "b has no address on the ingress network" in fault.advice
