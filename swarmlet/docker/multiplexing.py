@@ -70,9 +70,9 @@ def encode_frame(stream: int, data: bytes) -> bytes:
 
 def split_frames(text: bytes) -> Iterator[bytes]:
     """Yield each of the whole frames in *text*, with its head."""
-    end = 0
-    while (start := end) < len(text):
-        end += HEADER.size + HEADER.unpack_from(text, start)[1]
+    end, size, unpack, head = 0, len(text), HEADER.unpack_from, HEADER.size
+    while (start := end) < size:
+        end += head + unpack(text, start)[1]
         yield text[start:end]
 
 

@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
+import h11
 import pytest
 import trio
 import trio.testing
@@ -576,3 +577,20 @@ def test_of_a_field_that_is_given_twice_the_first_counts() -> None:
     query = Query("dockerfile=.dockerfile.1f&dockerfile=FROM+busybox")
     assert query.text("dockerfile") == ".dockerfile.1f"
     assert query.all("dockerfile") == [".dockerfile.1f", "FROM busybox"]
+
+
+@pytest.mark.parametrize(
+    ("version", "body"),
+    [(b"1.1", b"1\r\na\r\nb\r\nlonger line\r\n0\r\n\r\n"), (b"1.0", b"a||longer line")],
+)
+async def test_an_answer_is_split_into_chunks_without_h11(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, version: bytes, body: bytes
+) -> None:
+    async def respond(_: Request) -> Answer:
+        return Streamed(200, lambda send: send(b"a||longer line"), split=lambda b: b.split(b"|"))
+
+    if version == b"1.1":
+        monkeypatch.setattr(h11, "Data", type("Unusable", (), {}))
+    wire = Wire(nursery, respond)
+    await wire.send(b"GET /a HTTP/%s\r\nHost: x\r\nConnection: close\r\n\r\n" % version)
+    assert (await wire.read_all()).partition(b"\r\n\r\n")[2] == body

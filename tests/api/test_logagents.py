@@ -63,3 +63,8 @@ async def test_since_and_until_are_exact(api: Api, path: str, first: int) -> Non
 async def test_our_own_clients_get_a_write_as_it_is(api: Api, path: str) -> None:
     target = target_of(path, {"stdout": True, "timestamps": True, "tail": 2})
     assert await chunks(api, target) == [[f"{timestamp(AT)} {n}" for n in (2998, 2999)]]
+
+
+async def test_details_stand_between_time_and_line(api: Api, path: str) -> None:
+    reply = await api.call("GET", f"{path}?stdout=1&timestamps=1&details=1")
+    assert lines(reply.text)[1] == f"{timestamp(AT + 1)}  1"  # it has none

@@ -272,7 +272,8 @@ class Streamed:
     reads_body: bool = False
     may_refuse: bool = False
     never_waits: bool = False
-    split: Callable[[bytes], Iterable[bytes]] | None = None  # makes several chunks of what is sent
+    #: Makes several chunks of what is sent; not for an answer with a Content-Length.
+    split: Callable[[bytes], Iterable[bytes]] | None = None
 
 
 @dataclass(frozen=True, slots=True)

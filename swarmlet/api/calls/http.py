@@ -16,7 +16,7 @@ import logging
 import socket
 import sys
 import termios
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
 from typing import TypeAlias
@@ -310,10 +310,10 @@ class _Connection:
             if not has_head:
                 has_head = True
                 await self._send_head(answer.status, answer.headers)
-            if chunk:
-                parts = answer.split(chunk) if answer.split else (chunk,)
-                written = (self._wire.send(h11.Data(data=part)) or b"" for part in parts)
-                await self._send_bytes(b"".join(written))
+            if chunk and answer.split and self._wire.their_http_version == b"1.1":
+                await self._send_bytes(_as_chunks(answer.split(chunk)))
+            elif chunk:
+                await self._send(h11.Data(data=chunk))
 
         if not answer.may_refuse or request.method == "HEAD":
             await send(b"")
@@ -481,6 +481,11 @@ def split_version(path: str) -> tuple[tuple[int, int], str]:
     if not (numbers and major.isdigit() and minor.isdigit() and len(head) <= 8):
         return (0, 0), path
     return (int(major), int(minor)), f"/{rest}"
+
+
+def _as_chunks(parts: Iterable[bytes]) -> bytes:
+    """Write a chunk for each part. h11 keeps no count of chunks, and is far slower at it."""
+    return b"".join([b"%x\r\n%b\r\n" % (len(part), part) for part in parts if part])
 
 
 def _head(status: int, headers: Headers, reason: str = "") -> h11.Event:

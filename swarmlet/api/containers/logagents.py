@@ -6,14 +6,14 @@ So they are only taken apart here, on their way to other programs.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Iterable
+from bisect import bisect_left, bisect_right
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import replace
 from io import BytesIO
-from itertools import dropwhile, takewhile
 
 from swarmlet.api.calls.exchange import Request
-from swarmlet.api.containers.logoptions import LAST_MOMENT, LogOptions
+from swarmlet.api.containers.logoptions import LAST_MOMENT, LogOptions, write_details
 from swarmlet.docker.multiplexing import split_frames
 from swarmlet.docker.times import parse_nanoseconds
 from swarmlet.fields.errors import SpecError
@@ -29,7 +29,7 @@ def chunks_for(request: Request, *, terminal: bool) -> Callable[[bytes], Iterabl
     """How a piece of a log is cut into HTTP chunks: rsyslog drops all but the first frame of each.
 
     None for those who are known to read a stream of bytes, and for a log that is not followed:
-    agents follow, and the chunks cost several times as much as the lines.
+    agents follow, and the chunks cost as much as the lines.
     """
     is_known = request.peer or request.is_of_own_cli or request.is_of_docker_cli
     if is_known or not request.query.flag("follow"):
@@ -48,51 +48,63 @@ class LineTimes:
     def __init__(self, request: Request, options: LogOptions) -> None:
         edges = [request.query.nanoseconds(name) for name in ("since", "until")]
         self._since, self._until = (
-            timestamp(min(at, LAST_MOMENT * NANOSECONDS)) if at > 0 else "" for at in edges
+            timestamp(min(at, LAST_MOMENT * NANOSECONDS)).encode() if at > 0 else b""
+            for at in edges
         )
         matters = options.timestamps or any(at % NANOSECONDS for at in edges)
         self._is_wanted = matters and not request.is_of_own_cli
         self._written, self._count = "", 0  # the last time in the file, and its lines so far
         #: What to ask of the file: with the write that `since` lies in.
         self.to_read = options
+        #: What is left for the writer: where each line has its own time, `of` puts that in front.
+        self.to_write = options
+        self._is_timed = options.timestamps
         if self._is_wanted:
             since = max(options.since - SPREAD_SECONDS, 0)
             self.to_read = replace(options, timestamps=True, since=since)
+            if self._is_timed:
+                self.to_write = replace(options, timestamps=False, details=False)
 
     async def of(
-        self, log: AsyncGenerator[list[Entries], None]
+        self, log: AsyncGenerator[list[Entries], None], details: Mapping[str, str]
     ) -> AsyncGenerator[list[Entries], None]:
+        after_time = b" " + write_details(details) if self.to_read.details else b" "
         async with aclosing(log):
             async for piece in log:
                 if self._is_wanted:
-                    piece[:] = self._within(self._apart(piece))
+                    piece[:] = self._apart(piece, after_time)
                 yield piece
 
-    def _apart(self, piece: list[Entries]) -> list[Entries]:
-        found: list[Entries] = []
+    def _apart(self, piece: list[Entries], after_time: bytes) -> Iterator[Entries]:
         for stream, written, lines in piece:
             first = self._count if written == self._written else 0
             self._written, self._count = written, first + len(lines)
-            times = _times_after(written, range(first, self._count))
-            found += [(stream, at, [line]) for at, line in zip(times, lines, strict=True)]
-        return found
+            times = _times_after(written, first, self._count)
+            if self._since or self._until:
+                within = self._within(times)
+                times, lines = times[within], lines[within]
+            if self._is_timed:
+                lines = list(map(after_time.join, zip(times, lines, strict=True)))
+            if lines:
+                yield stream, written, lines
 
-    def _within(self, piece: list[Entries]) -> Iterable[Entries]:
-        if self._since and (piece := list(dropwhile(lambda one: one[1] < self._since, piece))):
-            self._since = ""  # from here on all count: clocks are set back
-        return takewhile(lambda one: one[1] <= self._until, piece) if self._until else piece
+    def _within(self, times: list[bytes]) -> slice:
+        start = bisect_left(times, self._since)
+        if start < len(times):
+            self._since = b""  # from here on all count: clocks are set back
+        return slice(start, bisect_right(times, self._until) if self._until else None)
 
 
-def _times_after(written: str, steps: range) -> list[str]:
-    """The times that are so many nanoseconds later."""
-    if steps == range(1):
-        return [written]
+def _times_after(written: str, first: int, stop: int) -> list[bytes]:
+    """The times from *first* nanoseconds later, up to *stop* nanoseconds later and without that."""
+    if (first, stop) == (0, 1):
+        return [written.encode()]
     try:
         start = parse_nanoseconds(written, "time")
     except SpecError:  # a damaged file
-        return [written] * len(steps)
+        return [written.encode()] * (stop - first)
     fraction = start % NANOSECONDS
-    if fraction + steps.stop > NANOSECONDS:
-        return [timestamp(start + step) for step in steps]
-    second = timestamp(start).partition(".")[0]  # once, since a log has millions of lines
-    return [f"{second}.{fraction + step:09d}Z" for step in steps]
+    if fraction + stop > NANOSECONDS:
+        return [timestamp(start + step).encode() for step in range(first, stop)]
+    form = timestamp(start).partition(".")[0].encode() + b".%09dZ"  # once: a log has millions
+    return [form % at for at in range(fraction + first, fraction + stop)]

@@ -247,7 +247,9 @@ async def container_logs(call: Call) -> Answer:
     else:
         assert found.state is not None
         (log,) = await open_logs(call.node, [found.state], read, timed=read.timestamps, whole=True)
-    return _stream_logs(call, [times.of(log)], options, found.state, terminal=found.config.tty)
+    details = found.state.spec.log.attributes if found.state is not None else {}
+    log = times.of(log, details)
+    return _stream_logs(call, [log], times.to_write, details, terminal=found.config.tty)
 
 
 async def task_logs(call: Call) -> Answer:
@@ -259,7 +261,8 @@ async def task_logs(call: Call) -> Answer:
     # Opened before the head is sent, so that "no log" can still be an error.
     logs = await open_logs(call.node, states, options)
     in_runs = call.request.query.flag("runs")
-    return _stream_logs(call, logs, options, states[-1], terminal=False, in_runs=in_runs)
+    details = states[-1].spec.log.attributes
+    return _stream_logs(call, logs, options, details, terminal=False, in_runs=in_runs)
 
 
 async def bundled_logs(call: Call) -> Answer:
@@ -312,12 +315,11 @@ def _stream_logs(
     call: Call,
     logs: list[AsyncGenerator[list[Entries], None]],
     options: LogOptions,
-    state: ContainerState | None,
+    details: Mapping[str, str],
     *,
     terminal: bool,
     in_runs: bool = False,
 ) -> Answer:
-    details = state.spec.log.attributes if state is not None else {}
     write = write_runs if in_runs else partial(write_entries, terminal=terminal)
 
     async def produce(send: Send) -> None:
