@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 import time
-from collections import deque
+from collections import ChainMap, deque
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from itertools import chain
+from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
@@ -34,13 +36,60 @@ CHECKS_WAITING_MAX = 1000
 PAST_MAX = 256
 #: Of the action of such an event: that of an exec has its command, which may be megabytes.
 PAST_CHARACTERS_MAX = 16_384
+#: Memory for the labels and commands of events: those that wait for a listener, and the past ones.
+WAITING_BYTES_MAX, PAST_BYTES_MAX = 16 << 20, 4 << 20
+#: Smaller parts of an event are bounded by the number of events alone.
+LARGE_BYTES = 1024
+
+#: The large parts of an event: id() and bytes of each.
+_Parts: TypeAlias = tuple[tuple[int, int], ...]
+
+
+def _large_parts(event: Event) -> _Parts:
+    """Each long text, and each table of attributes with its short texts."""
+    attributes = event.attributes
+    parts = [(id(event.action), sys.getsizeof(event.action))]
+    for table in attributes.maps if isinstance(attributes, ChainMap) else [attributes]:
+        rest = sys.getsizeof(table)
+        for text in chain(table, table.values()):
+            if (size := sys.getsizeof(text)) < LARGE_BYTES:
+                rest += size
+            else:
+                parts.append((id(text), size))
+        parts.append((id(table), rest))
+    return tuple(part for part in parts if part[1] >= LARGE_BYTES)
+
+
+class _Weight:
+    """The memory of a queue of events. What they share, such as a service's labels, counts once."""
+
+    def __init__(self) -> None:
+        self.bytes = 0
+        self._events: deque[_Parts] = deque()
+        self._uses: dict[tuple[int, int], int] = {}
+
+    def add(self, parts: _Parts) -> None:
+        self._events.append(parts)
+        for part in parts:
+            self._uses[part] = self._uses.get(part, 0) + 1
+            if self._uses[part] == 1:
+                self.bytes += part[1]
+
+    def keep_last(self, count: int) -> None:
+        while len(self._events) > count:
+            for part in self._events.popleft():
+                self._uses[part] -= 1
+                if not self._uses[part]:
+                    del self._uses[part]
+                    self.bytes -= part[1]
 
 
 class EventBus:
     def __init__(self, boundary: Boundary = UNMARKED) -> None:
         self._boundary = boundary
-        self._listeners: set[trio.MemorySendChannel[Event]] = set()
-        self._past: deque[Event] = deque(maxlen=PAST_MAX)
+        self._listeners: dict[trio.MemorySendChannel[Event], _Weight] = {}
+        self._past: deque[Event] = deque()
+        self._past_weight = _Weight()
 
     @property
     def listeners(self) -> int:
@@ -54,26 +103,37 @@ class EventBus:
         # Checks go on day and night, and must not push out the events that people look for.
         of_check = OF_CHECK in event.attributes and event.action.startswith("exec_")
         if not of_check:
-            self._past.append(replace(event, action=event.action[:PAST_CHARACTERS_MAX]))
-        for listener in list(self._listeners):
-            if of_check and listener.statistics().current_buffer_used >= CHECKS_WAITING_MAX:
+            self._remember(replace(event, action=event.action[:PAST_CHARACTERS_MAX]))
+        parts = _large_parts(event) if self._listeners else ()
+        for listener, weight in list(self._listeners.items()):
+            waiting = listener.statistics().current_buffer_used
+            if of_check and waiting >= CHECKS_WAITING_MAX:
                 continue
-            try:
+            weight.keep_last(waiting)
+            if waiting < WAITING_MAX and weight.bytes < WAITING_BYTES_MAX:
                 listener.send_nowait(event)
-            except trio.WouldBlock:
+                weight.add(parts)
+            else:
                 # It gets what waits, and then the end: of a gap it would never learn.
-                self._listeners.remove(listener)
+                del self._listeners[listener]
                 listener.close()
+
+    def _remember(self, event: Event) -> None:
+        while len(self._past) >= PAST_MAX or self._past_weight.bytes >= PAST_BYTES_MAX:
+            self._past.popleft()
+            self._past_weight.keep_last(len(self._past))
+        self._past.append(event)
+        self._past_weight.add(_large_parts(event))
 
     @asynccontextmanager
     async def subscribe(self) -> AsyncIterator[trio.MemoryReceiveChannel[Event]]:
         send, receive = trio.open_memory_channel[Event](WAITING_MAX)
-        self._listeners.add(send)
+        self._listeners[send] = _Weight()
         try:
             with send, receive:
                 yield receive
         finally:
-            self._listeners.discard(send)
+            self._listeners.pop(send, None)
 
     def tell(self, kind: str, action: str, id_: str, attributes: Mapping[str, str]) -> None:
         """Publish that *action* was done to the *kind* of thing *id_*, now."""

@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 from pathlib import Path
 
+import pytest
 import trio
 import trio.testing
 
 from swarmlet.agent.health import OF_CHECK
+from swarmlet.agent.standalone.records import event_attributes
 from swarmlet.boundary import Boundary
 from swarmlet.daemon.events import CHECKS_WAITING_MAX, PAST_CHARACTERS_MAX, EventBus, TaskEvents
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
@@ -58,3 +60,29 @@ async def test_a_long_command_is_told_whole_and_remembered_in_part(tmp_path: Pat
         bus.tell("container", action, "c", {})
         assert stream.receive_nowait().action == action
     assert [event.action for event in bus.past(0, math.inf)] == [action[:PAST_CHARACTERS_MAX]]
+
+
+@pytest.mark.parametrize("count", [1, 500])
+async def test_large_labels_bound_what_waits_and_what_is_remembered(count: int) -> None:
+    bus = EventBus()
+    async with bus.subscribe() as stalled, bus.subscribe() as reading:
+        for number in range(60):
+            labels = {str(key): "x" * (400_000 // count) for key in range(count)}
+            bus.tell("container", "create", str(number), event_attributes(labels, {}))
+            assert reading.receive_nowait().id == str(number)
+        assert bus.listeners == 1
+        assert 30 < len([event async for event in stalled]) < 45
+    past = bus.past(0, math.inf)
+    assert 5 < len(past) < 15
+    assert past[-1].id == "59"
+
+
+async def test_labels_that_events_share_count_once() -> None:
+    bus, of_service = EventBus(), "x" * 400_000
+    of_container = {str(key): "x" * 800 for key in range(500)}
+    async with bus.subscribe():
+        for _ in range(60):
+            bus.tell("container", "die", "task", {"label": of_service})
+            bus.tell("container", "die", "c", event_attributes(of_container, {}))
+        assert bus.listeners == 1
+    assert len(bus.past(0, math.inf)) == 120
