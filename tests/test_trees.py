@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import itertools
 import os
 import subprocess
@@ -9,6 +10,7 @@ import threading
 import time
 from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -54,17 +56,17 @@ def test_who_renames_and_adds_files_meanwhile_keeps_none(
     logs = tmp_path / "top/logs"
     logs.mkdir(parents=True)
     (logs / "log.1").touch()
-    look = os.listdir
+    unlink = os.unlink
 
-    def look_and_lose(folder: int) -> list[str]:
-        found = look(folder)
-        if "log.1" in found:
+    def lose_and_unlink(name: str, *, dir_fd: int) -> None:
+        if name == "log.1":
             (logs / "log.1").rename(logs / "log.1.gz")
-        return found
+        unlink(name, dir_fd=dir_fd)
 
-    monkeypatch.setattr(os, "listdir", look_and_lose)
-    remove_tree(tmp_path / "top")
-    assert not look(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", lose_and_unlink)
+        remove_tree(tmp_path / "top")
+    assert not os.listdir(tmp_path)
 
 
 def test_a_removal_that_was_cut_off_is_done_again(
@@ -121,6 +123,7 @@ def test_a_disk_that_is_slow_is_asked_for_several_files_at_once(
 
     monkeypatch.setattr(trees, "LOOK_EVERY", 5)
     monkeypatch.setattr(time, "thread_time", lambda: 0.0)  # all of its time is waiting
+    monkeypatch.setattr(trees, "_unqueued_time", time.monotonic)  # for the disk
     monkeypatch.setattr(os, "unlink", unlink_slowly)
     with pytest.raises(OSError, match="refuses") if refuses else nullcontext():
         remove_tree(tmp_path / "top")
@@ -176,3 +179,23 @@ def test_a_folder_may_vanish_just_as_it_is_found(tmp_path: Path, monkeypatch, de
         patch.setattr(os, "unlink", unlink_beside_another)
         remove_tree(tmp_path / "d")
     assert not (tmp_path / "d").exists()
+
+
+def test_names_are_sorted_however_many_runs_they_fill(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(trees, "SORTED_AT_ONCE", 3)
+    for name in ("b", "a\n", "\udcff", "ä", "a", ".c", "a b", "Z"):
+        assert list(trees.sorted_names(str(tmp_path))) == sorted(os.listdir(tmp_path))
+        (tmp_path / name).touch()
+
+
+def test_waiting_for_a_processor_starts_no_threads(tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "top").mkdir()
+    (tmp_path / "top/file").touch()
+    clock = Mock(monotonic=iter([0, 10]).__next__, thread_time=iter([0, 1]).__next__)
+    counted = [io.BytesIO(b"0 0 0"), io.BytesIO(b"1000000000 9000000000 5")]
+    monkeypatch.setattr(trees, "time", clock)
+    monkeypatch.setattr(trees, "open", Mock(side_effect=counted), raising=False)
+    monkeypatch.setattr(trees, "_thread", threads := Mock())
+    monkeypatch.setattr(trees, "LOOK_EVERY", 1)
+    remove_tree(tmp_path / "top")
+    assert not threads.start_new_thread.called

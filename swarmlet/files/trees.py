@@ -27,6 +27,8 @@ LATE_MAX = 100
 #: Threads that unlink beside a removal which waits for the disk, and the names after which it looks
 #: whether it does.
 HELPERS, LOOK_EVERY = 3, 256
+#: Names of a folder: some milliseconds.
+SORTED_AT_ONCE = 4096
 #: Held while a thread closes them.
 closing = _thread.allocate_lock()
 
@@ -98,30 +100,31 @@ def _empty(
     depth: int,
 ) -> None:
     """Remove all that is in *folder*; of what lies too deep make folders of *top*."""
-    for name in os.listdir(folder):
-        helpers.call_if_slow()
-        try:
-            os.unlink(name, dir_fd=folder)
-            continue
-        except FileNotFoundError:
-            continue  # another program removed it
-        except IsADirectoryError:
-            pass
-        try:
-            if depth == DEPTH_MAX:
-                os.rename(name, next(names), src_dir_fd=folder, dst_dir_fd=top)
+    with os.scandir(folder) as entries:  # not a list: it may have millions
+        for name in (entry.name for entry in entries):
+            helpers.call_if_slow()
+            try:
+                os.unlink(name, dir_fd=folder)
                 continue
-            inner = os.open(name, FOLDER, dir_fd=folder)
-        except FileNotFoundError:
-            continue
-        try:
-            _empty(inner, top, names, removed, helpers, depth=depth + 1)
-            _is_removed(name, folder)  # if not, neither is top, and it is its turn again
-        finally:
-            if len(removed) < KEPT_MAX:
-                removed.append(inner)
-            else:
-                os.close(inner)
+            except FileNotFoundError:
+                continue  # another program removed it
+            except IsADirectoryError:
+                pass
+            try:
+                if depth == DEPTH_MAX:
+                    os.rename(name, next(names), src_dir_fd=folder, dst_dir_fd=top)
+                    continue
+                inner = os.open(name, FOLDER, dir_fd=folder)
+            except FileNotFoundError:
+                continue
+            try:
+                _empty(inner, top, names, removed, helpers, depth=depth + 1)
+                _is_removed(name, folder)  # if not, neither is top, and it is its turn again
+            finally:
+                if len(removed) < KEPT_MAX:
+                    removed.append(inner)
+                else:
+                    os.close(inner)
 
 
 class _Helpers:
@@ -133,7 +136,7 @@ class _Helpers:
     def __init__(self, top: int) -> None:
         self._top = top
         self._names = 0
-        self._began, self._worked = time.monotonic(), time.thread_time()
+        self._began, self._worked = _unqueued_time(), time.thread_time()
         self._running: list[_thread.LockType] = []
         self._is_over = False
 
@@ -141,7 +144,7 @@ class _Helpers:
         self._names += 1
         if self._names % LOOK_EVERY or self._running:
             return
-        if time.monotonic() - self._began < 2 * (time.thread_time() - self._worked):
+        if _unqueued_time() - self._began < 2 * (time.thread_time() - self._worked):
             return
         for number in range(1, HELPERS + 1):
             running = _thread.allocate_lock()
@@ -169,22 +172,32 @@ class _Helpers:
         except OSError:
             return
         try:
-            found = os.listdir(folder)
-            first = len(found) * number // (HELPERS + 1)  # each begins at another place
-            for inner in found[first:] + found[:first]:
-                if self._is_over:
-                    return
-                try:
-                    os.unlink(inner, dir_fd=folder)
-                except IsADirectoryError:
-                    if depth < DEPTH_MAX:
-                        self._unlink_in(folder, inner, number, depth=depth + 1)
-                except FileNotFoundError:
-                    pass
+            with os.scandir(folder) as entries:
+                for entry in entries:
+                    if self._is_over:
+                        return
+                    try:
+                        if entry.is_dir(follow_symlinks=False):
+                            if depth < DEPTH_MAX:
+                                self._unlink_in(folder, entry.name, number, depth=depth + 1)
+                        elif hash(entry.name) % (HELPERS + 1) == number:  # each has its share
+                            os.unlink(entry.name, dir_fd=folder)
+                    except FileNotFoundError:
+                        pass
         except OSError:
             pass
         finally:
             os.close(folder)
+
+
+def _unqueued_time() -> float:
+    """A clock that stops while this thread waits for a processor: more threads make that worse."""
+    try:
+        with open("/proc/thread-self/schedstat", "rb", buffering=0) as file:
+            queued = int(file.read().split()[1]) / 1e9
+    except OSError:  # a kernel that does not count it
+        queued = 0.0
+    return time.monotonic() - queued
 
 
 def _let_go(folders: list[int]) -> None:
@@ -209,6 +222,31 @@ def close_late() -> None:
                 os.close(late.pop())
         finally:
             closing.release()
+
+
+def sorted_names(folder: int | str) -> Iterator[str]:
+    """Return the names in *folder* in order. Raises OSError.
+
+    Many are sorted in runs, and each run is kept as one text. A list of all would take several
+    times the memory, and no other thread runs while it is sorted.
+    """
+    runs = []
+    with os.scandir(folder) as entries:
+        names = (entry.name for entry in entries)
+        while len(run := sorted(itertools.islice(names, SORTED_AT_ONCE))) == SORTED_AT_ONCE:
+            runs.append("/".join(run) + "/")
+    if not runs:
+        return iter(run)
+    import heapq  # few folders are so large
+
+    return heapq.merge(run, *map(_names_in, runs))
+
+
+def _names_in(run: str) -> Iterator[str]:
+    start = 0
+    while (end := run.find("/", start)) >= 0:
+        yield run[start:end]
+        start = end + 1
 
 
 def size_of(place: str | os.PathLike[str]) -> int:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
+import tracemalloc
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.standalone import changes
+from swarmlet.agent.standalone import archives, changes
 from swarmlet.agent.standalone.rootfs import Stored
+from swarmlet.files import trees
 from swarmlet.images.placing import find_below
 from swarmlet.runtime.rootfs import MOUNTS, MTAB
 
@@ -41,3 +43,24 @@ def test_no_layer_is_searched_for_what_is_in_a_new_folder(
     assert [one.change for one in found] == [changes.Change.ADDED] * 3
     searched = [call.args[1] for call in find.call_args_list if call.args[0]]
     assert [path for path in searched if path[0] == b"new"] == [(b"new",)]
+
+
+async def test_many_files_are_compared_and_removed_in_little_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(trees, "SORTED_AT_ONCE", 256)
+    subject = Mock(disk=disk_with(tmp_path, "\udcff"))
+    paths = [f"/{number:05}" for number in range(8000)]
+    for path in paths:
+        os.link(f"{tmp_path}/upper/\udcff", f"{tmp_path}/upper{path}")
+    tracemalloc.start()
+    try:
+        found = await archives.pack_changes(subject)
+        held, peak = tracemalloc.get_traced_memory()
+        assert peak < 800_000
+        tracemalloc.reset_peak()
+        trees.remove_tree(tmp_path / "upper")
+        assert tracemalloc.get_traced_memory()[1] - held < 200_000
+    finally:
+        tracemalloc.stop()
+    assert list(found) == [(path, changes.Change.ADDED) for path in (*paths, "/\udcff")]

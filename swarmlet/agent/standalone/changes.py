@@ -8,15 +8,19 @@ different, a character device 0/0 for what is gone, and marks folders that hide 
 from __future__ import annotations
 
 import enum
+import heapq
+import marshal
 import os
 import stat
+import zlib
 from collections.abc import Collection, Iterator, Sequence
-from itertools import islice
+from itertools import groupby, islice
 from pathlib import Path
 
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored, has_runtimes_mtab
 from swarmlet.agent.standalone.tarout import TarOut, check_depth, header_of, open_entry
+from swarmlet.files.trees import sorted_names
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.images.tarstream import DEPTH_MAX
 from swarmlet.quickclass import dataclass
@@ -24,6 +28,8 @@ from swarmlet.runtime.rootfs import MTAB
 
 #: Changes that are listed at most; the rest is left out.
 CHANGES_MAX = 200_000
+#: Changes that are compressed together.
+PACKED_AT_ONCE = 256
 #: What the runtime mounts over: it makes the places, and they are no change of the container's.
 RUNTIME_PLACES = (
     "/.dockerenv",
@@ -50,16 +56,37 @@ class Changed:
     change: Change
 
 
+class PackedChanges:
+    """Path and number of each change, compressed while they wait for a client."""
+
+    def __init__(self, disk: Stored) -> None:
+        changes = _each_change(disk)
+        self._packs: list[bytes] = []
+        while some := [(one.path, int(one.change)) for one in islice(changes, PACKED_AT_ONCE)]:
+            self._packs.append(zlib.compress(marshal.dumps(some), zlib.Z_BEST_SPEED))
+
+    def __bool__(self) -> bool:
+        return bool(self._packs)
+
+    def __iter__(self) -> Iterator[tuple[str, int]]:
+        for pack in self._packs:
+            yield from marshal.loads(zlib.decompress(pack))
+
+
 def changes_of(disk: Stored) -> list[Changed]:
-    """Return what differs from the image, each folder before its content."""
+    """As PackedChanges, in a list."""
+    return list(_each_change(disk))
+
+
+def _each_change(disk: Stored) -> Iterator[Changed]:
+    """Yield what differs from the image, each folder before its content."""
     if not os.path.isdir(disk.upper):
-        return []  # it never ran
+        return  # it never ran
     lower = [Path(layer) for layer in reversed(disk.layers)]
     folder = os.open(disk.upper, READ_DIRECTORY)
     try:
         found = islice(_changes(folder, "", lower, 0, _mark_of(disk)), CHANGES_MAX)
-        # While they are found: a pass of its own would keep Python's lock from the daemon's loop.
-        return list(_without_runtimes(found, has_runtimes_mtab(disk.upper)))
+        yield from _without_runtimes(found, has_runtimes_mtab(disk.upper))
     finally:
         os.close(folder)
 
@@ -68,7 +95,7 @@ def _changes(
     folder: int, path: str, lower: Sequence[Path], depth: int, mark: str
 ) -> Iterator[Changed]:
     """What changed in *folder*, which is *path*; by descriptors, since the container may run."""
-    for name in sorted(os.listdir(folder)):
+    for name in sorted_names(folder):
         below = f"{path}/{name}"
         try:
             entry = os.stat(name, dir_fd=folder, follow_symlinks=False)
@@ -113,20 +140,17 @@ def _without_runtimes(found: Iterator[Changed], has_mtab: bool) -> Iterator[Chan
         yield change
 
 
-def _hidden(lower: Sequence[Path], folder: int, path: str) -> list[Changed]:
+def _hidden(lower: Sequence[Path], folder: int, path: str) -> Iterator[Changed]:
     """What the image has in a folder that was made again."""
-    names: set[str] = set()
-    for layer in lower:
-        place = f"{layer}{path}"
-        if os.path.isdir(place) and not os.path.islink(place):
-            names.update(os.listdir(place))
-    now = set(os.listdir(folder))
+    places = (f"{layer}{path}" for layer in lower)
+    names = [sorted_names(p) for p in places if os.path.isdir(p) and not os.path.islink(p)]
     parts = tuple(map(os.fsencode, path[1:].split("/")))
-    return [
-        Changed(f"{path}/{name}", Change.DELETED)
-        for name in sorted(names - now)
-        if find_below(lower, (*parts, os.fsencode(name))) is not None
-    ]
+    for name, _ in groupby(heapq.merge(*names)):
+        try:
+            os.lstat(name, dir_fd=folder)
+        except FileNotFoundError:
+            if find_below(lower, (*parts, os.fsencode(name))) is not None:
+                yield Changed(f"{path}/{name}", Change.DELETED)
 
 
 def _mark_of(disk: Stored) -> str:
@@ -167,7 +191,7 @@ class LayerOut(TarOut):
             os.close(folder)
 
     def _add_content(self, folder: int, shown: str, path: str, depth: int) -> None:
-        for name in sorted(os.listdir(folder)):
+        for name in sorted_names(folder):
             try:
                 found = os.stat(name, dir_fd=folder, follow_symlinks=False)
             except FileNotFoundError:

@@ -27,6 +27,7 @@ from swarmlet.agent.standalone.rootfs import (
     set_mode,
 )
 from swarmlet.agent.standalone.tarout import volume_keeps_xattr
+from swarmlet.files.trees import sorted_names
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr, write_part
@@ -341,7 +342,7 @@ def _inside_out(
         yield parent, name, False
         return
     try:
-        for child in os.listdir(folder):
+        for child in sorted_names(folder):
             yield from _inside_out(folder, child, entry, depth + 1)
     finally:
         os.close(folder)

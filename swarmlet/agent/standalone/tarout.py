@@ -22,6 +22,7 @@ from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
 from swarmlet.files.tarheads import encode_head
+from swarmlet.files.trees import sorted_names
 from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX, PATH_BYTES_MAX
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
@@ -71,8 +72,9 @@ class TarOut:
 
     def add_children(self, folder: int, *, but: str = "") -> None:
         """Add everything in *folder*, which is the root, *but* what has that name."""
-        for name in sorted(set(os.listdir(folder)) - {but}):
-            self.add(folder, name, name)
+        for name in sorted_names(folder):
+            if name != but:
+                self.add(folder, name, name)
 
     def add_top(self, folder: int) -> None:
         """Add the root *folder* itself, for its owner and mode."""
@@ -131,7 +133,7 @@ class TarOut:
             self._head(entry, inner)
             if os.fstat(inner).st_dev in self.unread:
                 return
-            for child in sorted(os.listdir(inner)):
+            for child in sorted_names(inner):
                 check_depth(shown, depth + 1)
                 with suppress(FileNotFoundError):
                     found = os.stat(child, dir_fd=inner, follow_symlinks=False)

@@ -35,7 +35,7 @@ from swarmlet.agent.standalone.rootfs import (
     surely_lacks,
 )
 from swarmlet.fields.paths import plain_path
-from swarmlet.files.trees import remove_all
+from swarmlet.files.trees import remove_all, sorted_names
 from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import keeps_xattr
 from swarmlet.runtime.subpath import part_of
@@ -123,16 +123,19 @@ def _fill(view: View, path: str, volume: Path, data: Path, go_on: Callable[[], N
         if is_empty(data) and not surely_lacks(view, path):
             look(view, copy)
 
-    names = set(os.listdir(data))
-    if not names or names & {COPYING, COPIED}:
+    if is_empty(data) or _has_copy(data):
         _complete(volume, data, begin)
+
+
+def _has_copy(data: Path) -> bool:
+    return any(os.path.lexists(data / name) for name in (COPYING, COPIED))
 
 
 def settle(volume: Path, subpath: str = "") -> None:
     """Finish what was cut off in a volume and its *subpath*, if writable. Raises OSError."""
     with _folder_in(volume, subpath) if subpath else nullcontext() as part:
         for data in filter(None, (volume, part)):
-            if any(os.path.lexists(data / name) for name in (COPYING, COPIED)):
+            if _has_copy(data):
                 with refusing_to_be_filled():
                     _complete(volume, data, lambda: None)
 
@@ -156,7 +159,8 @@ def _complete(volume: Path, data: Path, begin: Callable[[], None]) -> None:
 
 def is_empty(data: Path) -> bool:
     """Whether the volume holds nothing but copies that are not whole."""
-    return not set(os.listdir(data)) - {COPYING}
+    with os.scandir(data) as entries:  # every start asks, and it may have millions
+        return all(entry.name == COPYING for entry in entries)
 
 
 def make_copy(data: Path, write: Callable[[int], None]) -> bool:
@@ -315,9 +319,9 @@ def _copy_all(source: int, target: int, go_on: Callable[[], None] = lambda: None
 def _copy_tree(
     source: int, target: int, go_on: Callable[[], None], links: _Links, path: str = "/"
 ) -> None:
-    for entry in list(os.scandir(source)):
-        found = entry.stat(follow_symlinks=False)
-        name, mode = entry.name, found.st_mode
+    for name in sorted_names(source):
+        found = os.lstat(name, dir_fd=source)
+        mode = found.st_mode
         if stat.S_ISDIR(mode):
             os.mkdir(name, 0o700, dir_fd=target)
             inner = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=source)

@@ -138,10 +138,10 @@ async def list_changes(call: Call) -> Answer:
     from swarmlet.agent.standalone import archives
 
     async with _files(call, find_container(call.node, call.params["id"])) as subject:
-        changes = await archives.read_changes(subject)
+        changes = await archives.pack_changes(subject)
     if not changes:
         return json_response(None)
-    return await json_list_response({"Path": c.path, "Kind": int(c.change)} for c in changes)
+    return await json_list_response({"Path": path, "Kind": kind} for path, kind in changes)
 
 
 async def commit_container(call: Call) -> Answer:
