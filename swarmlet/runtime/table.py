@@ -44,7 +44,7 @@ from swarmlet.runtime.state import (
     Status,
     write_state,
 )
-from swarmlet.runtime.steps import ChildStep, HostStep, RemoveTree
+from swarmlet.runtime.steps import ChildStep, HostStep, RemoveCgroup, RemoveTree
 from swarmlet.runtime.stillness import Stillness
 from swarmlet.waiting import Bell, run_long
 
@@ -433,6 +433,23 @@ class ContainerTable:
             # Before the last folder, by which remains are found.
             steps[-1:-1] = self.driver.others(container_id)
         return steps
+
+    async def remove_groups(self, container_id: str) -> None:
+        """Remove the control groups of a container that has ended, unless a process hangs in them.
+
+        The caller has stored how it ended: only from them could the next daemon learn that the
+        memory limit killed it. What cannot be removed now goes with the container.
+        """
+        record = self.records.get(container_id)
+        if record is None or record.state.exit is None:
+            return
+        steps = [RemoveCgroup(path) for path in self.driver.all_paths(container_id)]
+        if record.state.spec.runtime:
+            steps += self.driver.others(container_id)
+        async with record.lock:
+            with contextlib.suppress(RuntimeFailure, OSError):
+                if not self.driver.processes(container_id):
+                    await self.execute(container_id, steps)
 
     async def remove_remains(self, container_id: str) -> None:
         """Remove everything but the zygote's memory of the container, and its entry."""

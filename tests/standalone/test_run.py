@@ -76,6 +76,14 @@ async def test_each_kill_for_memory_is_an_event_also_if_the_container_runs_on() 
         said = await eventually(events, until=lambda said: "die" in said)
         assert said.split() == ["oom", "oom", "die"]
 
+        # Its control groups go with its end, and the next daemon knows of the kill without them.
+        group = f"{b.host.cgroup_parent}/{(await b.inspect('fat'))['Id']}"
+        for pattern in (group, f"*/{group}"):
+            assert not list(await trio.Path("/sys/fs/cgroup").glob(pattern))
+        await b.restart_daemon()
+        assert await b.out("inspect", "-f", state, "fat") == "false true"
+        assert await events() == ""
+
 
 async def test_the_kill_at_the_end_of_a_grace_is_an_event() -> None:
     async with box("docker") as b:

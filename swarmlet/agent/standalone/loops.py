@@ -484,6 +484,7 @@ class Loops:
         await self._own.overlays.leave(container)
         container.record = container.record.changed(wanted=False)
         await self._own.starter.store(container.record)
+        await self._own.supervisor.table.remove_groups(container.id)
         container.move(Stage.RESTING)
         self._own.sandboxes.tell_partners(container)
 
