@@ -37,6 +37,7 @@ HELD_MAX = 256
 _room = threading.Semaphore(HELD_MAX)
 #: Of preadv2(2). A Python built for an old C library lacks the name, and may refuse the flag.
 RWF_NOWAIT = 8
+_TIME = re.compile(rb'"time":"([^"]*)')
 _ROTATED = re.compile(r"(?:\.(\d+)(\.gz)?)?")
 
 
@@ -170,7 +171,8 @@ class _File:
             text += chunk
             end = text.rfind(b"\n") + 1
             last = parse_entry(text[text.rfind(b"\n", 0, max(end - 1, 0)) + 1 : end])
-            if last is None or time_of(last) >= moment:
+            newest = max(_TIME.findall(text), default=b"")  # not the last, if a clock was set back
+            if last is None or time_of(last) >= moment or newest >= moment.encode():
                 for offset, time in _times_in(text):
                     if time >= moment:
                         self.stream.seek(low + offset)

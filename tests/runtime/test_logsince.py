@@ -35,3 +35,12 @@ async def test_a_follower_gets_nothing_from_before_its_time(tmp_path: Path, time
         lines = await lines_of(pieces)
     log.close()
     assert [int(line.data) for line in lines] == [5, 6, 1]
+
+
+async def test_a_clock_that_was_set_back_hides_no_lines_before_it(tmp_path: Path) -> None:
+    log = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
+    for second in (4, 5, 6, 1):
+        log.append("stdout", [b"%d\n" % second], second * SECOND)
+    log.close()
+    async with aclosing(read_pieces(log.path, since=datetime.fromtimestamp(5, UTC))) as pieces:
+        assert [int(line.data) for line in await lines_of(pieces)] == [5, 6, 1]
