@@ -34,7 +34,7 @@ def parse_duration(text: str) -> int:
     import re
     from decimal import Decimal
 
-    if not re.fullmatch(f"(?:{_PART})+", text):
+    if not re.fullmatch(f"[+]?(?:{_PART})+", text):
         raise ValueError(f"{text[:40]!r} is not a duration; write for example 30s, 1m30s or 500ms")
     parts = re.findall(_PART, text)
     return sum(int(Decimal(number) * DURATION_UNITS[unit]) for number, unit in parts)

@@ -148,7 +148,7 @@ def _where_into(app: App, container: str, path: str, source: str, follow: bool) 
     """The container's folder to put the archive in, and the name that it begins with."""
     from swarmlet.api.client import Refused
 
-    is_folder = os.path.isdir(source) and (follow or not os.path.islink(source.rstrip("/")))
+    is_folder = os.path.isdir(source) and (follow or not os.path.islink(source))
     content_alone = os.path.basename(source.rstrip("/")) == "."
     name = "." if content_alone else os.path.basename(os.path.normpath(source))
     try:

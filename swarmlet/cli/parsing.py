@@ -278,6 +278,7 @@ def parse_network(text: str) -> dict[str, Any]:
         return {"Target": text}
     network: dict[str, Any] = {}
     for key, value in _fields(text):
+        value = value.strip()
         if key == "name":
             network["Target"] = value
         elif key == "alias":
@@ -329,6 +330,9 @@ def parse_binding(text: str) -> list[tuple[str, dict[str, str]]]:
 
     As `-p` of Docker's run: a range of the host's for one of the container's is any of it.
     """
+    fields = dict(_fields(text)) if "=" in text else {}
+    if "target" in fields and set(fields) <= {"published", "target", "protocol"}:  # may be ranges
+        text = f"{fields.get('published', '')}:{fields['target']}/{fields.get('protocol', '')}"
     ports, _, protocol = text.partition("/")
     head, colon, target = ports.rpartition(":")
     host, _, first = head.rpartition(":")
@@ -341,7 +345,7 @@ def parse_binding(text: str) -> list[tuple[str, dict[str, str]]]:
     return [
         (
             f"{port['TargetPort']}/{port['Protocol']}",
-            {"HostIp": port.get("IP", ""), "HostPort": str(port["PublishedPort"] or "")},
+            {"HostIp": port.get("IP", ""), "HostPort": str(port.get("PublishedPort") or "")},
         )
         for port in found
     ]
@@ -354,6 +358,7 @@ def parse_endpoint(text: str) -> tuple[str, dict[str, Any]]:
     name = ""
     endpoint: dict[str, Any] = {}
     for key, value in _fields(text):
+        value = value.strip()
         match key:
             case "name":
                 name = value

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-_SIZE = r"([0-9]{1,19}(?:\.[0-9]{1,19})?)\s*([kmgtp]?)(?:i?b)?"
+_SIZE = r"([0-9]{1,19}(?:\.[0-9]{0,19})?|\.[0-9]{1,19})\s*([kmgtp]?)(?:i?b)?"
 _UNITS = {unit: 1024**power for power, unit in enumerate(("", "k", "m", "g", "t", "p"))}
 #: More than any machine has, and than records hold.
 BYTES_MAX = (1 << 63) - 1

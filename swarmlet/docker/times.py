@@ -48,6 +48,7 @@ def _second(whole: int) -> str:
 
 def parse_moment(text: str) -> datetime:
     """Read RFC 3339, of which the time and the zone may be missing. Raises ValueError."""
+    text = re.sub(r"(?<=T)(?=\d(?!\d))", "0", text)  # Go takes an hour of one digit
     # Python would take the zone of `2026-01-02+02:00` for the time of day.
     return datetime.fromisoformat(re.sub(r"^(\d{4}-\d\d-\d\d)(?=[Z+-])", r"\1T00:00", text))
 

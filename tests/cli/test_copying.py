@@ -8,15 +8,16 @@ import tarfile
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.api.client import Unreachable
+from swarmlet.api.client import Refused, Unreachable
 from swarmlet.cli.app import Failure
 from swarmlet.cli.archives import write_archive
-from swarmlet.cli.copying import pack, split_place
+from swarmlet.cli.copying import _where_into, pack, split_place
 from swarmlet.cli.unpacking import reading, unpack
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 
@@ -204,3 +205,10 @@ def test_an_archive_that_breaks_off_says_why(tmp_path: Path) -> None:
 
     with pytest.raises(Unreachable, match="broke off"), reading(pieces()) as file:
         unpack(file, str(tmp_path), "top", keep_owners=False)
+
+
+def test_a_link_with_a_slash_is_the_folder_that_it_leads_to(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(".")
+    app = Mock()
+    app.client.head.side_effect = Refused(404, "no such file")
+    assert _where_into(app, "web", "/new/", f"{tmp_path}/link/", False) == ("/", "new")

@@ -33,6 +33,7 @@ from swarmlet.docker.sizes import parse_size
     [
         ("0", 0),
         ("5s", 5_000_000_000),
+        ("+5s", 5_000_000_000),
         ("1m30s", 90_000_000_000),
         ("1.5h", 5_400_000_000_000),
         ("200ms", 200_000_000),
@@ -45,7 +46,15 @@ def test_durations(text: str, nanoseconds: int) -> None:
 
 @pytest.mark.parametrize(
     ("text", "size"),
-    [("100", 100), ("4k", 4096), ("64m", 64 << 20), ("1.5GiB", 3 << 29), ("2GB", 2 << 30)],
+    [
+        ("100", 100),
+        ("4k", 4096),
+        (".5k", 512),
+        ("2.k", 2048),
+        ("64m", 64 << 20),
+        ("1.5GiB", 3 << 29),
+        ("2GB", 2 << 30),
+    ],
 )
 def test_sizes(text: str, size: int) -> None:
     assert parse_size(text) == size
@@ -222,3 +231,21 @@ def test_any_text_is_a_value_or_a_value_error(parse: Callable[[str], Any], text:
 @given(st.integers(0, 10**15))
 def test_every_count_of_nanoseconds_can_be_written(nanoseconds: int) -> None:
     assert parse_duration(f"{nanoseconds}ns") == nanoseconds
+
+
+@pytest.mark.parametrize(
+    ("long", "short"),
+    [
+        ("target=80", "80"),
+        ("target=80,ip=127.0.0.1", "127.0.0.1::80"),
+        ("published=8080-8081,target=80-81,protocol=udp", "8080-8081:80-81/udp"),
+    ],
+)
+def test_a_containers_port_in_the_long_form(long: str, short: str) -> None:
+    assert parsing.parse_binding(long) == parsing.parse_binding(short)
+
+
+def test_blanks_around_an_alias_are_no_part_of_it() -> None:
+    text = "name=yard , alias= web"
+    assert parsing.parse_endpoint(text) == ("yard", {"Aliases": ["web"]})
+    assert parse_network(text) == {"Target": "yard", "Aliases": ["web"]}
