@@ -56,11 +56,11 @@ def _translate_set(pattern: str, at: int) -> tuple[str, int]:
     at += negated
     members: list[str] = []
     while at < len(pattern) and (pattern[at] != "]" or not members):
+        is_range = pattern[at] == "-" and members and pattern[at + 1 : at + 2] not in ("", "]")
         if pattern[at] == "\\":
             at += 1
         if at >= len(pattern):
             break
-        is_range = pattern[at] == "-" and members and pattern[at + 1 : at + 2] not in ("", "]")
         members.append("-" if is_range else re.escape(pattern[at]))
         at += 1
     if at >= len(pattern):

@@ -18,6 +18,7 @@ from swarmlet.build.patterns import BadPattern, read_ignore_file, read_patterns
         ("# note\n*\n!src\nsrc/t?p", ["x", "src/tmp"], ["src", "src/a"]),
         ("!a\na", ["a"], ["b"]),
         ("[a-c].txt\nx[^0-9]", ["b.txt", "xy"], ["d.txt", "x1"]),
+        (r"[a\-z][_\-.]", ["--", "z."], ["b_"]),
         (r"a\*b", ["a*b"], ["axb"]),
         ("\ufeffa\r\nb ", ["a", "b"], ["c"]),
         ("", [], ["a"]),
