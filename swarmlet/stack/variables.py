@@ -75,6 +75,10 @@ def _is_paired(text: str, opened: int) -> bool:
     return False
 
 
+def _unused(_name: str) -> None:
+    """In the place of *unset* within a default that is not used: there nothing is missing."""
+
+
 def _braced(text: str, values: Mapping[str, str], unset: Callable[[str], None]) -> tuple[str, str]:
     found = NAME.match(text)
     if found is None:
@@ -91,14 +95,12 @@ def _braced(text: str, values: Mapping[str, str], unset: Callable[[str], None]) 
     is_there = value is not None if len(operator) == 1 else bool(value)
     # What is not used may have variables that are not set.
     is_used = is_there == (operator[-1] == "+")
-    word, text = _until(
-        text[len(operator) :], values, unset if is_used else lambda _: None, closing=True
-    )
+    word, text = _until(text[len(operator) :], values, unset if is_used else _unused, closing=True)
     if operator[-1] == "+":
         return word if is_there else "", text
     if is_there:
         return value or "", text
-    if operator[-1] == "?":
+    if operator[-1] == "?" and unset is not _unused:
         raise Missing(f"the variable {name} is missing" + (f": {word}" if word else ""))
     return word, text
 

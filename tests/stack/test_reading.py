@@ -54,6 +54,7 @@ def test_plain_words_are_what_was_typed() -> None:
         "${A:+x}${NONE:+y}${EMPTY+z}": "xz",
         "${NONE:-${A}-${NONE:-2}}": "1-2",
         "${A:?why}": "1",
+        "${A:-${NOWHERE:?why}}": "1",
         "$$A$${A}": "$A${A}",
         "cost: 5$$": "cost: 5$",
         "^/(a|b)$ $1 $(date) $": "^/(a|b)$ $1 $(date) $",
