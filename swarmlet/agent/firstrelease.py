@@ -8,8 +8,9 @@ from pathlib import Path
 from overlay.topology import IPNetwork
 from swarmlet.agent import gateways
 from swarmlet.agent.standalone import archives, networks, ports, volumefill
+from swarmlet.agent.standalone.changes import Change, Changed, each_change
 from swarmlet.agent.standalone.records import LocalNetwork
-from swarmlet.agent.standalone.rootfs import Subject, View
+from swarmlet.agent.standalone.rootfs import Stored, Subject, View
 
 
 def give_gateways(
@@ -51,3 +52,11 @@ async def receive_path(
     user: str = "",
 ) -> None:
     await archives.receive_path(subject.view, path, receive, keep_kinds=keep_kinds, user=user)
+
+
+def changes_of(disk: Stored) -> list[Changed]:
+    return list(each_change(disk))
+
+
+async def read_changes(subject: Subject) -> list[Changed]:
+    return [Changed(path, Change(kind)) for path, kind in await archives.pack_changes(subject)]

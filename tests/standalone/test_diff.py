@@ -32,14 +32,14 @@ def disk_with(folder: Path, *files: str) -> Stored:
 def test_etc_is_listed_only_for_what_the_container_wrote_there(
     tmp_path: Path, files: list[str], listed: list[str]
 ) -> None:
-    assert [one.path for one in changes.changes_of(disk_with(tmp_path, *files))] == listed
+    assert [one.path for one in changes.each_change(disk_with(tmp_path, *files))] == listed
 
 
 def test_no_layer_is_searched_for_what_is_in_a_new_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "find_below", find := Mock(side_effect=find_below))
-    found = changes.changes_of(disk_with(tmp_path, "new/a/b"))
+    found = changes.each_change(disk_with(tmp_path, "new/a/b"))
     assert [one.change for one in found] == [changes.Change.ADDED] * 3
     searched = [call.args[1] for call in find.call_args_list if call.args[0]]
     assert [path for path in searched if path[0] == b"new"] == [(b"new",)]

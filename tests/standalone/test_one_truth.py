@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.standalone.changes import Change, changes_of
+from swarmlet.agent.standalone.changes import Change, each_change
 from swarmlet.agent.standalone.layerfile import write_layer
 from swarmlet.agent.standalone.mending import make_whole
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY, Stored, look, open_in
@@ -198,7 +198,7 @@ def test_hard_links_survive_the_mending_of_a_moved_folder(tmp_path):
 def check_changes(
     disk: Stored, before: dict[str, tuple[object, ...]], now: dict[str, tuple[object, ...]]
 ) -> None:
-    said = {c.path[1:]: c.change for c in changes_of(disk)}
+    said = {c.path[1:]: c.change for c in each_change(disk)}
     assert {n for n, change in said.items() if change is Change.ADDED} == now.keys() - before.keys()
     # Of a folder that went, or became something else, only itself is told.
     folders = {"", *(name for name, entry in now.items() if entry[0] == tarfile.DIRTYPE)}

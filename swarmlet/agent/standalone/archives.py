@@ -24,7 +24,7 @@ from typing import TypeVar
 import trio
 
 from swarmlet.agent.errors import BadVolume
-from swarmlet.agent.standalone.changes import Changed, PackedChanges, changes_of
+from swarmlet.agent.standalone.changes import PackedChanges
 from swarmlet.agent.standalone.copier import in_process
 from swarmlet.agent.standalone.errors import Conflict, Invalid, NoSuch
 from swarmlet.agent.standalone.rootfs import (
@@ -361,8 +361,3 @@ async def _receive(
 async def pack_changes(subject: Subject) -> PackedChanges:
     """What differs from the image, each folder before its content."""
     return await trio.to_thread.run_sync(PackedChanges, subject.disk, limiter=_comparing)
-
-
-async def read_changes(subject: Subject) -> list[Changed]:
-    """As pack_changes(), in a list."""
-    return await trio.to_thread.run_sync(changes_of, subject.disk, limiter=_comparing)

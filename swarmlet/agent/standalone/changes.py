@@ -60,7 +60,7 @@ class PackedChanges:
     """Path and number of each change, compressed while they wait for a client."""
 
     def __init__(self, disk: Stored) -> None:
-        changes = _each_change(disk)
+        changes = each_change(disk)
         self._packs: list[bytes] = []
         while some := [(one.path, int(one.change)) for one in islice(changes, PACKED_AT_ONCE)]:
             self._packs.append(zlib.compress(marshal.dumps(some), zlib.Z_BEST_SPEED))
@@ -73,12 +73,7 @@ class PackedChanges:
             yield from marshal.loads(zlib.decompress(pack))
 
 
-def changes_of(disk: Stored) -> list[Changed]:
-    """As PackedChanges, in a list."""
-    return list(_each_change(disk))
-
-
-def _each_change(disk: Stored) -> Iterator[Changed]:
+def each_change(disk: Stored) -> Iterator[Changed]:
     """Yield what differs from the image, each folder before its content."""
     if not os.path.isdir(disk.upper):
         return  # it never ran
