@@ -101,9 +101,11 @@ def resolv_conf(
                 raise UnusableTemplate(f"{field}: {word[:60]!r} is not one word")
     found: dict[str, list[str]] = {"nameserver": [], "search": [], "options": []}
     for line in host.splitlines():
-        keyword, *values = line.partition("#")[0].split() or [""]
+        keyword, *values = line.replace(";", "#").partition("#")[0].split() or [""]
         match keyword:
-            case "nameserver" | "options":
+            case "nameserver":
+                found[keyword] += values[:1]
+            case "options":
                 found[keyword] += values
             case "search" | "domain":  # resolv.conf(5): the last one counts
                 found["search"] = values

@@ -62,3 +62,9 @@ def test_localhost_has_no_ipv6_where_that_is_turned_off(
     config = ContainerConfig(image="a", sysctls={"net.ipv6.conf.all.disable_ipv6": disabled})
     lines = map(str.split, hosts_text(config, "web", Mock(addresses=())).splitlines())
     assert [address for address, *names in lines if "localhost" in names] == addresses
+
+
+def test_remarks_of_the_host_are_not_servers_or_domains():
+    host = "nameserver 10.0.0.1 ; by DHCP\nnameserver 10.0.0.2 spare\nsearch lan ;old\n"
+    text = resolv_conf(host, search=(), options=())
+    assert text == "nameserver 10.0.0.1\nnameserver 10.0.0.2\nsearch lan\n"

@@ -174,3 +174,9 @@ def test_a_runtime_may_be_named_at_the_top_and_that_of_the_host_config_wins() ->
     body = {"Image": "busybox", "Runtime": "crun"}
     assert read_create(body).runtime == "crun"
     assert read_create({**body, "HostConfig": {"Runtime": "runc"}}).runtime == "runc"
+
+
+def test_a_mapped_address_of_the_host_is_one_of_ipv4():
+    ports = {"80/tcp": [{"HostIp": "::ffff:127.0.0.1", "HostPort": "80"}]}
+    (port,) = read_create({"Image": "web", "HostConfig": {"PortBindings": ports}}).ports
+    assert port.address == "127.0.0.1"

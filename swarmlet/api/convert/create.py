@@ -365,7 +365,7 @@ def _host_address(text: str, path: str) -> str:
         raise SpecError(path, f"{text[:60]!r} is not an IP address") from None
     if "%" in text:  # Python takes any text after it, and nftables none
         raise SpecError(path, f"{text[:60]!r} names an interface; leave out the % and what follows")
-    return str(address)
+    return str(getattr(address, "ipv4_mapped", None) or address)
 
 
 def _addresses(host: Fields, name: str) -> tuple[str, ...]:
