@@ -106,6 +106,8 @@ def advance_in_steps(
     if too_many and config.failure_action is not FailureAction.CONTINUE:
         first = min(failures, key=lambda key: (not failures[key].blames_hosts, key))
         return _on_failure(service, config, failures[first])
+    if _awaits_report(view, service, tasks):
+        return Decisions()
     if (away or coming) and not places:
         return Decisions()  # the new version has not been tried anywhere
     decisions = Decisions()
@@ -438,12 +440,7 @@ def _failures(
         newest[task.place] = max(task.created_at, newest.get(task.place, 0.0))
     for task, pause in paced(mine):
         yield from pause
-        held = view.held.get(task.id, 0.0)
-        is_inherited = task.outcome is not None and task.version < view.led_from
-        if is_inherited and task.created_at < newest[task.place]:
-            # Only an earlier leader knew how long it was ready, and went on. The next task decides.
-            held = task.updated_at - task.created_at
-        if held > config.monitor:
+        if _held(view, task, is_last=task.created_at == newest[task.place]) > config.monitor:
             continue
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:
@@ -454,6 +451,29 @@ def _failures(
                 why = f"a host went down {count} {SEVERAL_TIMES}"
                 failed[task.place] = Failure(f"task {task.id}: {why}", blames_hosts=True)
     return failed
+
+
+def _held(view: View, task: Task, *, is_last: bool) -> float:
+    """For how long *task* was ready; *is_last*: it has no successor, which would decide instead.
+
+    If only an earlier leader knew that, and went on, its whole life counts.
+    """
+    if task.outcome is not None and task.version < view.led_from:
+        seen, state = view.observations.get(task.id), task.outcome.state
+        is_told = seen is not None and seen.state is state and seen.held is not None
+        if not is_last or not (is_told or state is TaskState.REJECTED):
+            return task.updated_at - task.created_at
+    return view.held.get(task.id, 0.0)
+
+
+def _awaits_report(view: View, service: Service, tasks: list[Task]) -> bool:
+    """Whether a node has yet to tell a new leader how soon a task of this version failed."""
+    return any(
+        view.is_up(task.node) and view.connections.get(task.node) is not Connection.DISCONNECTED
+        for task in tasks
+        if task.outcome is not None and task.node not in view.reported
+        if task.outcome.state in _FAILED and is_current(service, task)
+    )
 
 
 def _losses(view: View, task: Task, since: float, monitor: float) -> int:

@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from swarmlet.api.calls.call import Call
 from swarmlet.api.cluster.whereabouts import look_for
+from swarmlet.manager import reaper
 from swarmlet.manager.leadership import REPORTS_PATIENCE
 from swarmlet.model import (
     ContainerTemplate,
@@ -24,6 +25,8 @@ from swarmlet.model import (
     Observation,
     OfflinePolicy,
     PortConfig,
+    RestartCondition,
+    RestartPolicy,
     ServiceId,
     ServiceSpec,
     TaskId,
@@ -235,3 +238,40 @@ def test_a_new_leader_forgets_a_crash_from_before_the_update_was_resumed() -> No
     world.change_leader()
     world.look()
     assert world.phase(web) is UpdatePhase.UPDATING
+
+
+def never_restarted(world: World) -> tuple[ServiceId, TaskId]:
+    """A slow update without restarts, and its first new task, which has just become ready."""
+    config = UpdateConfig(monitor=2.0, delay=40.0)
+    policy = RestartPolicy(condition=RestartCondition.NONE)
+    web = world.add_service(spec_of("busybox:1", config, 3))
+    world.tick(15)
+    world.update(web, with_task(spec_of("busybox:2", config, 3), restart=policy))
+    while "busybox:2" not in world.images(web):
+        world.tick()
+    return web, next(task.id for task in world.running(web) if task.spec_version == 2)
+
+
+@pytest.mark.parametrize(("held", "is_down"), [(10.0, False), (None, False), (10.0, True)])
+def test_a_late_failure_without_a_successor_stops_no_update_of_a_new_leader(held, is_down) -> None:
+    world = World(3)
+    web, task = never_restarted(world)
+    world.tick(10)
+    world.observe(task, TaskState.FAILED, exit_code=3, held=held)
+    world.tick(10)
+    if is_down:
+        world.lose(world.state.tasks[task].node)
+    world.change_leader(looks_first=True)
+    world.tick(100)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+
+
+@pytest.mark.parametrize(("state", "held"), [(TaskState.FAILED, 1.0), (TaskState.REJECTED, None)])
+def test_an_early_failure_that_the_last_leader_only_wrote_down_counts(state, held) -> None:
+    world = World(3, start_ticks=10)
+    web, task = never_restarted(world)
+    world.observe(task, state, held=held)
+    world._enact(reaper.reap(world.view))
+    world.change_leader(looks_first=True)
+    world.look()
+    assert (world.phase(web), world.images(web)) == (UpdatePhase.PAUSED, ["busybox:1"] * 2)
