@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
@@ -106,14 +107,23 @@ def _chosen_before(state: ClusterState, spec: ServiceSpec, old: Service) -> list
 
 
 def _numbers(asked: Sequence[PortConfig], chosen: Sequence[PortConfig]) -> list[int]:
-    """Return for each port the number that it names, or one that was *chosen* for it, or 0."""
+    """Return for each port the number that it names, or one that was *chosen* for it, or 0.
+
+    Ports of one target are told apart by their names, and else by their order.
+    """
+    numbers = [port.published for port in asked]
     seen = {(port.published, port.protocol) for port in asked}
-    kept: dict[tuple[int, Protocol, PublishMode], list[int]] = {}
-    for port in chosen:
-        if (port.published, port.protocol) not in seen:
-            seen.add((port.published, port.protocol))
-            kept.setdefault((port.target, port.protocol, port.mode), []).append(port.published)
-    return [p.published or (kept.get((p.target, p.protocol, p.mode)) or [0]).pop(0) for p in asked]
+    alike = "target", "protocol", "mode"
+    for key in (attrgetter(*alike, "name"), attrgetter(*alike)):
+        waiting: dict[object, list[int]] = {}
+        for position, port in enumerate(asked):
+            if not numbers[position]:
+                waiting.setdefault(key(port), []).append(position)
+        for port in chosen:
+            if (port.published, port.protocol) not in seen and waiting.get(key(port)):
+                seen.add((port.published, port.protocol))
+                numbers[waiting[key(port)].pop(0)] = port.published
+    return numbers
 
 
 def _taken(position: int, published: int, port: PortConfig, owner: str | None) -> SpecError:

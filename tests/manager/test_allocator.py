@@ -304,3 +304,12 @@ def test_a_rollback_goes_back_to_the_chosen_port_and_keeps_its_tasks() -> None:
     world.tick(40)
     assert world.state.services[web].ports[0].published == PORT_CHOICE[1]
     assert len(kept & {task.id for task in world.running(web)}) == 2
+
+
+def test_chosen_ports_of_one_target_stay_with_their_names() -> None:
+    world = World(1)
+    web = world.add_service(service_spec())
+    for names, given in (("ab", [0, 1]), ("cba", [2, 1, 0]), ("b", [1]), ("d", [1])):
+        ports = (PortConfig(target=80, name=name) for name in names)
+        world.update(web, publish(service_spec(), *ports))
+        assert [PORT_CHOICE.index(p.published) for p in world.state.services[web].ports] == given
