@@ -20,7 +20,7 @@ def locked(cluster: Cluster, new_key: Callable[[], bytes], *, rotate: bool = Fal
         BadRequest: there is none to rotate.
     """
     wanted = cluster.spec.autolock
-    if rotate and not wanted:
+    if rotate and not wanted and not cluster.unlock_key:
         raise BadRequest(
             "autolock is off, so there is no unlock key to rotate; `swarmlet update --autolock` "
             "turns it on"

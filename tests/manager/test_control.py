@@ -309,3 +309,17 @@ async def test_a_locked_manager_does_not_count_when_another_is_demoted() -> None
     with pytest.raises(BadRequest, match="only 1 of 2 managers"):
         await control.update_node(sound.id, NodeSpec(role=Role.WORKER), version=sound.version)
     await control.update_node(locked.id, NodeSpec(role=Role.WORKER), version=locked.version)
+
+
+async def test_autolock_is_turned_off_though_another_key_is_asked_for() -> None:
+    control = control_of(lead(World(1)))
+
+    async def rotate(*, autolock: bool) -> str:
+        spec, version = ClusterSpec(autolock=autolock), cluster_of(control.view.state).version
+        await control.update_cluster(spec, version=version, unlock_key=True)
+        return control.unlock_key()
+
+    assert await rotate(autolock=True)
+    assert not await rotate(autolock=False)
+    with pytest.raises(BadRequest, match="no unlock key"):
+        await rotate(autolock=False)
