@@ -46,6 +46,7 @@ from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hosts import port_faults, usable_host
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.payloads import P
+from swarmlet.manager.placement import address_faults
 from swarmlet.manager.rows import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
 from swarmlet.manager.writing import Writer
@@ -150,8 +151,7 @@ class Control:
         self, spec: ServiceSpec, *, registry_auth: str = "", ask_registry: bool = True
     ) -> Service:
         """Create it; its nodes may show *registry_auth* (X-Registry-Auth) to the registry."""
-        check_service(spec)
-        _check_size(spec)
+        self._check(spec)
         spec = await self._pinned(spec, registry_auth, ask_registry=ask_registry)
 
         def write(state: ClusterState, draft: Draft) -> Service:
@@ -200,8 +200,7 @@ class Control:
         """
         known: Service | None = self._leadership.store.state.services.get(service)
         if not rollback:
-            check_service(spec)
-            _check_size(spec)
+            self._check(spec)
             auth = registry_auth or (known.registry_auth if known else "")
             spec = await self._pinned(spec, auth, ask_registry=ask_registry)
 
@@ -526,6 +525,16 @@ class Control:
     def _allocator(self, state: ClusterState) -> Allocator:
         return Allocator(state, self._leadership.rng, self.view.hosts)
 
+    def _check(self, spec: ServiceSpec) -> None:
+        check_service(spec)
+        # A service that is created must be one that can be changed, too.
+        if (size := len(pack(spec))) > SPEC_BYTES_MAX:
+            raise TooLarge(
+                f"the service's spec has {size} bytes, and at most {SPEC_BYTES_MAX} are allowed: "
+                "put what is long in its environment, its labels or its arguments into a config"
+            )
+        self.warnings += address_faults(spec.task.placement)
+
     async def _pinned(
         self, spec: ServiceSpec, registry_auth: str, *, ask_registry: bool
     ) -> ServiceSpec:
@@ -549,15 +558,6 @@ def _with_new_root(cluster: Cluster, *, compromised: bool) -> Cluster:
         return rootrotation.begun(cluster, successor, now=now, compromised=compromised)
     except RotationRefused as exc:
         raise Conflicting(str(exc)) from exc
-
-
-def _check_size(spec: ServiceSpec) -> None:
-    """A service that is created must be one that can be changed, too."""
-    if (size := len(pack(spec))) > SPEC_BYTES_MAX:
-        raise TooLarge(
-            f"the service's spec has {size} bytes, and at most {SPEC_BYTES_MAX} are allowed: put "
-            "what is long in its environment, its labels or its arguments into a config"
-        )
 
 
 def _check_unchangeable(current: Service, spec: ServiceSpec) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import fnmatch
 import functools
-from collections.abc import Callable, Collection, Iterable, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Set
 from operator import attrgetter
 
 from swarmlet.manager.addresses import PARSED_MAX, parse_address, parse_subnet
@@ -83,6 +83,23 @@ def _address_matches(pattern: str, address: str) -> bool:
         return parse_address(address) in parse_subnet(pattern, strict=False)
     except ValueError:
         return False
+
+
+def address_faults(placement: Placement) -> Iterator[str]:
+    """Warn of each `node.ip` that is compared with neither an address nor a subnet.
+
+    With Docker no node meets it. Here `!=` holds everywhere: stored services would lose all tasks.
+    """
+    for choice in map(parse_choice, placement.constraints):
+        for constraint in (one for one in choice if one.key == "node.ip"):
+            try:
+                parse_subnet(constraint.value, strict=False)
+            except ValueError:
+                yield (
+                    f"{'no' if constraint.wanted else 'every'} node meets "
+                    f"{constraint.text[:80]!r}: write an address, or a subnet such as 10.0.0.0/24"
+                )
+                break  # one for each constraint, of which there are few
 
 
 class NodeIndex:

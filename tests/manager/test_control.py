@@ -28,6 +28,7 @@ from swarmlet.model import (
     NodeId,
     NodeSpec,
     NodeState,
+    Placement,
     PortConfig,
     Replicated,
     Role,
@@ -323,3 +324,15 @@ async def test_autolock_is_turned_off_though_another_key_is_asked_for() -> None:
     assert not await rotate(autolock=False)
     with pytest.raises(BadRequest, match="no unlock key"):
         await rotate(autolock=False)
+
+
+async def test_a_constraint_on_a_malformed_address_is_taken_with_a_warning() -> None:
+    control = control_of(lead(World(1)))
+    constraints = ("node.ip != 10.0.0.*", "node.ip==10.0.0.7/24 || node.ip==h1", "node.id!=x")
+    spec = with_task(service_spec(), placement=Placement(constraints=constraints))
+    web = await control.create_service(spec)
+    await control.update_service(web.id, spec, version=web.version)
+    assert [text.partition(":")[0] for text in control.warnings] == [
+        "every node meets 'node.ip!=10.0.0.*'",
+        "no node meets 'node.ip==h1'",
+    ] * 2
