@@ -27,7 +27,7 @@ async def founder(folder: Path, advertise: str = "127.0.0.1") -> Node:
         membership=membership,
         vault=vault,
         credentials=credentials,
-        supervisor=Mock(),
+        supervisor=Mock(run_dir=folder, table=Mock(boot_id="boot")),
         images=Mock(),
         volumes=Mock(),
         amendments=Mock(),
