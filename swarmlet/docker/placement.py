@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 SPREAD = re.compile(r"(node|engine)\.labels\.[\w./-]+\Z|node\.(id|hostname)\Z")
 #: What Docker reads in any case: the key of a constraint, but for the name of a label.
-KEY = re.compile(r"^\s*(node|engine)\.(labels\.|[a-z.]+)", re.IGNORECASE)
+KEY = re.compile(r"(?:^|\|\|)\s*(node|engine)\.(labels\.|[a-z.]+)", re.IGNORECASE)
 
 
 def plain_constraint(text: str) -> str:

@@ -15,6 +15,7 @@ from swarmlet.api.convert.node import read_node_spec
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.api.convert.swarm import read_cluster_spec, read_init, read_join
+from swarmlet.docker.placement import plain_constraint
 from swarmlet.model import ClusterSpec
 from tests.seeds import fresh
 from tests.specs import documents
@@ -180,3 +181,7 @@ def test_a_mapped_address_of_the_host_is_one_of_ipv4():
     ports = {"80/tcp": [{"HostIp": "::ffff:127.0.0.1", "HostPort": "80"}]}
     (port,) = read_create({"Image": "web", "HostConfig": {"PortBindings": ports}}).ports
     assert port.address == "127.0.0.1"
+
+
+def test_each_key_of_a_constraint_is_read_in_any_case():
+    assert plain_constraint("Node.ID==A || Node.Labels.B==C") == "node.id==A || node.labels.B==C"
