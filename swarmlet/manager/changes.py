@@ -10,6 +10,7 @@ import dataclasses
 import random
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from string import digits
 from typing import TypeAlias
 
 from swarmlet.fields.errors import SpecError
@@ -47,6 +48,7 @@ from swarmlet.model import (
     revision_id,
 )
 from swarmlet.model.identifiers import ID_ALPHABET, ID_CHARACTERS
+from swarmlet.numerals import SHORT_ID
 from swarmlet.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, ClusterState, Draft
 
 #: Decisions in one change, a step of some milliseconds: others have their turn behind it. A task is
@@ -56,6 +58,7 @@ DECISIONS_MAX = 50
 PUTS_BYTES_MAX = CHANGE_BYTES_MAX // 2
 #: What a change with one decision has beside its records: guards and ids.
 CHANGE_OVERHEAD = 4096
+HEX = f"{digits}abcdef"
 #: How a paused update goes on when its service is updated again.
 RESUMED = {
     UpdatePhase.PAUSED: UpdatePhase.UPDATING,
@@ -66,6 +69,15 @@ RESUMED = {
 def new_id(rng: random.Random) -> str:
     """25 characters of base 36, as Docker's ids: 129 bits of chance."""
     return "".join(rng.choices(ID_ALPHABET, k=ID_CHARACTERS))
+
+
+def new_task_id(rng: random.Random) -> TaskId:
+    """It begins with the short id of its containers, which many tools take only in hexadecimal.
+
+    A digit and a letter come first, so that it reads neither as a name, like `db`, nor as a number.
+    """
+    short = [*rng.choices(digits), *rng.choices("acdf"), *rng.choices(HEX, k=SHORT_ID - 2)]
+    return TaskId("".join(short + rng.choices(ID_ALPHABET, k=ID_CHARACTERS - SHORT_ID)))
 
 
 #: A change, and the tasks and nodes in it that got no address, by id, each with the reason.
@@ -190,7 +202,7 @@ def _new_task(draft: Draft, new: NewTask, now: float, rng: random.Random) -> Non
     draft.require(service)
     draft.put(
         Task(
-            id=TaskId(new_id(rng)),
+            id=new_task_id(rng),
             service=service.id,
             spec_version=new.spec_version or service.spec_version,
             slot=new.slot,

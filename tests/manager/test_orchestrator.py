@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import re
 
 import pytest
 
@@ -470,3 +471,11 @@ def test_the_restart_policy_holds_for_a_task_that_outlived_its_replacement(histo
     world.complete(task.id)
     world.tick(15)
     assert not world.running(once)
+
+
+def test_the_short_id_of_a_tasks_container_is_hexadecimal():
+    world = World(1)
+    world.add_service(service_spec(replicas=20))
+    world.tick(2)
+    form = re.compile("[0-9][acdf][0-9a-f]{10}[0-9a-z]{13}")
+    assert len([*filter(form.fullmatch, world.state.tasks)]) == 20
