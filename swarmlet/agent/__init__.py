@@ -13,7 +13,7 @@ The life of an assignment
        networks (needs.py, topology.py, discovery.py, lans.py), container.py says what is to run.
        remains.py keeps how its last containers ended, and what they wrote.
        endings.py lets tasks that end do so a few at a time.
-    5. health.py asks the container how it is. Only a task that is ready gets traffic.
+    5. watching.py follows it, and health.py asks how it is. Only a task that is ready gets traffic.
     6. surroundings.py looks at what the host has of its own: ports that its programs listen on
        (listeners.py) are left to them, and the leader hears of those and of the host's addresses.
        detours.py says how nodes are reached that can only dial out, pathmtu.py with what MTU.

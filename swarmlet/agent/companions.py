@@ -22,7 +22,7 @@ import trio
 from swarmlet.agent import container as containers
 from swarmlet.agent.entry import Entry, Part, attempt_of, companion_id, companion_of
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.health import Health, HealthLog
+from swarmlet.agent.health import Health, HealthLog, is_ending
 from swarmlet.agent.healthcheck import as_asked
 from swarmlet.agent.hooks import run_after_start, stop_politely
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
@@ -31,6 +31,7 @@ from swarmlet.agent.probes import Gate, Probes, gate_of
 from swarmlet.agent.readiness import note_readiness, recall_checks
 from swarmlet.agent.remains import Remains
 from swarmlet.model import Companion, RestartCondition, RestartPolicy
+from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import TaskAssignment
@@ -283,7 +284,13 @@ class Companions:
             life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
             container = companion_id(entry.container, companion.name, life)
             part.made = [*(state.id for state in states), container]
-            part.config = await self._making.make(container, view, image, host)
+            try:
+                part.config = await self._making.make(container, view, image, host)
+            except (RuntimeFailure, OSError):
+                if not partner or not await is_ending(self._supervisor, own.id):
+                    raise
+                await self._start(entry, task, companion)  # its namespaces went meanwhile
+                return
             part.container, part.partner = container, partner
         checked = part.config is not None and as_asked(part.config.healthcheck) is not None
         part.gate = Gate() if companion.is_awaited else gate_of(companion.container)

@@ -20,7 +20,6 @@ from swarmlet.agent import filling
 from swarmlet.agent.adoption import Adoption
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
-from swarmlet.agent.doors import NOT_KNOWN
 from swarmlet.agent.endings import Endings, let_clients_leave
 from swarmlet.agent.entry import Entry, companion_of, newer
 from swarmlet.agent.errors import UnusableTemplate
@@ -45,17 +44,13 @@ from swarmlet.agent.limits import adjust_limits
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.probes import gate_of
-from swarmlet.agent.readiness import (
-    await_readiness,
-    count_ports,
-    follow_readiness,
-    note_readiness,
-)
+from swarmlet.agent.readiness import await_readiness, note_readiness
 from swarmlet.agent.remains import Remains, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.errors import command_failure
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
+from swarmlet.agent.watching import Watching
 from swarmlet.boundary import Boundary
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
@@ -70,7 +65,7 @@ from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
 from swarmlet.session import Kind, ServiceView, TaskAssignment
-from swarmlet.waiting import Bell, leaf_of, wait_any
+from swarmlet.waiting import Bell, leaf_of
 
 logger = logging.getLogger(__name__)
 
@@ -80,8 +75,8 @@ RETRY_ALONE = 10.0
 #: Seconds that a limited restart waits for a leader, which alone knows how many are left.
 LEADER_PATIENCE = 10.0
 
-#: Seconds until what failed on a container that runs on is tried again, and until its health is.
-LOOK_AGAIN, CHECK_AGAIN = 10.0, 300.0
+#: Seconds until what failed on a container that runs on is tried again.
+LOOK_AGAIN = 10.0
 
 #: What a container may fail with; everything else is a bug, which the boundary explains.
 WORLD = (RuntimeFailure, SpecError, UnusableTemplate, NetworkFailed, ImageError, OSError)
@@ -117,12 +112,19 @@ class Worker:
         self._companions = Companions(
             supervisor, self._making, self._remains, why=self._why, tell=self._tell
         )
+        self._watching = Watching(
+            supervisor=supervisor,
+            making=self._making,
+            companions=self._companions,
+            why=self._why,
+            tell=self._tell,
+            reach=self._reach,
+        )
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
         self._endings = Endings(network)
         self._assignment = Assignment()
         self._nursery: trio.Nursery | None = None
-        self._counting = trio.Lock()
         self._is_leaving = False
 
     @property
@@ -282,51 +284,10 @@ class Worker:
             return
         if not await adjust_limits(self._supervisor, self._amendments, entry, task):
             self._tell(entry)
-        unhealthy: list[str] = []
-
-        async def follow() -> None:
-            try:
-                await self._supervisor.wait(entry.container)
-            except NoSuchContainer:
-                logger.warning("container vanished id=%s", entry.container)
-
-        async def check() -> None:
-            while True:
-                try:
-                    await check_health()
-                    return
-                except* Exception as failures:
-                    # The container runs all the same.
-                    reason = self._why(entry.key, failures)
-                    logger.warning("health not checked id=%s reason=%s", entry.container, reason)
-                await trio.sleep(CHECK_AGAIN)
-
-        async def check_health() -> None:
-            image = entry.image or await self._making.recall_image(task)
-            entry.image = image if image.digest else None
-            own, reach = task.template.container, partial(self._reach, entry)
-            health = containers.healthcheck_of(own, image.config)
-            doors = self._making.doors_of(task, image)
-            if entry.awaits is NOT_KNOWN and doors is not None:
-                entry.awaits = doors
-            async with trio.open_nursery() as nursery:
-                if health is None and doors is not None and not doors.awaited:
-                    count = partial(count_ports, self._supervisor, entry, self._tell)
-                    nursery.start_soon(count, self._counting, doors.usual)
-                reason = await follow_readiness(self._supervisor, entry, own, health, reach)
-                unhealthy.append(reason)
-                nursery.cancel_scope.cancel()
-
-        waits: list[Callable[[], Awaitable[object]]] = [lambda: entry.bell.wait_beyond(rung)]
-        if not self._companions.go_on(entry, task, entry.container):
-            waits += [follow, check]
-        if task.template.companions:
-            waits.append(lambda: self._companions.keep(entry, task))
-        await wait_any(waits)
+        unhealthy = await self._watching.run(entry, task, rung)
         if unhealthy and entry.task is not None and entry.task.desired <= Desired.RUNNING:
-            fault = f"unhealthy container ({unhealthy[0] or 'its check failed'})"
-            await self._remains.blame(entry, entry.container, fault)
-            logger.info("container unhealthy id=%s check=%r", entry.container, unhealthy[0])
+            await self._remains.blame(entry, entry.container, f"unhealthy container ({unhealthy})")
+            logger.info("container unhealthy id=%s check=%r", entry.container, unhealthy)
             return
         state = self._supervisor.state_of(entry.container)
         has_ended = state is None or state.status is Status.EXITED

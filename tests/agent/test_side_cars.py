@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 import trio
 
 from swarmlet.agent.entry import companion_of
-from swarmlet.model import Companion, Healthcheck, RestartCondition
+from swarmlet.model import Companion, Healthcheck, Hook, RestartCondition, TaskState
 from tests.agent.test_daemon_anywhere import running
 from tests.agent.test_next_daemon import (
     CHECKED,
+    FIRST,
+    ON_FAILURE,
     PLAIN,
     fail_checks,
     run_daemon,
@@ -19,6 +22,7 @@ from tests.agent.test_next_daemon import (
     with_one,
 )
 from tests.agent.test_worker_faults import VICTIM
+from tests.doubles import Session
 
 PROXY = Companion(name="proxy", container=PLAIN, init=True, restart=RestartCondition.ANY)
 MIGRATE = replace(PROXY, name="migrate", restart=RestartCondition.NONE)
@@ -60,3 +64,32 @@ async def test_one_that_has_ended_before_its_first_check_keeps_no_task_out(autoj
     short = replace(MIGRATE, init=False, container=replace(PLAIN, ready_check=CHECKED.healthcheck))
     await run_daemon(host, with_one(PLAIN, companions=(short,)))
     assert host.told[VICTIM][-1].ready
+
+
+@pytest.mark.parametrize("seconds", [0.5, 3], ids=["being made", "in its hook"])
+async def test_the_end_of_a_jobs_first_container_disturbs_no_other(autojump_clock, host, seconds):
+    create, hooks = host.runtime.create, []
+
+    async def create_beside(container, spec):
+        if spec.namespaces.network.startswith("/proc/"):
+            await trio.sleep(1)
+            if not running(host.runtime):
+                raise FileNotFoundError(spec.namespaces.network)
+        await create(container, spec)
+
+    async def enter(container, process):
+        hooks.append(process.args)
+        await trio.sleep(5)
+        return Session()
+
+    host.runtime.create, host.runtime.enter = create_beside, enter
+    hooked = replace(PLAIN, post_start=(Hook(command=("fill",)),))
+    second = replace(MIGRATE, init=False, container=hooked)
+    async with host.daemon(with_one(PLAIN, companions=(second,), restart=ON_FAILURE)):
+        await trio.sleep(seconds)
+        host.runtime.end(FIRST, code=0)
+        await trio.sleep(10)
+        host.runtime.end(host.runtime.starts[1], code=0)
+        await trio.sleep(10)
+    assert (hooks, host.told[VICTIM][-1].state) == ([("fill",)], TaskState.COMPLETE)
+    assert not any(seen.error for seen in host.told[VICTIM])
