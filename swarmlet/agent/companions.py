@@ -20,7 +20,7 @@ from functools import partial
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent.entry import Entry, Part, attempt_of, companion_id, companion_of
+from swarmlet.agent.entry import Entry, Part, attempt_of, companion_id
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, HealthLog, is_ending
 from swarmlet.agent.healthcheck import as_asked
@@ -171,16 +171,29 @@ class Companions:
         return state is not None and state.exit is not None and entry.exit_of(state).succeeded
 
     async def end(self, entry: Entry) -> None:
-        """Stop all that run; last those that came first, which the others may need."""
-        for came_first in (False, True) if entry.parts else ():
-            async with trio.open_nursery() as nursery:
-                for state in self._of(entry):
-                    if state.status.alive and _find(entry, state).init == came_first:
-                        stop = partial(self._stop, entry, state)
-                        nursery.start_soon(self._attempt, entry, companion_of(state.id), stop)
+        """Stop all that run; last the side cars that came first, each after all that followed."""
+        side_cars = [one for one in _companions_of(entry) if one.init and not one.is_awaited]
+        await self._end(entry, [one for one in _companions_of(entry) if one not in side_cars])
+        for one in reversed(side_cars):
+            await self._end(entry, [one])
 
-    async def _stop(self, entry: Entry, state: ContainerState) -> None:
-        hooks = _find(entry, state).container.pre_stop
+    async def end_dependent(self, entry: Entry, task: TaskAssignment) -> None:
+        """Stop those that the kernel would kill when the task's own container ends."""
+        if "pid" in task.template.shares:
+            await self._end(entry, [one for one in task.template.companions if not one.init])
+
+    async def _end(self, entry: Entry, companions: Sequence[Companion]) -> None:
+        if not companions:
+            return
+        async with trio.open_nursery() as nursery:
+            for one in companions:
+                for state in self._of(entry, one.name):
+                    if state.status.alive:
+                        stop = partial(self._stop, one, state)
+                        nursery.start_soon(self._attempt, entry, one.name, stop)
+
+    async def _stop(self, companion: Companion, state: ContainerState) -> None:
+        hooks = companion.container.pre_stop
         await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
 
     async def keep_logs(self, entry: Entry) -> None:
@@ -331,7 +344,7 @@ class Companions:
             if not entry.cause_of(state.id).fault:
                 said = await probes.follow(companion.container, health)
                 await self._remains.blame(entry, state.id, f"unhealthy: {said}")
-            await self._stop(entry, state)
+            await self._stop(companion, state)
 
         async def settle() -> None:
             await trio.sleep(SETTLED_SECONDS)
@@ -348,11 +361,10 @@ def _users_of(state: ContainerState) -> containers.Users:
     return "host" if state.spec.namespaces.user == "host" else "private"
 
 
-def _find(entry: Entry, state: ContainerState) -> Companion:
-    """What one of the entry's containers was made from."""
+def _companions_of(entry: Entry) -> tuple[Companion, ...]:
     task = entry.task or entry.gone
     assert task is not None, "an entry is made for a task"
-    return {one.name: one for one in task.template.companions}[companion_of(state.id)]
+    return task.template.companions
 
 
 def _is_started_again(task: TaskAssignment, companion: Companion, ended: Exit) -> bool:

@@ -206,9 +206,8 @@ class Worker:
         """End every task of this node, which leaves the cluster, in the time that each may take."""
         self.assign(Assignment())
         self._is_leaving = True  # the leader goes on assigning until it hears of it
-        known = self._supervisor.containers
-        states = [known.get(entry.container) for entry in self._entries.values()]
-        grace = max((state.spec.stop_grace for state in states if state is not None), default=0.0)
+        templates = (entry.gone.template for entry in self._entries.values() if entry.gone)
+        grace = max((sum(c.stop_grace for c in one.containers) for one in templates), default=0.0)
         with trio.move_on_after(grace + HANGS_AFTER) as patience:
             while self._entries:
                 await self._cleared.wait()
@@ -418,6 +417,7 @@ class Worker:
             except* NoSuchContainer:
                 logger.warning("container vanished id=%s", entry.container)
 
+        await self._companions.end_dependent(entry, task)
         await self._endings.stop(task.service, stop)
 
     async def _restart(self, entry: Entry, at: float, attempt: int) -> None:
@@ -439,6 +439,7 @@ class Worker:
         logger.info("task started again id=%s attempt=%d", entry.id, attempt)
 
     async def _finish(self, entry: Entry, state: TaskState, error: str) -> None:
+        await self._companions.end(entry)  # before the report, upon which a successor starts
         entry.progress = replace(entry.progress, phase=Phase.ENDED)
         entry.error = entry.error or error
         if state is TaskState.SHUTDOWN:
@@ -447,7 +448,6 @@ class Worker:
 
         async def report() -> None:
             self._reach(entry, state, words.get(state, state.name.lower()))
-            await self._companions.end(entry)
             self._volumes.leave(entry.id)
 
         service = entry.task.service if entry.task else ""
@@ -515,6 +515,8 @@ class Worker:
         task = entry.gone
         if entry.progress.phase is Phase.RUNNING and task is not None:
             await trio.sleep(DRAIN_SECONDS)
+            if self._is_leaving:  # if the daemon ends now, the next one has the task still
+                await self._remains.blame(entry, entry.container, "its node began to leave")
             try:
                 await self._stop_container(entry, task)
             except* Exception as failures:

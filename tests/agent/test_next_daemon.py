@@ -307,3 +307,19 @@ async def test_an_init_container_is_not_begun_again(autojump_clock, host, code):
     await run_daemon(host, given)
     assert [*map(companion_of, host.runtime.starts[2:])] == (["proxy", "migrate"] if code else [""])
     assert host.told[VICTIM][-1].ready == (not code)
+
+
+@pytest.mark.parametrize("heeds", [False, True])
+async def test_a_task_that_an_unfinished_leave_has_signalled_is_started_again(
+    autojump_clock, host, monkeypatch, heeds
+):
+    stop_slowly(host, monkeypatch)
+    given = with_one(PLAIN, restart=ON_FAILURE)
+    async with host.daemon(given) as worker:
+        await trio.sleep(1)
+        with trio.move_on_after(5):
+            await worker.stop_all()
+    if heeds:
+        host.runtime.end(FIRST, code=0)
+    await run_daemon(host, given, 60)
+    assert host.runtime.starts == [FIRST, f"{VICTIM}.1"]

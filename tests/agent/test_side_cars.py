@@ -93,3 +93,39 @@ async def test_the_end_of_a_jobs_first_container_disturbs_no_other(autojump_cloc
         await trio.sleep(10)
     assert (hooks, host.told[VICTIM][-1].state) == ([("fill",)], TaskState.COMPLETE)
     assert not any(seen.error for seen in host.told[VICTIM])
+
+
+SECOND = Companion(name="second", container=PLAIN)
+
+
+@pytest.mark.parametrize(
+    ("companions", "shares", "order"),
+    [
+        ((PROXY, replace(PROXY, name="vault"), MIGRATE), (), ["migrate", "vault", "proxy"]),
+        ((PROXY, SECOND), (), ["", "second", "proxy"]),
+        ((PROXY, SECOND), ("pid",), ["second", "", "proxy"]),
+    ],
+)
+async def test_a_task_has_ended_when_each_container_has_had_its_turn(
+    autojump_clock, host, monkeypatch, companions, shares, order
+):
+    stop_slowly(host, monkeypatch)
+    given = with_one(PLAIN, companions=companions, shares=shares)
+    async with host.daemon(given) as worker:
+        await trio.sleep(1)
+        worker.assign(shut_down(given))
+        for turn in range(len(order)):
+            await trio.sleep(1)
+            assert running(host.runtime) == sorted(order[turn:])
+            assert not worker.observations[VICTIM].state.is_terminal
+            await trio.sleep(PLAIN.stop_grace)
+        assert worker.observations[VICTIM].state is TaskState.SHUTDOWN
+
+
+async def test_a_node_that_leaves_waits_for_it(autojump_clock, host, monkeypatch):
+    stop_slowly(host, monkeypatch)
+    slow = replace(PROXY, container=replace(PLAIN, stop_grace=300))
+    async with host.daemon(with_one(PLAIN, companions=(slow,))) as worker:
+        await trio.sleep(1)
+        await worker.stop_all()
+    assert not host.runtime.containers
