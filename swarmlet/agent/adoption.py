@@ -46,7 +46,8 @@ class Adoption:
             try:
                 task = assignment.find(Kind.TASK, task_id, TaskAssignment)
                 entry = Entry(task_id, task, changed_at=time.time())
-                if task is not None and await self._find_again(entry, task, states):
+                if task is not None:
+                    await self._find_again(entry, task, states)
                     entries[entry.id] = entry
                     continue
             except* Exception as failures:
@@ -60,31 +61,41 @@ class Adoption:
 
     async def _find_again(
         self, entry: Entry, task: TaskAssignment, states: list[ContainerState]
-    ) -> bool:
-        """Fill *entry* in by its containers; False if they tell nothing to go on from."""
+    ) -> None:
+        """Fill *entry* in by its containers, which are sorted by attempt."""
         for state in sorted(states, key=lambda state: state.created_at):
             self.remains.recall_cause(entry, state.id)
             if name := companion_of(state.id):
                 part = entry.parts.setdefault(name, Part())
                 part.made.append(state.id)
                 recall_checks(self.supervisor, part, state)
-        if own := [state for state in states if not companion_of(state.id)]:
+        attempt = attempt_of(states[-1].id)
+        own = [state for state in states if not companion_of(state.id)]
+        running = [state for state in states if state.status.running]
+        if running and own and _is_lost_unstarted(own[-1]):
+            await self.remains.remove(own.pop().id)
+        if own and attempt_of(own[-1].id) == attempt:
             await self.remains.find_again(entry, own[:-1])
             await self._take_over(entry, own[-1])
-            return True
-        # The own container never ran, and so was not kept, if one has failed that comes first.
+            return
+        # An own container that never ran does not outlast its zygote, nor a failure of one that
+        # comes first.
+        await self.remains.find_again(entry, own)
+        entry.progress = Progress(attempt=attempt, recent=_restarts_of(entry))
         failed = self.companions.failed(entry, task)
-        if failed is None or entry.exit_of(failed).lost:
-            return False
-        entry.progress, entry.reached = Progress(attempt=attempt_of(failed.id)), TaskState.STARTING
-        await self.note_exit(entry, failed.id)
-        return True
+        if failed is not None and not entry.exit_of(failed).lost:
+            entry.reached = TaskState.STARTING
+            await self.note_exit(entry, failed.id)
+        elif not running:
+            await self.companions.clear(entry)  # after a reboot all begin again
+        if running:
+            self._keep_network(entry, running[0])
 
     async def _take_over(self, entry: Entry, state: ContainerState) -> None:
         attempt = attempt_of(state.id)
         assert entry.task is not None
         entry.config = self.making.recall(entry.task, state)
-        recent = tuple(end.at for end in entry.ends if is_own_end(end))
+        recent = _restarts_of(entry)
         is_to_stop = entry.task.desired > Desired.RUNNING
         is_beginning = state.status is Status.CREATED and self.companions.have_begun(entry, attempt)
         # Before the own container runs, and after it has ended well, others can fail the task.
@@ -101,7 +112,7 @@ class Adoption:
             entry.pid, entry.changed_at = state.pid, state.started_at
         elif last.status is Status.EXITED and last.exit is not None and not last.exit.lost:
             entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, recent=recent)
-            entry.stopping = is_to_stop and is_signalled(self.supervisor, state.id)
+            entry.stopping = is_to_stop and is_signalled(self.supervisor, last.id)
             entry.reached = TaskState.STARTING if is_beginning else TaskState.RUNNING
             await self.note_exit(entry, last.id)
             entry.changed_at = last.exit.finished_at
@@ -121,7 +132,18 @@ class Adoption:
             return
         entry.container = state.id
         self.network.serve(entry.id, entry.ready)
-        if state.spec.namespaces.network not in ("host", "private"):
-            entry.netns = state.spec.namespaces.network
-            self.network.adopt([entry.id])
+        self._keep_network(entry, state)
         logger.info("container adopted id=%s status=%s", state.id, state.status.value)
+
+    def _keep_network(self, entry: Entry, state: ContainerState) -> None:
+        entry.netns = state.spec.namespaces.network
+        if entry.netns not in ("host", "private"):
+            self.network.adopt([entry.id])
+
+
+def _is_lost_unstarted(state: ContainerState) -> bool:
+    return state.exit is not None and state.exit.lost and not state.started_at
+
+
+def _restarts_of(entry: Entry) -> tuple[float, ...]:
+    return tuple(end.at for end in entry.ends if is_own_end(end))

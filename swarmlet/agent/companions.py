@@ -30,6 +30,7 @@ from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of
 from swarmlet.agent.readiness import note_readiness, recall_checks
 from swarmlet.agent.remains import Remains
+from swarmlet.boundary import Boundary
 from swarmlet.model import Companion, RestartCondition, RestartPolicy
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
@@ -53,6 +54,7 @@ class Companions:
         supervisor: Supervisor,
         making: Making,
         remains: Remains,
+        boundary: Boundary,
         *,
         why: Callable[[str, BaseException], str],
         tell: Callable[[Entry], None],
@@ -60,6 +62,7 @@ class Companions:
         self._supervisor = supervisor
         self._making = making
         self._remains = remains
+        self._boundary = boundary
         self._why = why
         self._tell = tell
         self._probed = Bell()  # the gate of some companion has changed
@@ -74,10 +77,13 @@ class Companions:
             await self.clear(entry)
         async with trio.open_nursery() as side_cars:
             for companion in (one for one in task.template.companions if one.init):
+                if self._supervisor.state_of(entry.container) is None:
+                    break  # a user has removed it: this goes on when it is made again
                 tell(f"starting {companion.name}")
                 states = self._recall(entry, task, companion)
                 if not states or states[-1].status is Status.CREATED:
-                    await self._start(entry, task, companion)
+                    with self._boundary.handling(entry.key):  # not while it is only waited for
+                        await self._start(entry, task, companion)
                 elif states[-1].exit is None:
                     await self._after_start(entry, companion)
                 if companion.is_awaited:

@@ -110,7 +110,7 @@ class Worker:
         self._remains = Remains(supervisor, volumes, self._why)
         self._making = Making(supervisor, images, place, volumes, network, lambda: self._assignment)
         self._companions = Companions(
-            supervisor, self._making, self._remains, why=self._why, tell=self._tell
+            supervisor, self._making, self._remains, boundary, why=self._why, tell=self._tell
         )
         self._watching = Watching(
             supervisor=supervisor,
@@ -260,7 +260,7 @@ class Worker:
             self._tell(entry)
             with trio.move_on_after(LOOK_AGAIN):
                 await entry.bell.wait_beyond(rung)
-        else:
+        elif not isinstance(operation, Start) or await self._begin(entry, task):
             with self._boundary.handling(entry.key):
                 await self._perform(entry, task, operation)
 
@@ -369,13 +369,22 @@ class Worker:
         entry.progress = replace(entry.progress, phase=Phase.CREATED)
         self._reach(entry, TaskState.READY, "prepared")
 
-    async def _start(self, entry: Entry, task: TaskAssignment) -> None:
+    async def _begin(self, entry: Entry, task: TaskAssignment) -> bool:
+        """Wait for what comes before the task's own container; return whether that may start."""
         self._reach(entry, TaskState.STARTING, "starting")
         if task.template.companions:
             tell = partial(self._reach, entry, TaskState.STARTING)
             begin = partial(self._companions.begin, entry, task, tell)
             if not await self._interruptible(entry, begin) or entry.progress.exit is not None:
-                return
+                return False
+        state = self._supervisor.state_of(entry.container)
+        if state is None or entry.exit_of(state).lost:  # it went with its zygote, or was removed
+            await self._remains.forget(entry)
+            entry.progress = replace(entry.progress, phase=Phase.PREPARED)
+            return False
+        return True
+
+    async def _start(self, entry: Entry, task: TaskAssignment) -> None:
         entry.image = entry.image or await self._making.image_of(task, lambda _: None)
         await self._announce(task, entry.image)
         checked = containers.healthcheck_of(task.template.container, entry.image.config)

@@ -1,0 +1,97 @@
+"""Init containers may take hours. Meanwhile daemons end, zygotes are replaced and hosts boot."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from swarmlet.agent.entry import companion_of
+from swarmlet.boundary import Boundary
+from swarmlet.model import (
+    HOST_NETWORK,
+    NetworkAttachment,
+    RestartCondition,
+    RestartPolicy,
+    TaskState,
+)
+from tests.agent.test_daemon_anywhere import cut_power, running
+from tests.agent.test_next_daemon import FIRST, PLAIN, run_daemon, shut_down, stop_slowly, with_one
+from tests.agent.test_side_cars import MIGRATE, PROXY, SECOND
+from tests.agent.test_worker_faults import VICTIM
+
+JOB = with_one(PLAIN, companions=(MIGRATE,), restart=RestartPolicy(condition=RestartCondition.NONE))
+
+
+async def test_the_next_daemon_goes_on_in_the_hosts_network(autojump_clock, host):
+    networks = (NetworkAttachment(target=HOST_NETWORK),)
+    given = with_one(PLAIN, companions=(MIGRATE, SECOND), networks=networks)
+    await run_daemon(host, given)
+    host.runtime.end(host.runtime.starts[0], code=0)
+    await run_daemon(host, given)
+    assert [s.spec.namespaces.network for s in host.runtime.containers.values()] == ["host"] * 3
+
+
+@pytest.mark.parametrize("when", ["under the daemon", "before its restart", "between daemons"])
+async def test_a_container_that_went_with_its_zygote_is_made_again(autojump_clock, host, when):
+    runtime = host.runtime
+    async with host.daemon(JOB):
+        await trio.sleep(1)
+        runtime.end(FIRST, code=255)
+        own = runtime.containers[FIRST]
+        runtime.containers[FIRST] = own.changed(exit=replace(own.exit, lost=True))
+        if when == "under the daemon":
+            runtime.end(runtime.starts[0], code=0)
+            await trio.sleep(1)
+    if when == "between daemons":
+        del runtime.containers[FIRST]
+    async with host.daemon(JOB):
+        await trio.sleep(1)
+        runtime.end(runtime.starts[0], code=0)
+        await trio.sleep(1)
+    assert [*map(companion_of, runtime.starts)] == ["migrate", ""]
+    assert runtime.containers[FIRST].exit is None
+
+
+async def test_a_container_that_is_removed_before_its_start_is_made_again(autojump_clock, host):
+    async with host.daemon(with_one(PLAIN, companions=(MIGRATE, PROXY))):
+        await trio.sleep(1)
+        await host.runtime.remove(FIRST, force=True)
+        host.runtime.end(host.runtime.starts[0], code=0)
+        await trio.sleep(1)
+    assert [*map(companion_of, host.runtime.starts)] == ["migrate", "proxy", ""]
+
+
+async def test_a_second_power_cut_does_not_fail_a_job(autojump_clock, host):
+    await run_daemon(host, JOB)
+    host.runtime.end(host.runtime.starts[0], code=0)
+    for _ in range(2):
+        await run_daemon(host, JOB)
+        cut_power(host.runtime)
+    del host.runtime.containers[f"{VICTIM}.1"]  # the runtime keeps none that never ran
+    await run_daemon(host, JOB)
+    assert running(host.runtime) == ["migrate"]
+    assert host.told[VICTIM][-1].attempt == host.told[VICTIM][-1].losses == 1
+
+
+async def test_a_task_that_only_waits_is_not_blamed_for_a_daemons_death(
+    autojump_clock, host, tmp_path
+):
+    for _ in range(2):
+        async with host.daemon(JOB):
+            await trio.sleep(1)
+            host.boundary = Boundary(tmp_path)  # it finds the marks that SIGKILL would leave
+    assert not host.boundary.why_held(f"task/{VICTIM}")
+
+
+async def test_one_that_heeds_its_signal_while_no_daemon_runs_has_not_failed(
+    autojump_clock, host, monkeypatch
+):
+    stop_slowly(host, monkeypatch)
+    await run_daemon(host, JOB)
+    await run_daemon(host, shut_down(JOB))
+    host.runtime.end(host.runtime.starts[0], code=143)
+    await run_daemon(host, shut_down(JOB))
+    seen = host.told[VICTIM][-1]
+    assert (seen.state, seen.error) == (TaskState.SHUTDOWN, "")
