@@ -270,10 +270,10 @@ class Companions:
                 self._complain(entry, companion.name, f"{text}; it is started again")
                 await trio.sleep(RESTARTS.delay_after(part.restarts))
                 part.restarts += 1
+                await self._forget(states[:-1])
                 if await self._attempt(
                     entry, companion.name, partial(self._start, entry, task, companion)
                 ):
-                    await self._forget(states[:-1])
                     continue
                 failures += 1
             await trio.sleep(RESTARTS.delay_after(failures))
@@ -317,7 +317,12 @@ class Companions:
         part.health = HealthLog(Health.STARTING if is_awaited else Health.NONE)
         part.owes_hooks = bool(companion.container.post_start)
         note_readiness(self._supervisor, entry)
-        await self._supervisor.start(part.container)
+        try:
+            await self._supervisor.start(part.container)
+        except RuntimeFailure as failure:
+            if failure.step == "execute":  # its exit code says less
+                await self._remains.blame(entry, part.container, str(failure))
+            raise
         self._tell(entry)
         await self._after_start(entry, companion)
 

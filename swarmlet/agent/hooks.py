@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import posixpath
 from collections.abc import Iterable
 from dataclasses import replace
@@ -18,6 +19,8 @@ from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import wait_any
+
+logger = logging.getLogger(__name__)
 
 #: Seconds for all that is run after a start.
 START_SECONDS = 300.0
@@ -83,8 +86,8 @@ async def stop_politely(
         await supervisor.stop(container, grace=0)
         return
     began = trio.current_time()
-    if hooks:
-        await run_hooks(supervisor, container, hooks, grace)
+    if reason := await run_hooks(supervisor, container, hooks, grace):
+        logger.warning("hook before a stop failed id=%s reason=%r", container, reason)
     left = max(grace - (trio.current_time() - began), min(grace, STOP_SECONDS_MIN))
 
     async def note_signal() -> None:

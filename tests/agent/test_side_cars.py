@@ -9,6 +9,7 @@ import trio
 
 from swarmlet.agent.entry import companion_of
 from swarmlet.model import Companion, Healthcheck, Hook, RestartCondition, TaskState
+from swarmlet.runtime.failures import RuntimeFailure
 from tests.agent.test_daemon_anywhere import running
 from tests.agent.test_next_daemon import (
     CHECKED,
@@ -129,3 +130,18 @@ async def test_a_node_that_leaves_waits_for_it(autojump_clock, host, monkeypatch
         await trio.sleep(1)
         await worker.stop_all()
     assert not host.runtime.containers
+
+
+async def test_one_that_cannot_be_executed_says_why_and_does_not_pile_up(autojump_clock, host):
+    start = host.runtime.start
+
+    async def start_own(container):
+        if companion_of(container):
+            host.runtime.end(container, code=127)
+            raise RuntimeFailure(container, "command not found", step="execute")
+        await start(container)
+
+    host.runtime.start = start_own
+    await run_daemon(host, with_one(PLAIN, companions=(SECOND,)), 600)
+    assert len(host.runtime.containers) == 3
+    assert all("command not found" in seen.error for seen in host.told[VICTIM] if seen.error)

@@ -14,7 +14,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.lifecycle import LINGER_SECONDS
 from swarmlet.model import Desired, Hook, NetworkId, ServiceId
 from swarmlet.session import ItemKey, Kind, ServiceNetwork, ServiceView
-from tests.agent.test_next_daemon import PLAIN, with_one
+from tests.agent.test_next_daemon import PLAIN, fail_checks, run_daemon, shut_down, with_one
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 from tests.doubles import Session
 
@@ -44,3 +44,12 @@ async def test_hooks_are_run_when_a_node_leaves(autojump_clock, tmp_path, is_com
         await until(lambda: worker.observations[VICTIM].ready)
         await worker.stop_all()
     assert [call.args[1].args for call in host.runtime.enter.call_args_list] == [("sign-off",)]
+
+
+async def test_a_hook_that_fails_is_logged_and_the_stop_goes_on(autojump_clock, host, caplog):
+    fail_checks(host)
+    given = with_one(replace(PLAIN, pre_stop=(Hook(command=("sign-off",)),)))
+    await run_daemon(host, given)
+    await run_daemon(host, shut_down(given))
+    assert host.told[VICTIM][-1].state.is_terminal
+    assert "'sign-off' failed: exit code 1" in caplog.text
