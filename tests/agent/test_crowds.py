@@ -7,7 +7,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.endings import ENDING_AT_ONCE, PARTING_AT_ONCE, PARTING_TURN, STOPPING_TURN
 from swarmlet.agent.following import Following
@@ -16,6 +15,7 @@ from swarmlet.agent.worker import Worker
 from swarmlet.model import Desired, TaskId
 from swarmlet.waiting import Bell, FairTurns
 from tests.agent.test_worker_faults import Host, assigned, until
+from tests.doubles import do_without_threads
 
 IDS = [TaskId(f"t{number}") for number in range(3 * ENDING_AT_ONCE)]
 
@@ -87,7 +87,7 @@ async def test_a_node_that_leaves_waits_while_one_task_after_the_other_ends(
         await remove(id_, force=force)
 
     monkeypatch.setattr(host.runtime, "remove", remove_slowly)
-    monkeypatch.setattr(filling, "clear_volumes", AsyncMock())  # its thread lets the clock jump
+    do_without_threads(monkeypatch)
     async with host.daemon(assigned(*IDS)) as worker:
         await until(lambda: len(host.runtime.starts) == len(IDS))
         await worker.stop_all()

@@ -36,8 +36,7 @@ async def test_a_task_without_a_virtual_ip_outlives_its_name(
 
 
 @pytest.mark.parametrize("is_companion", [False, True])
-async def test_hooks_are_run_when_a_node_leaves(autojump_clock, tmp_path, is_companion):
-    host = Host(tmp_path)
+async def test_hooks_are_run_when_a_node_leaves(autojump_clock, host, is_companion):
     host.runtime.enter = AsyncMock(return_value=Session())
     given = with_one(replace(PLAIN, pre_stop=(Hook(command=("sign-off",)),)), is_companion)
     async with host.daemon(given) as worker:

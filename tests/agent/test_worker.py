@@ -35,6 +35,7 @@ from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.session import ItemKey, Kind, TaskAssignment
 from tests import doubles
+from tests.doubles import do_without_threads
 
 WEB = TaskId("web1")
 SPEC = ContainerSpec(
@@ -180,7 +181,10 @@ async def test_a_task_that_is_to_stop_while_its_image_comes_again_stops(
         assert (await ended(worker)).state is TaskState.SHUTDOWN
 
 
-async def test_a_node_that_leaves_takes_no_more_work(autojump_clock: MockClock) -> None:
+async def test_a_node_that_leaves_takes_no_more_work(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    do_without_threads(monkeypatch)
     async with working(found(Status.RUNNING), slow=True) as worker:
         with trio.fail_after(600):
             async with trio.open_nursery() as nursery:
