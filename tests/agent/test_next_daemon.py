@@ -139,7 +139,7 @@ def fail_checks(host: Host) -> None:
             session.wait = AsyncMock(return_value=ExitStatus(1))
         return session
 
-    host.runtime.enter = enter
+    host.runtime.enter = enter  # type: ignore[method-assign]
 
 
 def stop_slowly(host: Host, monkeypatch) -> list[tuple[float, float]]:
@@ -151,7 +151,7 @@ def stop_slowly(host: Host, monkeypatch) -> list[tuple[float, float]]:
         await trio.sleep(grace)
         host.runtime.end(container, code=137)
 
-    host.runtime.stop = stop
+    monkeypatch.setattr(host.runtime, "stop", stop)
     monkeypatch.setattr(ContainerState, "seconds_up", property(lambda _: trio.current_time()))
     return signals
 
