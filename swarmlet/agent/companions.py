@@ -259,7 +259,7 @@ class Companions:
                 ):
                     continue
             elif not _is_started_again(task, companion, entry.exit_of(state)):
-                part.health, part.gate = HealthLog(), Gate()
+                part.health, part.gate, part.owes_hooks = HealthLog(), Gate(), False
                 self._tell(entry)
                 return
             else:
@@ -337,6 +337,7 @@ class Companions:
             raise UnusableTemplate(f"container {companion.name}: {fault}")
         part.owes_hooks = False
         note_readiness(self._supervisor, entry)
+        self._tell(entry)
 
     async def _follow(self, entry: Entry, companion: Companion, state: ContainerState) -> None:
         """Return when the container has ended; one that is not healthy any more is stopped."""

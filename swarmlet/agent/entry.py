@@ -93,7 +93,8 @@ class Entry:
 
     @property
     def ready(self) -> bool:
-        return self.awaits is None and self._is_well
+        owes_hooks = self.owes_hooks or any(part.owes_hooks for part in self.parts.values())
+        return self.awaits is None and not owes_hooks and self._is_well
 
     @property
     def _is_well(self) -> bool:
@@ -148,7 +149,7 @@ class Entry:
             log_tail=self.log_tail,
             ends=self.ends,
             restarts_at=self.restarts_at,
-            opening=self.awaits is not None and self._is_well,
+            opening=not self.ready and self._is_well,
             listens=self.listens,
             held=self.held,
         )

@@ -59,7 +59,7 @@ class Observation:
     *ready* is what load balancers and updates look at: running, and healthy if it has a health
     check. *attempt* counts local restarts; *ends* has the last of them, oldest first. *restarts_at*
     is when the next one is due, while the task waits for it. *opening*: it runs, and is not ready
-    only because nothing listens yet on the ports of its service. *listens*: on how many TCP ports,
+    only because a hook runs or nothing listens yet on its ports. *listens*: on how many TCP ports,
     where neither its service nor its image names one; None: not counted, or too early to say.
     *ipv6_ports*: at which of its ports, such as "80/tcp", it takes clients of IPv6 by the ingress
     network; None: too early to say. *held*: the most seconds for which it was ready, and then no

@@ -72,6 +72,7 @@ async def test_a_hook_is_run_until_it_has_ended_once(autojump_clock, host, is_co
     given = with_one(replace(PLAIN, post_start=(Hook(command=("fill",)),)), is_companion)
     for seconds in 1, 6, 6:
         await run_daemon(host, given, seconds)
+        assert host.told[VICTIM][-1].ready == bool(ends)
     assert ends == [("fill",)]
 
 
