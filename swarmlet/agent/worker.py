@@ -207,7 +207,7 @@ class Worker:
         self.assign(Assignment())
         self._is_leaving = True  # the leader goes on assigning until it hears of it
         templates = (entry.gone.template for entry in self._entries.values() if entry.gone)
-        grace = max((sum(c.stop_grace for c in one.containers) for one in templates), default=0.0)
+        grace = max((one.stop_grace for one in templates), default=0.0)
         with trio.move_on_after(grace + HANGS_AFTER) as patience:
             while self._entries:
                 await self._cleared.wait()

@@ -265,7 +265,8 @@ def _tell_patience(app: App) -> None:
             graces.append(app.client.get(f"/containers/{row['Id']}/json")["Config"]["StopTimeout"])
     if graces:
         what = "1 container" if len(graces) == 1 else f"{len(graces)} containers"
-        print(f"Waiting for {what} to end, {max(graces)} s at most.", file=sys.stderr)
+        each = " for each" if len(graces) > 1 else ""  # those of one task may end in turn
+        print(f"Waiting for {what} to end, {max(graces)} s at most{each}.", file=sys.stderr)
 
 
 @command()

@@ -483,8 +483,6 @@ def _delay(policy: RestartPolicy, tries: int) -> float:
 def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions]:
     """Let tasks that were only to get READY run, once their delay and predecessor are over."""
     decisions = Decisions()
-    template = service.spec.task
-    patience = OLD_TASK_TIMEOUT + template.drain + template.container.stop_grace
     running = Desired.RUNNING
     others = [t for t in tasks if t.outcome is None and t.desired is not running]
     if all(task.desired > running for task in others):
@@ -493,6 +491,8 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
     for old, pause in paced(others):
         yield from pause
         if old.desired > Desired.RUNNING and view.is_up(old.node):
+            template = view.state.template_of(old) or service.spec.task
+            patience = OLD_TASK_TIMEOUT + template.drain + template.stop_grace
             awaited[old.place] = max(awaited.get(old.place, view.now), old.updated_at + patience)
     for task, pause in paced(others):
         yield from pause

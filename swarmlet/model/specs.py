@@ -315,6 +315,11 @@ class TaskTemplate:
         )
 
     @property
+    def stop_grace(self) -> float:
+        """Seconds that its containers may take to end, one after the other."""
+        return sum(container.stop_grace for container in self.containers)
+
+    @property
     def reserved(self) -> Resources:
         """What a task reserves on its node, with all its containers."""
         if not self.companions:
