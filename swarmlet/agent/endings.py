@@ -86,7 +86,8 @@ async def let_clients_leave(
     was_ready: bool,
 ) -> None:
     """Return when a task that is to stop may be given its signal."""
-    if was_ready and service and not all(network.address for network in service.networks):
+    is_dnsrr = service is not None and not all(network.address for network in service.networks)
+    if was_ready and (is_dnsrr or task.template.drain):
         await trio.sleep(LINGER_SECONDS)
     elif task.endpoints and not task.drained:
         await trio.sleep(DRAIN_SECONDS)

@@ -21,8 +21,8 @@ LOCAL_WINDOW = 300.0
 #: Seconds from the moment a task is to stop until its signal, where the leader does not say that
 #: no load balancer sends to it any more: they take it out meanwhile.
 DRAIN_SECONDS = 0.5
-#: The same for a task without a virtual IP, whose clients keep its address until they next ask for
-#: the name. Docker waits as long.
+#: The same for a task that has no virtual IP or drains its connections: clients may keep its
+#: address until they next ask for the name. Docker waits as long.
 LINGER_SECONDS = 2.0
 
 

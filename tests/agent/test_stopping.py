@@ -52,3 +52,16 @@ async def test_a_hook_that_fails_is_logged_and_the_stop_goes_on(autojump_clock, 
     await run_daemon(host, shut_down(given))
     assert host.told[VICTIM][-1].state.is_terminal
     assert "'sign-off' failed: exit code 1" in caplog.text
+
+
+async def test_a_task_that_drains_its_connections_outlives_its_name(
+    autojump_clock, host, monkeypatch
+):
+    monkeypatch.setattr("swarmlet.agent.endings.wait_unused", AsyncMock())
+    given = with_one(PLAIN, drain=30)
+    async with host.daemon(given) as worker:
+        await until(lambda: worker.observations[VICTIM].ready)
+        worker.assign(shut_down(given))
+        await trio.sleep(0.9 * LINGER_SECONDS)
+        assert host.runtime.containers[f"{VICTIM}.0"].status.running
+        await until(lambda: worker.observations[VICTIM].state.is_terminal)
