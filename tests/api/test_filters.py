@@ -322,3 +322,34 @@ def test_an_image_that_adds_no_layer_has_its_base_as_an_ancestor() -> None:
 
     assert of("base") == ["base", "child", "other"]
     assert of("child") == ["child"]
+
+
+@pytest.mark.parametrize("kind", ["secrets", "configs", "services"])
+async def test_a_label_without_a_value_finds_any_in_a_swarm_but_no_stack(
+    api: Api, kind: str
+) -> None:
+    stack = "com.docker.stack.namespace"
+    for name, labels in THINGS.items():
+        body = {**SPEC, "EndpointSpec": None, "Data": "YQ=="}
+        body |= {"Name": name, "Labels": {**labels, stack: "shop"}}
+        await ask(api, "POST", f"/{kind}/create", body=body)
+    await check(
+        api,
+        f"/{kind}",
+        ({"label": ["shop="]}, "mid old"),
+        ({"label": ["shop=one="]}, ""),
+        ({"label": [stack]}, "mid new old"),
+        ({"label": [f"{stack}="]}, ""),
+    )
+
+
+@pytest.mark.parametrize("kind", ["secrets", "configs"])
+async def test_ids_and_names_of_secrets_and_configs_are_alternatives(api: Api, kind: str) -> None:
+    ids = {name: (await add(api, kind, name, Data="YQ=="))["ID"] for name in THINGS}
+    await check(
+        api,
+        f"/{kind}",
+        ({"id": [ids["old"]], "name": ["m"]}, "mid old"),
+        ({"names": ["new", "o"], "name": ["m"]}, "mid new"),
+        ({"id": [ids["old"]], "name": ["m"], "label": ["keep"]}, "mid"),
+    )

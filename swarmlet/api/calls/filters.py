@@ -19,6 +19,8 @@ Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
 VALUES_MAX = 1000
 YES_NO = frozenset({"1", "true", "0", "false"})
+#: What `stack rm "$UNSET"` asks for. It must not find all stacks.
+NAMELESS_STACK = "com.docker.stack.namespace="
 
 
 def parse_filters(query: Query, known: Iterable[str], *, strict: bool = True) -> Filters:
@@ -109,6 +111,15 @@ def matches_labels(filters: Filters, name: str, labels: Mapping[str, str]) -> bo
     for wanted in filters.get(name, ()):
         key, separator, value = wanted.partition("=")
         if key not in labels or (separator and labels[key] != value):
+            return False
+    return True
+
+
+def matches_swarm_labels(filters: Filters, name: str, labels: Mapping[str, str]) -> bool:
+    """As matches_labels(), but in the lists of a swarm Docker reads `key=` as `key`."""
+    for wanted in filters.get(name, ()):
+        key, _, value = wanted.partition("=")
+        if key not in labels or ((value or wanted == NAMELESS_STACK) and labels[key] != value):
             return False
     return True
 

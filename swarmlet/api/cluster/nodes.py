@@ -12,8 +12,8 @@ from swarmlet.api.calls.filters import (
     check_values,
     in_lower_case,
     matches_exactly,
-    matches_labels,
     matches_prefix,
+    matches_swarm_labels,
     parse_filters,
 )
 from swarmlet.api.calls.once import Once
@@ -76,8 +76,8 @@ def _matches(node: Node, filters: Filters) -> bool:
     return (
         matches_prefix(filters, "id", node.id)
         and matches_prefix(filters, "name", node.facts.hostname, node.spec.name)
-        and matches_labels(filters, "label", node.facts.engine_labels)
-        and matches_labels(filters, "node.label", node.spec.labels)
+        and matches_swarm_labels(filters, "label", node.facts.engine_labels)
+        and matches_swarm_labels(filters, "node.label", node.spec.labels)
         and matches_exactly(filters, "role", str(node.role))
         # A node that is in the store was accepted; there is no waiting room.
         and matches_exactly(filters, "membership", "accepted")

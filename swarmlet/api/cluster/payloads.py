@@ -13,7 +13,7 @@ import trio
 from swarmlet.agent.templates import check_content
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
-from swarmlet.api.calls.filters import matches_labels, matches_prefix, parse_filters
+from swarmlet.api.calls.filters import Filters, matches_swarm_labels, parse_filters
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_payload
@@ -29,6 +29,14 @@ FILTERS = ("id", "label", "name", "names")
 UNCHANGEABLE = "cannot be changed, only updates to Labels are allowed; create another one"
 
 
+def _is_named(row: Config | Secret, filters: Filters) -> bool:
+    """In these lists alone, Docker takes ids and names as alternatives."""
+    ids, beginnings, names = (filters.get(key, ()) for key in ("id", "name", "names"))
+    if not (ids or beginnings or names):
+        return True
+    return row.id.startswith(ids) or row.name.startswith(beginnings) or row.name in names
+
+
 class Payloads(Generic[P]):
     """The calls about one of the two kinds."""
 
@@ -41,10 +49,7 @@ class Payloads(Generic[P]):
         rows = [
             row
             for row in listed(view.state, self._cls).values()
-            if matches_prefix(filters, "id", row.id)
-            and matches_prefix(filters, "name", row.name)
-            and ("names" not in filters or row.name in filters["names"])
-            and matches_labels(filters, "label", row.labels)
+            if _is_named(row, filters) and matches_swarm_labels(filters, "label", row.labels)
         ]
         rows.sort(key=lambda row: row.name)
         # Ours: the contents of many are long, and not always asked for.

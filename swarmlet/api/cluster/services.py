@@ -18,8 +18,8 @@ from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, js
 from swarmlet.api.calls.filters import (
     Filters,
     matches_exactly,
-    matches_labels,
     matches_prefix,
+    matches_swarm_labels,
     parse_filters,
 )
 from swarmlet.api.calls.once import Once
@@ -258,7 +258,7 @@ def _matches(service: Service, filters: Filters) -> bool:
     return (
         matches_prefix(filters, "id", service.id)
         and matches_prefix(filters, "name", spec.name)
-        and matches_labels(filters, "label", spec.labels)
+        and matches_swarm_labels(filters, "label", spec.labels)
         and matches_exactly(filters, "mode", MODES[type(spec.mode)])
         and matches_exactly(filters, "runtime", "container")
     )

@@ -14,8 +14,8 @@ from swarmlet.api.calls.filters import (
     Filters,
     in_lower_case,
     matches_exactly,
-    matches_labels,
     matches_prefix,
+    matches_swarm_labels,
     parse_filters,
     wants_true,
 )
@@ -80,7 +80,7 @@ async def _with_first_task(call: Call, view: View, filters: Filters) -> View:
         if view.now - service.created_at < FIRST_TASK_WITHIN
         and service.spec.mode != Replicated(0)
         and matches_exactly(filters, "service", service.id)
-        and matches_labels(filters, "label", service.spec.labels)
+        and matches_swarm_labels(filters, "label", service.spec.labels)
     }
     with trio.move_on_after(FIRST_TASK_WITHIN):
         while new and not any(task.service in new for task in view.state.tasks.values()):
@@ -163,7 +163,7 @@ def _matches(task: Task, filters: Filters, state: ClusterState) -> bool:
         and matches_exactly(filters, "desired-state", desired_of(task, service))
         and matches_prefix(filters, "id", task.id)
         and matches_prefix(filters, "name", name)
-        and matches_labels(filters, "label", labels)
+        and matches_swarm_labels(filters, "label", labels)
         and matches_exactly(filters, "runtime", "container")
     )
 
