@@ -28,3 +28,12 @@ def test_a_chosen_port_is_none_that_the_container_names_itself():
     record = SimpleNamespace(name="web", config=SimpleNamespace(ports=requests, publish_all=False))
     found = [one.port for one in ports.publish(record, [], print)]
     assert found == [EPHEMERAL_FIRST + 1, 8002, 8001, 8000, EPHEMERAL_FIRST]
+
+
+def test_all_addresses_of_a_port_get_the_same_one_unless_they_overlap():
+    asked = [(80, "0.0.0.0"), (81, "::"), (80, "::"), (81, "127.0.0.1"), (80, "")]
+    requests = [PortRequest(target=target, address=address) for target, address in asked]
+    record = SimpleNamespace(name="web", config=SimpleNamespace(ports=requests, publish_all=False))
+    found = ports.publish(record, [Use("tcp", "::1", EPHEMERAL_FIRST, "other")], print)
+    assert [(one.target, one.address) for one in found] == asked
+    assert [one.port - EPHEMERAL_FIRST for one in found] == [1, 2, 1, 2, 3]

@@ -105,16 +105,31 @@ def publish(
         check_address(address)
     found = {}
     # Where the last search in each range ended: `-P` may ask for ten thousand ports of one.
-    reached: dict[tuple[str, str, int, int], int] = {}
+    reached: dict[tuple[str, range, tuple[str, ...]], int] = {}
     # Those with the least choice first: one with more must not take their port.
-    for index, request in sorted(enumerate(requests), key=lambda pair: len(_choices(pair[1]))):
-        among = request.protocol, request.address, request.first, request.last
-        port = reached[among] = _choose(record, request, taken, reached.get(among, 0))
-        taken.add(Use(request.protocol, request.address, port, f"container {record.name}"))
-        found[index] = PublishedPort(
-            target=request.target, protocol=request.protocol, address=request.address, port=port
-        )
+    for group in sorted(_sharing_a_port(requests), key=lambda g: len(_choices(requests[min(g)]))):
+        request, addresses = requests[min(group)], tuple(group.values())
+        among = request.protocol, _choices(request), addresses
+        port = reached[among] = _choose(record, request, addresses, taken, reached.get(among, 0))
+        for index, address in group.items():
+            taken.add(Use(request.protocol, address, port, f"container {record.name}"))
+            found[index] = PublishedPort(
+                target=request.target, protocol=request.protocol, address=address, port=port
+            )
     return tuple(found[index] for index in sorted(found))
+
+
+def _sharing_a_port(requests: Sequence[PortRequest]) -> list[dict[int, str]]:
+    """Group those that differ only in their addresses, as Docker does: addresses by index."""
+    groups: list[dict[int, str]] = []
+    latest: dict[tuple[int, str, range], dict[int, str]] = {}
+    for index, request in enumerate(requests):
+        kind = request.target, request.protocol, _choices(request)
+        if kind not in latest or any(_meet(request.address, one) for one in latest[kind].values()):
+            latest[kind] = {}
+            groups.append(latest[kind])
+        latest[kind][index] = request.address
+    return groups
 
 
 def _choices(request: PortRequest) -> range:
@@ -152,17 +167,24 @@ def shown_ports(
     return [*record.ports, *dict.fromkeys(direct)]
 
 
-def _choose(record: ContainerRecord, request: PortRequest, taken: Uses, lowest: int) -> int:
+def _choose(
+    record: ContainerRecord,
+    request: PortRequest,
+    addresses: Sequence[str],
+    taken: Uses,
+    lowest: int,
+) -> int:
     choices = _choices(request)
     first, last = choices.start, choices.stop - 1
     reason = ""
     for port in range(max(first, lowest), last + 1):
-        user = taken.who_has(request.protocol, request.address, port)
-        if not user:
+        for address in addresses:
+            if user := taken.who_has(request.protocol, address, port):
+                shown = f"[{address}]" if ":" in address else address or ANY_IPV4
+                reason = f"{shown}:{port}/{request.protocol} is used by {user}"
+                break
+        else:
             return port
-        address = f"[{request.address}]" if ":" in request.address else request.address or ANY_IPV4
-        where = f"{address}:{port}/{request.protocol}"
-        reason = f"{where} is used by {user}"
     if first != last:
         reason = f"no port from {first} to {last} is free"
     raise Taken(
