@@ -100,6 +100,7 @@ def resolv_conf(
             if word.split() != [word]:
                 raise UnusableTemplate(f"{field}: {word[:60]!r} is not one word")
     found: dict[str, list[str]] = {"nameserver": [], "search": [], "options": []}
+    others = []  # such as sortlist
     for line in host.splitlines():
         keyword, *values = line.replace(";", "#").partition("#")[0].split() or [""]
         match keyword:
@@ -109,6 +110,8 @@ def resolv_conf(
                 found[keyword] += values
             case "search" | "domain":  # resolv.conf(5): the last one counts
                 found["search"] = values
+            case _ if keyword:
+                others.append(" ".join((keyword, *values)))
     if resolver:
         servers = [resolver]
     lines = [f"nameserver {server}" for server in servers or found["nameserver"]]
@@ -124,4 +127,4 @@ def resolv_conf(
         words.append("ndots:0")
     if words:
         lines.append("options " + " ".join(words))
-    return "".join(f"{line}\n" for line in lines)
+    return "".join(f"{line}\n" for line in (*lines, *others))

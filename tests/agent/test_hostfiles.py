@@ -68,3 +68,9 @@ def test_remarks_of_the_host_are_not_servers_or_domains():
     host = "nameserver 10.0.0.1 ; by DHCP\nnameserver 10.0.0.2 spare\nsearch lan ;old\n"
     text = resolv_conf(host, search=(), options=())
     assert text == "nameserver 10.0.0.1\nnameserver 10.0.0.2\nsearch lan\n"
+
+
+def test_other_lines_of_the_host_are_copied():
+    host = "sortlist 10.1.0.0/255.255.0.0 10.2.0.0 # near\n\n# sortlist 10.3.0.0\n"
+    text = resolv_conf(host, servers=["10.0.0.1"], search=(), options=())
+    assert text == "nameserver 10.0.0.1\nsortlist 10.1.0.0/255.255.0.0 10.2.0.0\n"
