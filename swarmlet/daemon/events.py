@@ -36,16 +36,18 @@ CHECKS_WAITING_MAX = 1000
 PAST_MAX = 256
 #: Of the action of such an event: that of an exec has its command, which may be megabytes.
 PAST_CHARACTERS_MAX = 16_384
-#: Memory for the labels and commands of events: those that wait for a listener, and the past ones.
-WAITING_BYTES_MAX, PAST_BYTES_MAX = 16 << 20, 4 << 20
-#: Smaller parts of an event are bounded by the number of events alone.
+#: Memory for events: those that wait for a listener, and the past ones.
+WAITING_BYTES_MAX, PAST_BYTES_MAX = 12 << 20, 4 << 20
+#: A smaller part counts for each event that has it.
 LARGE_BYTES = 1024
+#: An event without its texts and tables, and what is noted of it here.
+EVENT_BYTES = 512
 
-#: The large parts of an event: id() and bytes of each.
-_Parts: TypeAlias = tuple[tuple[int, int], ...]
+#: The bytes of an event's small parts together, and id() and bytes of each large one.
+_Parts: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]
 
 
-def _large_parts(event: Event) -> _Parts:
+def _parts_of(event: Event) -> _Parts:
     """Each long text, and each table of attributes with its short texts."""
     attributes = event.attributes
     parts = [(id(event.action), sys.getsizeof(event.action))]
@@ -57,7 +59,8 @@ def _large_parts(event: Event) -> _Parts:
             else:
                 parts.append((id(text), size))
         parts.append((id(table), rest))
-    return tuple(part for part in parts if part[1] >= LARGE_BYTES)
+    small = sum(size for _, size in parts if size < LARGE_BYTES)
+    return EVENT_BYTES + small, tuple(part for part in parts if part[1] >= LARGE_BYTES)
 
 
 class _Weight:
@@ -70,14 +73,18 @@ class _Weight:
 
     def add(self, parts: _Parts) -> None:
         self._events.append(parts)
-        for part in parts:
+        small, large = parts
+        self.bytes += small
+        for part in large:
             self._uses[part] = self._uses.get(part, 0) + 1
             if self._uses[part] == 1:
                 self.bytes += part[1]
 
     def keep_last(self, count: int) -> None:
         while len(self._events) > count:
-            for part in self._events.popleft():
+            small, large = self._events.popleft()
+            self.bytes -= small
+            for part in large:
                 self._uses[part] -= 1
                 if not self._uses[part]:
                     del self._uses[part]
@@ -87,7 +94,9 @@ class _Weight:
 class EventBus:
     def __init__(self, boundary: Boundary = UNMARKED) -> None:
         self._boundary = boundary
-        self._listeners: dict[trio.MemorySendChannel[Event], _Weight] = {}
+        self._listeners: dict[
+            trio.MemorySendChannel[Event], tuple[_Weight, Callable[[], None]]
+        ] = {}
         self._past: deque[Event] = deque()
         self._past_weight = _Weight()
 
@@ -104,8 +113,8 @@ class EventBus:
         of_check = OF_CHECK in event.attributes and event.action.startswith("exec_")
         if not of_check:
             self._remember(replace(event, action=event.action[:PAST_CHARACTERS_MAX]))
-        parts = _large_parts(event) if self._listeners else ()
-        for listener, weight in list(self._listeners.items()):
+        parts = _parts_of(event) if self._listeners else (0, ())
+        for listener, (weight, cut_off) in list(self._listeners.items()):
             waiting = listener.statistics().current_buffer_used
             if of_check and waiting >= CHECKS_WAITING_MAX:
                 continue
@@ -114,21 +123,25 @@ class EventBus:
                 listener.send_nowait(event)
                 weight.add(parts)
             else:
-                # It gets what waits, and then the end: of a gap it would never learn.
+                # Its stream ends: of a gap it would never learn.
                 del self._listeners[listener]
                 listener.close()
+                cut_off()
 
     def _remember(self, event: Event) -> None:
         while len(self._past) >= PAST_MAX or self._past_weight.bytes >= PAST_BYTES_MAX:
             self._past.popleft()
             self._past_weight.keep_last(len(self._past))
         self._past.append(event)
-        self._past_weight.add(_large_parts(event))
+        self._past_weight.add(_parts_of(event))
 
     @asynccontextmanager
-    async def subscribe(self) -> AsyncIterator[trio.MemoryReceiveChannel[Event]]:
+    async def subscribe(
+        self, cut_off: Callable[[], None] = lambda: None
+    ) -> AsyncIterator[trio.MemoryReceiveChannel[Event]]:
+        """*cut_off* is called if the listener is too slow. What waits is kept until it leaves."""
         send, receive = trio.open_memory_channel[Event](WAITING_MAX)
-        self._listeners[send] = _Weight()
+        self._listeners[send] = _Weight(), cut_off
         try:
             with send, receive:
                 yield receive
@@ -224,7 +237,9 @@ class TaskEvents:
             return
         # As it was called first: by its end the service may be gone, and its name with it.
         name = {"name": attributes["name"]} if attributes else {}
-        attributes = _attributes(state, {**(self._describe(container) or attributes), **name})
+        now = _attributes(state, {**(self._describe(container) or attributes), **name})
+        if now != attributes:  # else its events share one table while they wait
+            attributes = now
         self._known[container] = state, attributes
         for action in _actions(before, state):
             more = _of_end(state) if action == "die" else {}

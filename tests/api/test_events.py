@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import weakref
+from collections import UserDict
 from urllib.parse import quote
 
 import pytest
 import trio
 import trio.lowlevel
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
 
 from swarmlet.api.backend import Event
+from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.upstream import Broken, Upstream
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api
@@ -152,3 +155,22 @@ async def test_since_is_exact_to_the_nanosecond(api: Api) -> None:
     for later, count in (0, 1), (1, 0):
         since = "{}.{:09d}".format(*divmod(at + later, 10**9))
         assert (await api.call("GET", f"{target}&since={since}")).text.count(b"\n") == count
+
+
+async def test_nothing_is_kept_for_a_stalled_listener_once_it_is_cut_off(
+    api: Api, monkeypatch
+) -> None:
+    monkeypatch.setattr("swarmlet.daemon.events.WAITING_MAX", 2)
+    monkeypatch.setattr("swarmlet.daemon.events.PAST_MAX", 1)
+    mine, theirs = lockstep_stream_pair()
+    told = []
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(serve_stream, theirs, api.fake.router(H1).respond)
+        await Upstream(mine).request("GET", "/events")
+        for _ in range(6):
+            await wait_all_tasks_blocked()
+            attributes = UserDict(name="h1")
+            told.append(weakref.ref(attributes))
+            api.fake.nodes[H1].events.tell("node", "update", "n1", attributes)
+        assert not any(kept() for kept in told[1:-1])
+        nursery.cancel_scope.cancel()

@@ -71,7 +71,7 @@ async def test_large_labels_bound_what_waits_and_what_is_remembered(count: int) 
             bus.tell("container", "create", str(number), event_attributes(labels, {}))
             assert reading.receive_nowait().id == str(number)
         assert bus.listeners == 1
-        assert 30 < len([event async for event in stalled]) < 45
+        assert 25 < len([event async for event in stalled]) < 35
     past = bus.past(0, math.inf)
     assert 5 < len(past) < 15
     assert past[-1].id == "59"
@@ -86,3 +86,13 @@ async def test_labels_that_events_share_count_once() -> None:
             bus.tell("container", "die", "c", event_attributes(of_container, {}))
         assert bus.listeners == 1
     assert len(bus.past(0, math.inf)) == 120
+
+
+async def test_small_events_count_too_but_those_of_a_thousand_removals_fit() -> None:
+    bus = EventBus()
+    async with bus.subscribe():
+        for listeners in (1, 0):
+            for number in range(5000):
+                labels = {"note": f"{number:700}"}
+                bus.tell("container", "die", "c", event_attributes(labels, {"name": "web"}))
+            assert bus.listeners == listeners

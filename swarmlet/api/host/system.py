@@ -333,29 +333,31 @@ async def events(call: Call) -> Answer:
                     document["Actor"]["Attributes"].pop("restarting", None)
                 await send(EVENT_FORMS[form] + as_json(document) + b"\n")
 
-        async with happened.subscribe() as stream:
-            # No event is lost between the two: what is not past yet is in the stream.
-            for event in happened.past(0, until) if asks_for_past else ():
-                if _time_nano(event) >= first:
-                    await show(event)
-            deadline = trio.current_time() + until - time.time()
-            with call.projects.listening(filters.get("label", ())):
-                while (new := await _next_event(stream, deadline)) and new.at <= until:
-                    await show(new)
+        # Also in the middle of a send, or each stalled client would keep its own old events.
+        with trio.CancelScope() as patience:
+            async with happened.subscribe(patience.cancel) as stream:
+                # No event is lost between the two: what is not past yet is in the stream.
+                for event in happened.past(0, until) if asks_for_past else ():
+                    if _time_nano(event) >= first:
+                        await show(event)
+                deadline = trio.current_time() + until - time.time()
+                with call.projects.listening(filters.get("label", ())):
+                    while (new := await _next_event(stream, deadline)) and new.at <= until:
+                        await show(new)
+        if patience.cancel_called:
+            raise ApiError(503, "the client reads events too slowly")
 
     return Streamed(200, produce, (("Content-Type", form),))
 
 
 async def _next_event(stream: trio.MemoryReceiveChannel[Event], deadline: float) -> Event | None:
-    """None if none comes before *deadline*; those that wait come after it, too. Raises ApiError."""
+    """None if none comes before *deadline*; those that wait come after it, too."""
     try:
         with trio.move_on_at(deadline):
             return await stream.receive()
         return stream.receive_nowait()
-    except trio.WouldBlock:
+    except (trio.WouldBlock, trio.EndOfChannel):
         return None
-    except trio.EndOfChannel:
-        raise ApiError(503, "the client reads events too slowly") from None
 
 
 def _time_nano(event: Event) -> int:
