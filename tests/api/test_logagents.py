@@ -5,7 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
 
+from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.client import target_of
 from swarmlet.runtime.logfile import JsonFileLog, timestamp
@@ -68,3 +71,17 @@ async def test_our_own_clients_get_a_write_as_it_is(api: Api, path: str) -> None
 async def test_details_stand_between_time_and_line(api: Api, path: str) -> None:
     reply = await api.call("GET", f"{path}?stdout=1&timestamps=1&details=1")
     assert lines(reply.text)[1] == f"{timestamp(AT + 1)}  1"  # it has none
+
+
+async def test_no_read_of_rsyslog_ends_inside_of_a_line(api: Api, path: str) -> None:
+    mine, theirs = map(trio.SocketStream, trio.socket.socketpair())
+    async with mine, theirs, trio.open_nursery() as nursery:
+        nursery.start_soon(serve_stream, theirs, api.fake.router(H1).respond)
+        query = "stdout=1&follow=1&timestamps=1"
+        await mine.send_all(f"GET {path}?{query} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        read = b""
+        while b" %d\n" % (COUNT - 1) not in read:
+            await wait_all_tasks_blocked()
+            read = await mine.receive_some(16_384)
+            assert read.endswith(b"\n\r\n")
+        nursery.cancel_scope.cancel()
