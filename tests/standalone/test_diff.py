@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tracemalloc
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -12,7 +13,7 @@ import pytest
 from swarmlet.agent.standalone import archives, changes
 from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.files import trees
-from swarmlet.images.placing import find_below
+from swarmlet.images.placing import OPAQUE_XATTRS, find_below
 from swarmlet.runtime.rootfs import MOUNTS, MTAB
 
 
@@ -64,3 +65,12 @@ async def test_many_files_are_compared_and_removed_in_little_memory(
     finally:
         tracemalloc.stop()
     assert list(found) == [(path, changes.Change.ADDED) for path in (*paths, "/\udcff")]
+
+
+def test_what_went_with_a_folder_is_listed_at_each_depth_that_was_made_again(
+    tmp_path: Path,
+) -> None:
+    disk = replace(disk_with(tmp_path, "app/lib/new"), own_users=True)
+    (tmp_path / "image/app/lib/old").mkdir(parents=True)
+    os.setxattr(tmp_path / "upper/app", OPAQUE_XATTRS[disk.own_users], b"y")
+    assert changes.Changed("/app/lib/old", changes.Change.DELETED) in changes.each_change(disk)

@@ -87,7 +87,7 @@ def each_change(disk: Stored) -> Iterator[Changed]:
 
 
 def _changes(
-    folder: int, path: str, lower: Sequence[Path], depth: int, mark: str
+    folder: int, path: str, lower: Sequence[Path], depth: int, mark: str, is_remade: bool = False
 ) -> Iterator[Changed]:
     """What changed in *folder*, which is *path*; by descriptors, since the container may run."""
     for name in sorted_names(folder):
@@ -109,11 +109,13 @@ def _changes(
             if (inner := open_entry(folder, name, READ_DIRECTORY)) is None:
                 continue
             try:
-                if before is not None and _is_opaque(inner, mark):
+                # Of folders in one another that were made again, only the outermost has the mark.
+                hides = before is not None and (is_remade or _is_opaque(inner, mark))
+                if hides:
                     yield from _hidden(lower, inner, below)
                 # Below a folder that the image lacks there is nothing to look for in its layers.
                 layers = lower if before is not None else ()
-                yield from _changes(inner, below, layers, depth + 1, mark)
+                yield from _changes(inner, below, layers, depth + 1, mark, hides)
             finally:
                 os.close(inner)
 
