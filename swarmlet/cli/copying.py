@@ -132,7 +132,7 @@ def _copy_in(
         _put(app, container, path, sys.stdin.buffer, query)
         return 0
     try:
-        found = os.stat(source.rstrip("/") or "/", follow_symlinks=follow)
+        found = os.stat(source, follow_symlinks=follow)
     except OSError as exc:
         raise Failure(f"{source}: {exc.strerror}") from None
     if stat.S_ISSOCK(found.st_mode):
@@ -185,7 +185,12 @@ def pack(out: IO[bytes], source: str, name: str, *, follow: bool) -> int:
         path = source
         if follow and os.path.islink(source):
             path = os.path.realpath(source)
-        tar.add(path, arcname=name, filter=count)
+        try:
+            tar.add(path, arcname=name, filter=count)
+        except OSError as exc:
+            if exc.filename is None:  # of *out*
+                raise
+            raise Failure(f"{exc.filename}: {exc.strerror}") from None
     return sizes[0]
 
 

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from swarmlet.api.client import Refused, Unreachable
 from swarmlet.cli.app import Failure
 from swarmlet.cli.archives import write_archive
-from swarmlet.cli.copying import _where_into, pack, split_place
+from swarmlet.cli.copying import _copy_in, _where_into, pack, split_place
 from swarmlet.cli.unpacking import reading, unpack
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 
@@ -212,3 +212,11 @@ def test_a_link_with_a_slash_is_the_folder_that_it_leads_to(tmp_path: Path) -> N
     app = Mock()
     app.client.head.side_effect = Refused(404, "no such file")
     assert _where_into(app, "web", "/new/", f"{tmp_path}/link/", False) == ("/", "new")
+
+
+def test_a_source_that_cannot_be_read_is_named(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    with pytest.raises(Failure, match="file/: Not a directory"):
+        _copy_in(Mock(), f"{tmp_path}/file/", "web", "/srv", follow=False, keep_owners=False)
+    with pytest.raises(Failure, match="gone: No such file"):
+        pack(io.BytesIO(), f"{tmp_path}/gone", "gone", follow=False)
