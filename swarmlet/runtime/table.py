@@ -437,8 +437,8 @@ class ContainerTable:
     async def remove_groups(self, container_id: str) -> None:
         """Remove the control groups of a container that has ended, unless a process hangs in them.
 
-        The caller has stored how it ended: only from them could the next daemon learn that the
-        memory limit killed it. What cannot be removed now goes with the container.
+        A kill for memory is stored first: the next daemon could learn of it only from them. What
+        cannot be removed now goes with the container.
         """
         record = self.records.get(container_id)
         if record is None or record.state.exit is None:
@@ -447,9 +447,12 @@ class ContainerTable:
         if record.state.spec.runtime:
             steps += self.driver.others(container_id)
         async with record.lock:
+            state = record.state
             with contextlib.suppress(RuntimeFailure, OSError):
-                if not self.driver.processes(container_id):
-                    await self.execute(container_id, steps)
+                if state.status is Status.EXITED and not self.driver.processes(container_id):
+                    await self.execute(
+                        container_id, steps, first=state if state.oom_kills else None
+                    )
 
     async def remove_remains(self, container_id: str) -> None:
         """Remove everything but the zygote's memory of the container, and its entry."""
