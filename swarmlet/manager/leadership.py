@@ -32,7 +32,7 @@ from swarmlet.manager.lulls import Lulls
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
-from swarmlet.model import NodeId, TaskId
+from swarmlet.model import NodeId, Table, TaskId
 from swarmlet.session import in_pieces
 from swarmlet.state import STEP_BYTES_MAX, Draft
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
@@ -137,7 +137,7 @@ class Leadership:
             reaper.reap_in_steps,
             orchestrator.reconcile_in_steps,
             self._schedule,
-            scheduler.connect_nodes,
+            scheduler.connect_nodes,  # last: a new node must not take a replica's address
         )
         began = trio.current_time()  # not the cluster's time, which may be put right later
         lulls = Lulls(self.news)
@@ -223,7 +223,8 @@ class Leadership:
                 if change.puts or change.deletes:
                     await self.store.propose(change)
             self.observations.explain_too({TaskId(row): text for row, text in refused.items()})
-            self.observations.fail(role.__name__, attempts.failed)
+            nodes = {(Table.NODE, id_): refused[id_] for id_ in refused if id_ in view.state.nodes}
+            self.observations.fail(role.__name__, {**attempts.failed, **nodes})
         self._complain(role.__name__, set(refused.values()))
         return decisions
 

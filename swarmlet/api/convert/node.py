@@ -93,7 +93,11 @@ def write_node(
     reason = ""
     if node.role is Role.MANAGER:
         document["ManagerStatus"], reason = _write_manager(node, view, leader, peers)
-    reasons = [view.why_failed(node) or reason]
+    failure = view.why_failed(node)
+    if failure and view.state.ingress and not node.ingress:
+        document["Status"]["Ingress"] = "full"
+        failure = f"it refuses connections to the ports of the ingress network: {failure}"
+    reasons = [reason, failure]
     if ahead := view.wrong_clocks.get(node.id, 0.0):
         clock = f"{human_age(abs(ahead)).lower()} {'ahead' if ahead > 0 else 'behind'}"
         document["Status"]["Clock"] = clock  # ours, for `node ls`
