@@ -107,7 +107,7 @@ class _Wish:
     again: bool = False  # a second look at the host, for what was changed during the first
     done: trio.Event = field(default_factory=trio.Event)
     parts: Parts | None = None  # designed once for all of its steps
-    operations: int = 0
+    operations: list[Operation] = field(default_factory=list)
     error: Exception | None = field(
         default_factory=lambda: RuntimeError("the reconciler was stopped meanwhile")
     )
@@ -325,10 +325,21 @@ class Reconciler:
         Raises:
             NotConverged: as converge().
         """
+        return len((await self._look_at_all()).operations)
+
+    async def mend(self) -> frozenset[Resource]:
+        """As heal(), but return what was put right.
+
+        Nothing if the same pass has followed a topology: its changes would look like damage.
+        """
+        wish = await self._look_at_all()
+        return frozenset(() if wish.topology else (one.resource for one in wish.operations))
+
+    async def _look_at_all(self) -> _Wish:
         wish = self._next_wish()
         wish.everything = True
         await _wait_granted(wish)
-        return wish.operations
+        return wish
 
     async def wanted(self) -> frozenset[Resource]:
         """Return what the kernel was last to have, once no change is under way."""
@@ -407,7 +418,7 @@ class Reconciler:
             return exc
         self._differs = None
         await self._hand_over(topology, frozenset())
-        wish.operations += len(operations)
+        wish.operations += operations
         if operations and wish.topology is None:
             self._counts["healed"] += len(operations)
             logger.warning(

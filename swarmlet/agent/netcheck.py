@@ -20,7 +20,7 @@ from pathlib import Path
 
 import trio
 
-from overlay import NotConverged, views
+from overlay import NotConverged, resources, views
 from overlay.desired import overlay_mtu_bytes
 from overlay.dns import Kind as Question
 from overlay.naming import overlay_namespace
@@ -38,6 +38,7 @@ from swarmlet.agent.netprobes import (
     AT_ONCE,
     HOST,
     REFUSED,
+    SILENT,
     Fault,
     connect,
     in_short,
@@ -61,6 +62,8 @@ HOPS: Mapping[type[Resource], str] = {
 }
 #: Nobody's (RFC 3849), so the default route leads there. Nothing is sent to it.
 FAR_AWAY = ip_address("2001:db8:ffff::1")
+#: Hardly a task listens there (RFC 863), so its kernel answers and its program is left alone.
+DISCARD_PORT = 9
 MEDDLING = "another program changes the host's network"
 
 
@@ -100,6 +103,7 @@ class NetCheck:
         self._turns = trio.CapacityLimiter(AT_ONCE)
         self._ways = 0
         self._faults: list[Fault] = []
+        self._notes: list[str] = []
         self._silent: dict[str, str] = {}  # hosts that do not answer at all, and how
         self._undialled: set[str] = set()  # hosts that answer, but not by the detour
         self._misrouted: set[IPAddress] = set()  # this host's addresses that no route sends from
@@ -122,7 +126,7 @@ class NetCheck:
             self._topology = now
         once = dict.fromkeys(self._faults)  # a container may have an address of each version
         in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
-        notes = *sorted(local.notes), *await self._notes_on_ipv6()
+        notes = *self._notes, *sorted(local.notes), *await self._notes_on_ipv6()
         return Checked(self._ways, (*of_hosts, *in_order), notes, self._own_ipv6())
 
     def _own_ipv6(self) -> IPAddress | None:
@@ -231,8 +235,11 @@ class NetCheck:
         still = before & await self._missing() if before else before
         self._name_missing(before - still, f"missing or wrong, and right again: {MEDDLING}")
         self._name_missing(still, "missing or wrong, unnoticed by the daemon: report this as a bug")
-        if healed and not before:
-            text = f"{healed} entries were missing or wrong, and are right again: {MEDDLING}"
+        rules = set(filter(_is_of_firewall, healed))
+        if rules:  # no fault: the daemon would have followed within a second
+            self._notes.append("the firewall has just changed; swarmlet has loaded its rules again")
+        if not before and (kinds := {str(one.key[0]) for one in healed - rules}):
+            text = f"missing or wrong ({', '.join(sorted(kinds))}), and right again: {MEDDLING}"
             self._fault("", "this host", "kernel", text)
 
     def _check_routes(self) -> None:
@@ -337,10 +344,16 @@ class NetCheck:
         if source is None:
             return
         lost: set[IPAddress] = set()
+        by_tcp: set[str] = set()  # hosts where a task takes or refuses a connection
 
         async def ask(address: IPAddress) -> None:
             if not await ping(source, address):
                 lost.add(address)
+
+        async def knock(vtep: str, address: IPAddress) -> None:
+            async with self._turns:
+                if await connect(str(address), DISCARD_PORT) != SILENT:
+                    by_tcp.add(vtep)
 
         remote = {
             address: str(vtep)
@@ -353,10 +366,17 @@ class NetCheck:
             if not self._topology.enters_by_ipv6 or any(a.version == 6 for a in self._misrouted):
                 # They would go by another route, to strangers.
                 remote = {address: at for address, at in remote.items() if address.version == 4}
-        await self._at_once(partial(ask, address) for address in remote)
+        async with trio.open_nursery() as nursery:
+            if source == HOST:
+                one_each = {vtep: one for one, vtep in remote.items() if one.version == 4}
+                for vtep, one in one_each.items():
+                    nursery.start_soon(knock, vtep, one)
+            await self._at_once(partial(ask, address) for address in remote)
+            if not lost:
+                nursery.cancel_scope.cancel()
         heard = {vtep for address, vtep in remote.items() if address not in lost}
         if source == HOST:
-            remote = self._past_own_firewall(remote, lost, heard)
+            remote = self._past_own_firewall(remote, lost, heard | by_tcp)
         silent: dict[str, list[IPAddress]] = {}
         for address in lost.intersection(remote):
             silent.setdefault(remote[address], []).append(address)
@@ -381,7 +401,7 @@ class NetCheck:
         """Return *remote* without the versions of IP whose pings end in this host, and name those.
 
         That is likely if all are *lost*, even those to this host's tasks or to hosts that are
-        *heard* by the other version. The pings of containers meet no firewall of a host.
+        *heard* by the other version or by TCP. The pings of containers meet no firewall of a host.
         """
         for version, icmp in (4, "ICMP"), (6, "ICMPv6"):
             asked = {address: at for address, at in remote.items() if address.version == version}
@@ -502,6 +522,11 @@ class NetCheck:
             elif any(p.port == port and p.backends_ipv6 for p in self._topology.published_ports):
                 advice = "its tasks listen by IPv6 alone, or a program there has the port"
             self._fault("", f"{node.name}:{port}", "published port", f"{failure}: {advice}")
+
+
+def _is_of_firewall(one: Resource) -> bool:
+    is_rule = isinstance(one, resources.Ruleset | resources.Passage)
+    return is_rule and one.namespace == resources.HOST
 
 
 async def check(

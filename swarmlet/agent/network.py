@@ -146,9 +146,9 @@ class HostNetwork:
         """The least MTU that is known of any host's way to the others."""
         return self._reconciler.statistics().underlay_mtu_bytes
 
-    async def heal(self) -> int:
-        """Look at the whole kernel now; return how much was put right. Raises NotConverged."""
-        return await self._reconciler.heal()
+    async def heal(self) -> frozenset[Resource]:
+        """Look at the whole kernel now; return what was put right. Raises NotConverged."""
+        return await self._reconciler.mend()
 
     async def wanted(self) -> frozenset[Resource]:
         """What the kernel should have now."""

@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
+from overlay.resources import HOST, Passage, Ruleset
 from swarmlet.agent import netcheck, netprobes
 from swarmlet.session import Kind
 from tests.agent.test_topology import INGRESS, SHOP, built, endpoint, network, node, usual
@@ -34,7 +35,7 @@ class Host:
         return frozenset()
 
     async def heal(self):
-        return 0
+        return frozenset()
 
 
 @pytest.fixture(autouse=True)
@@ -235,3 +236,28 @@ async def test_a_node_that_found_the_ingress_network_full_is_named(monkeypatch):
     host = Host((Kind.NODE, "b", replace(node("b", 2), ingress=None)))
     (fault,) = (await netcheck.check(host)).faults
     assert "b has no address on the ingress network" in fault.advice
+
+
+@pytest.mark.parametrize(
+    ("by_tcp", "hop"), [(netprobes.REFUSED, "firewall"), (netprobes.SILENT, "VXLAN port")]
+)
+async def test_tcp_tells_a_host_that_drops_icmp_from_a_shut_port(monkeypatch, by_tcp, hop):
+    async def connect(_, port):
+        return "" if port == 7947 else by_tcp
+
+    monkeypatch.setattr(netcheck, "ping", AsyncMock(return_value=False))
+    monkeypatch.setattr(netcheck, "connect", connect)
+    host = Host()
+    host.node, host.topology = "a", replace(host.topology, sandboxes=())
+    assert [fault.hop for fault in (await netcheck.check(host, INGRESS)).faults] == [hop]
+
+
+async def test_a_reloaded_firewall_is_a_note_and_other_damage_a_fault(monkeypatch):
+    host = Host()
+    host.heal = AsyncMock(return_value={Ruleset(HOST, "ip swl", ()), Passage(HOST, "swl-*")})
+    assert await faults_with(monkeypatch, set(), host=host) == ()
+    (note,) = (await netcheck.check(host, SHOP)).notes
+    assert "firewall" in note
+    host.heal.return_value.add(Ruleset("t5", "ip swl", ()))
+    (fault,) = await faults_with(monkeypatch, set(), host=host)
+    assert fault.advice.startswith("missing or wrong (ruleset), and right again")

@@ -140,6 +140,14 @@ async def test_a_range_stays_one_chain_while_an_update_changes_its_targets(clust
     assert Counter(answer.split()[0] for answer in answers) == {"web1": 4, "web2": 2, "web3": 2}
 
 
+async def test_a_look_tells_of_damage_but_not_of_a_change_of_topology(cluster: Lab) -> None:
+    host = cluster.hosts[0]
+    run_in(place(cluster, DESK), "nft", "flush ruleset")
+    assert {one.namespace for one in await host.reconciler.mend()} == {DESK.name}
+    host.reconciler._next_wish().topology = wanted(cluster, host, published_ports=())
+    assert not await host.reconciler.mend()
+
+
 async def test_a_port_may_be_published_on_some_addresses_only(cluster: Lab) -> None:
     host = cluster.hosts[2]
     behind = tuple(task.address(INGRESS) for task in WEB)
