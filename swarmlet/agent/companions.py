@@ -24,7 +24,7 @@ from swarmlet.agent.entry import Entry, Part, attempt_of, companion_id
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, HealthLog, is_ending
 from swarmlet.agent.healthcheck import as_asked
-from swarmlet.agent.hooks import run_after_start, stop_politely
+from swarmlet.agent.hooks import is_running, run_after_start, stop_politely
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of
@@ -335,6 +335,8 @@ class Companions:
             await self._remains.blame(entry, part.container, fault)
             await self._supervisor.stop(part.container)
             raise UnusableTemplate(f"container {companion.name}: {fault}")
+        if not (companion.is_awaited or is_running(self._supervisor, part.container)):
+            return  # _keep_one decides whether the task is ready without it
         part.owes_hooks = False
         note_readiness(self._supervisor, entry)
         self._tell(entry)

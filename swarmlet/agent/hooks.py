@@ -99,6 +99,11 @@ async def stop_politely(
     await wait_any([partial(supervisor.stop, container, grace=left), note_signal])
 
 
+def is_running(supervisor: Supervisor, container: str) -> bool:
+    state = supervisor.state_of(container)
+    return state is not None and state.status.running
+
+
 def is_signalled(supervisor: Supervisor, container: str) -> bool:
     """Whether a daemon has been waiting for *container* to heed its stop signal."""
     return _stop_note(supervisor, container).exists()

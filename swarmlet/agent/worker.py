@@ -24,7 +24,7 @@ from swarmlet.agent.endings import Endings, let_clients_leave
 from swarmlet.agent.entry import Entry, companion_of, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
-from swarmlet.agent.hooks import is_signalled, run_after_start, stop_politely
+from swarmlet.agent.hooks import is_running, is_signalled, run_after_start, stop_politely
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
@@ -278,7 +278,7 @@ class Worker:
             await self._stop_container(entry, task)
             await self._note_exit(entry, entry.container)
             return
-        if entry.owes_hooks:
+        if entry.owes_hooks and is_running(self._supervisor, entry.container):
             await self._interruptible(entry, lambda: self._after_start(entry, task))
             return
         if not await adjust_limits(self._supervisor, self._amendments, entry, task):
@@ -404,8 +404,9 @@ class Worker:
         hooks = task.template.container.post_start
         if fault := await run_after_start(self._supervisor, entry.container, hooks):
             await self._remains.blame(entry, entry.container, fault)
-        entry.owes_hooks = False
-        self._tell(entry)
+        if is_running(self._supervisor, entry.container):  # else it would count as ready
+            entry.owes_hooks = False
+            self._tell(entry)
 
     async def _stop(self, entry: Entry, task: TaskAssignment) -> None:
         was_ready, entry.stopping = entry.ready, True

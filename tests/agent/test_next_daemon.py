@@ -324,3 +324,20 @@ async def test_a_task_that_an_unfinished_leave_has_signalled_is_started_again(
         host.runtime.end(FIRST, code=0)
     await run_daemon(host, given, 60)
     assert host.runtime.starts == [FIRST, f"{VICTIM}.1"]
+
+
+@either_container
+async def test_a_container_that_ends_during_its_hook_is_never_ready(
+    autojump_clock, host, is_companion
+):
+    async def enter(container, process):
+        host.runtime.end(container, code=1)
+        session = Session()
+        session.wait = AsyncMock(return_value=ExitStatus(137))
+        return session
+
+    host.runtime.enter = enter
+    given = with_one(replace(PLAIN, post_start=(Hook(command=("fill",)),)), is_companion)
+    await run_daemon(host, given, 7)
+    assert any(container.endswith(".1") for container in host.runtime.starts)
+    assert not any(seen.ready for seen in host.told[VICTIM])
