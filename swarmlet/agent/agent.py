@@ -203,13 +203,15 @@ class Agent:
             if difference is None:
                 return None
             current = self.assignment
-            self._unready.keep(current)
+            has_changed = bool(difference.puts or difference.removes)
+            if has_changed or before.remembered or current.epoch != before.epoch:
+                self._unready.keep(current)
             if current.hold and current.hold != before.hold:
                 logger.warning("removals postponed reason=%s", current.hold)
-            if difference.puts or difference.removes:
+            if has_changed:
                 # This spares the disk: no change writes nothing, and passing changes little.
                 await self._storing.store(current, difference)
-            if difference.puts or difference.removes or before.remembered:
+            if has_changed or before.remembered:
                 self._spread(current)
                 self.worker.assign(current)
             else:
