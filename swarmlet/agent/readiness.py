@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from socket import AF_INET6
@@ -24,11 +23,12 @@ from overlay.topology import Protocol
 from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_IPV6, Doors
 from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.health import Health, HealthLog
+from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.probes import Gate, Probes, gate_of
 from swarmlet.agent.reaching import look_inside
 from swarmlet.agent.standing import Standing, keep_standing, recall_standing
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
-from swarmlet.numerals import is_number
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 
@@ -44,6 +44,11 @@ COUNT_FIRST, COUNT_RARER = 0.5, 3
 MOST_FILE = "ports"
 _Port: TypeAlias = tuple[Protocol, int]
 _NONE: frozenset[_Port] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class MostPorts:
+    count: int
 
 
 def await_readiness(
@@ -175,7 +180,8 @@ async def count_ports(
     assert container is not None, entry.container
     note = Path(supervisor.table.place_of(entry.container).run, MOST_FILE)
     async with turn:
-        most = await trio.to_thread.run_sync(_read_most, note)
+        noted = await trio.to_thread.run_sync(read_note, note, MostPorts)
+    most = noted.count if noted else math.inf
     since, pause = 0.0, 0.0
     while most or entry.listens != 0:
         await trio.sleep(max(COUNT_FIRST, pause))
@@ -187,26 +193,13 @@ async def count_ports(
             if age >= PATIENCE:
                 if entry.listens is not None and count < entry.listens:
                     most = count
-                    await trio.to_thread.run_sync(_write_most, note, count)
+                    await trio.to_thread.run_sync(leave_note, note, MostPorts(count))
                 elif count > (usual if entry.listens is None else entry.listens):
                     since = age  # a late one may be open for a moment only: look again soon
             if count != entry.listens:
                 entry.listens = count
                 tell(entry)
         pause = (age - since) * (COUNT_RARER if entry.listens else 1)
-
-
-def _read_most(note: Path) -> float:
-    try:
-        text = note.read_text(errors="replace")
-    except OSError:
-        return math.inf
-    return int(text) if is_number(text) else math.inf
-
-
-def _write_most(note: Path, most: int) -> None:
-    with suppress(OSError):  # then the next daemon finds out again
-        note.write_text(str(most))
 
 
 async def wait_unused(container: ContainerState) -> None:
