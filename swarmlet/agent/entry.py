@@ -93,8 +93,12 @@ class Entry:
 
     @property
     def ready(self) -> bool:
+        return self._is_open and self._is_well
+
+    @property
+    def _is_open(self) -> bool:
         owes_hooks = self.owes_hooks or any(part.owes_hooks for part in self.parts.values())
-        return self.awaits is None and not owes_hooks and self._is_well
+        return self.awaits is None and not owes_hooks
 
     @property
     def _is_well(self) -> bool:
@@ -128,14 +132,19 @@ class Entry:
             fault=cause.fault,
         )
 
-    def time_readiness(self, now: float) -> None:
+    def _time_readiness(self, ready: bool, now: float) -> None:
         """Keep for how long it was ready: a new leader judges a crash by that."""
-        if self.ready and self.ready_since is None:
+        if ready and self.ready_since is None:
             self.ready_since = now
-        elif not self.ready and self.ready_since is not None and self.held is not None:
+        elif not ready and self.ready_since is not None and self.held is not None:
             self.held, self.ready_since = max(self.held, now - self.ready_since), None
 
-    def observation(self) -> Observation:
+    def observation(self, now: float | None = None) -> Observation:
+        """With *now*, by Trio's clock, a change of its readiness is timed first."""
+        is_well = self._is_well
+        ready = is_well and self._is_open
+        if now is not None:
+            self._time_readiness(ready, now)
         return Observation(
             state=self.reached,
             at=self.changed_at,
@@ -144,12 +153,12 @@ class Entry:
             exit_code=self.exit_code,
             container=self.container,
             pid=self.pid,
-            ready=self.ready,
+            ready=ready,
             attempt=self.progress.attempt,
             log_tail=self.log_tail,
             ends=self.ends,
             restarts_at=self.restarts_at,
-            opening=not self.ready and self._is_well,
+            opening=is_well and not ready,
             listens=self.listens,
             held=self.held,
         )

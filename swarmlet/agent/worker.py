@@ -557,7 +557,7 @@ class Worker:
 
     def _tell(self, entry: Entry) -> None:
         entry.is_told = True
-        entry.time_readiness(trio.current_time())
+        seen = entry.observation(trio.current_time())
         if entry.progress.phase is Phase.RUNNING and not entry.stopping:
             note_readiness(self._supervisor, entry)
-        self._report(entry.id, entry.observation())
+        self._report(entry.id, seen)
