@@ -147,7 +147,7 @@ class Worker:
             remains=self._remains,
             companions=self._companions,
             why=self._why,
-            note_exit=self._note_exit,
+            note_exit=self._take_exit,
         )
         await adoption.run(assignment, self._entries)
 
@@ -473,10 +473,14 @@ class Worker:
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
 
     async def _note_exit(self, entry: Entry, container: str) -> None:
-        """The container ended: keep its exit status and its last output."""
+        """The container ended under this daemon, which alone knows whether a user did that."""
+        if (cause := entry.cause_of(container)).by_hand:
+            await self._remains.note_cause(entry, container, cause)
+        await self._take_exit(entry, container)
+
+    async def _take_exit(self, entry: Entry, container: str) -> None:
+        """Keep the exit status and the last output of a container that has ended."""
         exited = entry.exit_of(self._supervisor.state_of(container))
-        if exited.by_hand:
-            await self._remains.note_cause(entry, container, entry.cause_of(container))
         entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=exited)
         entry.exit_code, entry.pid = exited.code, 0
         self._network.retract(entry.id)
