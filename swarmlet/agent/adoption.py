@@ -76,7 +76,7 @@ class Adoption:
             await self.remains.remove(own.pop().id)
         if own and attempt_of(own[-1].id) == attempt:
             await self.remains.find_again(entry, own[:-1])
-            await self._take_over(entry, own[-1])
+            await self._take_over(entry, task, own[-1])
             return
         # An own container that never ran does not outlast its zygote, nor a failure of one that
         # comes first.
@@ -91,54 +91,76 @@ class Adoption:
         if running:
             self._keep_network(entry, running[0])
 
-    async def _take_over(self, entry: Entry, state: ContainerState) -> None:
+    async def _take_over(self, entry: Entry, task: TaskAssignment, state: ContainerState) -> None:
         attempt = attempt_of(state.id)
-        assert entry.task is not None
-        entry.config = self.making.recall(entry.task, state)
-        recent = _restarts_of(entry)
-        is_to_stop = entry.task.desired > Desired.RUNNING
-        is_beginning = state.status is Status.CREATED and self.companions.have_begun(entry, attempt)
-        # Before the own container runs, and after it has ended well, others can fail the task.
-        others_count = is_beginning or entry.exit_of(state).succeeded
-        last = (self.companions.failed(entry, entry.task) if others_count else None) or state
-        if state.status.running or self.companions.go_on(entry, entry.task, state.id):
-            entry.progress = Progress(phase=Phase.RUNNING, attempt=attempt, recent=recent)
-            entry.stopping = is_to_stop
-            found = recall_checks(self.supervisor, entry, state)
-            self.companions.expect(entry, entry.task)
-            entry.awaits = NOT_KNOWN if found.is_opening else None
-            entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
-            entry.message = found.message
-            entry.pid, entry.changed_at = state.pid, state.started_at
-        elif last.status is Status.EXITED and last.exit is not None and not last.exit.lost:
-            entry.progress = Progress(phase=Phase.EXITED, attempt=attempt, recent=recent)
-            entry.stopping = is_to_stop and is_signalled(self.supervisor, last.id)
-            entry.reached = TaskState.STARTING if is_beginning else TaskState.RUNNING
-            await self.note_exit(entry, last.id)
-            entry.changed_at = last.exit.finished_at
-        elif is_beginning:
-            entry.progress = Progress(phase=Phase.CREATED, attempt=attempt, recent=recent)
-            entry.reached, entry.message = TaskState.STARTING, "starting"
-        else:
-            # Half made, or lost in a power cut: a new one is made, which is not a failure.
-            entry.container = state.id
-            if state.exit is None:
-                await self.remains.forget(entry)
-            else:
-                entry.log_tail = await self.remains.tail(state.id)
-                await self.remains.lay_aside(entry, entry.exit_of(state))
-                entry.log_tail = ()
-            entry.progress = Progress(phase=Phase.NEW, attempt=attempt + 1)
+        phase, last = _how_far(
+            state,
+            self.companions.failed(entry, task),
+            has_succeeded=entry.exit_of(state).succeeded,
+            others_began=self.companions.have_begun(entry, attempt),
+            others_go_on=self.companions.go_on(entry, task, state.id),
+        )
+        entry.container, entry.config = state.id, self.making.recall(task, state)
+        if phase is Phase.NEW:
+            await self._begin_again(entry, state)
             return
-        entry.container = state.id
+        entry.progress = Progress(phase=phase, attempt=attempt, recent=_restarts_of(entry))
+        entry.reached = TaskState.STARTING if state.status is Status.CREATED else TaskState.RUNNING
+        is_to_stop = task.desired > Desired.RUNNING
+        if phase is Phase.RUNNING:
+            entry.stopping = is_to_stop
+            self._run_on(entry, task, state)
+        elif phase is Phase.EXITED:
+            entry.stopping = is_to_stop and is_signalled(self.supervisor, last.id)
+            await self.note_exit(entry, last.id)
+            entry.changed_at = entry.exit_of(last).at
+        else:
+            entry.message = "starting"
         self.network.serve(entry.id, entry.ready)
         self._keep_network(entry, state)
         logger.info("container adopted id=%s status=%s", state.id, state.status.value)
+
+    def _run_on(self, entry: Entry, task: TaskAssignment, state: ContainerState) -> None:
+        found = recall_checks(self.supervisor, entry, state)
+        self.companions.expect(entry, task)
+        entry.awaits = NOT_KNOWN if found.is_opening else None
+        entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
+        entry.message = found.message
+        entry.pid, entry.changed_at = state.pid, state.started_at
+
+    async def _begin_again(self, entry: Entry, state: ContainerState) -> None:
+        if state.exit is None:
+            await self.remains.forget(entry)
+        else:
+            entry.log_tail = await self.remains.tail(state.id)
+            await self.remains.lay_aside(entry, entry.exit_of(state))
+            entry.log_tail = ()
+        entry.progress = Progress(attempt=attempt_of(state.id) + 1)
 
     def _keep_network(self, entry: Entry, state: ContainerState) -> None:
         entry.netns = state.spec.namespaces.network
         if entry.netns not in ("host", "private"):
             self.network.adopt([entry.id])
+
+
+def _how_far(
+    own: ContainerState,
+    failed: ContainerState | None,
+    *,
+    has_succeeded: bool,
+    others_began: bool,
+    others_go_on: bool,
+) -> tuple[Phase, ContainerState]:
+    """Return a task's phase, and which container tells it: its *own* or a *failed* one. Pure."""
+    if own.status.running or others_go_on:
+        return Phase.RUNNING, own
+    is_beginning = own.status is Status.CREATED and others_began
+    # Before the own container runs, and after it has ended well, others can fail the task.
+    last = failed if failed is not None and (is_beginning or has_succeeded) else own
+    if last.status is Status.EXITED and last.exit is not None and not last.exit.lost:
+        return Phase.EXITED, last
+    # Half made, or lost in a power cut: a new one is made, which is not a failure.
+    return Phase.CREATED if is_beginning else Phase.NEW, own
 
 
 def _is_lost_unstarted(state: ContainerState) -> bool:
