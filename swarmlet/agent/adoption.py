@@ -69,6 +69,8 @@ class Adoption:
                 part = entry.parts.setdefault(name, Part())
                 part.made.append(state.id)
                 recall_checks(self.supervisor, part, state)
+        if task.template.companions:
+            self.remains.recall_ends(entry, states)
         attempt = attempt_of(states[-1].id)
         own = [state for state in states if not companion_of(state.id)]
         running = [state for state in states if state.status.running]
@@ -85,6 +87,7 @@ class Adoption:
         failed = self.companions.failed(entry, task)
         if failed is not None and not entry.exit_of(failed).lost:
             entry.reached = TaskState.STARTING
+            entry.container = f"{entry.id}.{attempt}"  # it is gone, but names the attempt's end
             await self.note_exit(entry, failed.id)
         elif not running:
             await self.companions.clear(entry)  # after a reboot all begin again

@@ -311,6 +311,7 @@ class Companions:
                 await self._start(entry, task, companion)  # its namespaces went meanwhile
                 return
             part.container, part.partner = container, partner
+            await self._remains.note_ends(entry, container)
         checked = part.config is not None and as_asked(part.config.healthcheck) is not None
         part.gate = Gate() if companion.is_awaited else gate_of(companion.container)
         is_awaited = checked and not companion.is_awaited and not part.gate.is_closed

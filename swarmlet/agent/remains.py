@@ -30,6 +30,7 @@ from swarmlet.model import (
     TaskId,
     last_words,
 )
+from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 
@@ -37,6 +38,13 @@ logger = logging.getLogger(__name__)
 
 #: Beside the log of a container that did not end by itself, and kept as long.
 CAUSE_NOTE = "cause"
+#: Beside the log of each container of a task with companions, from its second attempt on.
+EARLIER_NOTE = "earlier"
+
+
+@dataclass(frozen=True, slots=True)
+class Earlier:
+    ends: tuple[End, ...]
 
 
 class Remains:
@@ -58,14 +66,25 @@ class Remains:
         there = self._supervisor.state_of
         entry.causes = {id_: one for id_, one in entry.causes.items() if there(id_)}
         entry.causes[container] = cause
-        await trio.to_thread.run_sync(leave_note, self._cause_note(container), cause)
+        await trio.to_thread.run_sync(leave_note, self._note(container, CAUSE_NOTE), cause)
 
     def recall_cause(self, entry: Entry, container: str) -> None:
-        if cause := read_note(self._cause_note(container), Cause):
+        if cause := read_note(self._note(container, CAUSE_NOTE), Cause):
             entry.causes[container] = cause
 
-    def _cause_note(self, container: str) -> Path:
-        return Path(self._supervisor.table.place_of(container).state, CAUSE_NOTE)
+    async def note_ends(self, entry: Entry, container: str) -> None:
+        """Keep with a new *container* how earlier attempts ended: their companions do not stay."""
+        if entry.ends:
+            note = self._note(container, EARLIER_NOTE)
+            await trio.to_thread.run_sync(leave_note, note, Earlier(entry.ends))
+
+    def recall_ends(self, entry: Entry, states: Sequence[ContainerState]) -> None:
+        """From the newest of the task's containers that has the note."""
+        notes = (read_note(self._note(one.id, EARLIER_NOTE), Earlier) for one in reversed(states))
+        entry.ends = next((note.ends for note in notes if note), ())
+
+    def _note(self, container: str, name: str) -> Path:
+        return Path(self._supervisor.table.place_of(container).state, name)
 
     async def lay_aside(self, entry: Entry, exited: Exit) -> None:
         """The entry's container has ended, and another one is to take its place."""
@@ -76,14 +95,14 @@ class Remains:
         await self.keep_log(container)
 
     async def find_again(self, entry: Entry, states: Iterable[ContainerState]) -> None:
-        """Take over what an earlier daemon laid aside, oldest first."""
-        ends = []
+        """Take over what an earlier daemon laid aside, and add the ends that it did not note."""
+        ends = {end.container: end for end in entry.ends}
         for state in states:
-            if state.status is Status.EXITED:
-                ends.append(_end_of(state.id, entry.exit_of(state), await self.tail(state.id)))
-            else:
+            if state.status is not Status.EXITED:
                 await self.remove(state.id)
-        await self._remember(entry, ends)
+            elif state.id not in ends:
+                ends[state.id] = _end_of(state.id, entry.exit_of(state), await self.tail(state.id))
+        await self._remember(entry, sorted(ends.values(), key=lambda end: end.attempt))
 
     async def _remember(self, entry: Entry, ends: Sequence[End]) -> None:
         entry.ends = tuple(ends[-ENDS_KEPT:])

@@ -366,6 +366,8 @@ class Worker:
         await self._interruptible(entry, partial(self._making.in_turn, task, make))
         if entry.container != container:
             return
+        if task.template.companions:
+            await self._remains.note_ends(entry, container)
         entry.progress = replace(entry.progress, phase=Phase.CREATED)
         self._reach(entry, TaskState.READY, "prepared")
 

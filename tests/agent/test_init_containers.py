@@ -95,3 +95,25 @@ async def test_one_that_heeds_its_signal_while_no_daemon_runs_has_not_failed(
     await run_daemon(host, shut_down(JOB))
     seen = host.told[VICTIM][-1]
     assert (seen.state, seen.error) == (TaskState.SHUTDOWN, "")
+
+
+@pytest.mark.parametrize("seconds", [1, 200], ids=["in the pause", "in the next attempt"])
+@pytest.mark.parametrize("init", [True, False])
+async def test_failures_of_companions_are_listed_and_counted_across_daemons(
+    autojump_clock, host, seconds, init
+):
+    host.is_connected = False
+    restart = RestartPolicy(condition=RestartCondition.ON_FAILURE, delay=20, max_attempts=2)
+    given = with_one(PLAIN, companions=(replace(MIGRATE, init=init),), restart=restart)
+    for code in 3, 4, 5:
+        async with host.daemon(given):
+            await trio.sleep(200)
+            for container in host.runtime.starts[-1 if init else -2 :]:
+                host.runtime.end(container, code=code if companion_of(container) else 0)
+            await trio.sleep(seconds)
+    await run_daemon(host, given, 200)
+    seen = host.told[VICTIM][-1]
+    assert [end.error for end in seen.ends] == [
+        f"container migrate: non-zero exit ({code})" for code in (3, 4)
+    ]
+    assert (seen.state, seen.exit_code) == (TaskState.FAILED, 5)
