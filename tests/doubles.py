@@ -98,7 +98,7 @@ class Runtime:
     async def start(self, id_: str) -> None:
         await trio.lowlevel.checkpoint()
         self.starts.append(id_)
-        self._change(id_, status=Status.RUNNING, pid=len(self.starts))
+        self._change(id_, status=Status.RUNNING, pid=len(self.starts), started_at=time.time())
 
     async def enter(self, id_: str, process: Process) -> Session:
         await trio.lowlevel.checkpoint()

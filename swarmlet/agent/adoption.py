@@ -74,7 +74,7 @@ class Adoption:
         attempt = attempt_of(states[-1].id)
         own = [state for state in states if not companion_of(state.id)]
         running = [state for state in states if state.status.running]
-        if running and own and _is_lost_unstarted(own[-1]):
+        if own and _is_lost_unstarted(own[-1]):
             await self.remains.remove(own.pop().id)
         if own and attempt_of(own[-1].id) == attempt:
             await self.remains.find_again(entry, own[:-1])

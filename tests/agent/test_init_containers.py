@@ -117,3 +117,10 @@ async def test_failures_of_companions_are_listed_and_counted_across_daemons(
         f"container migrate: non-zero exit ({code})" for code in (3, 4)
     ]
     assert (seen.state, seen.exit_code) == (TaskState.FAILED, 5)
+
+
+async def test_a_container_that_never_ran_is_not_lost_with_its_host(autojump_clock, host):
+    await run_daemon(host, JOB)
+    cut_power(host.runtime)
+    await run_daemon(host, JOB)
+    assert (running(host.runtime), host.told[VICTIM][-1].ends) == (["migrate"], ())
