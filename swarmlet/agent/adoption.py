@@ -128,7 +128,7 @@ class Adoption:
         self.companions.expect(entry, task)
         entry.awaits = NOT_KNOWN if found.is_opening else None
         entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
-        entry.message = found.message
+        entry.message, entry.held, entry.ready_since = found.message, found.held, found.ready_since
         entry.pid, entry.changed_at = state.pid, state.started_at
 
     async def _begin_again(self, entry: Entry, state: ContainerState) -> None:

@@ -91,6 +91,8 @@ def note_readiness(
                 is_opening=entry.awaits is not None,
                 is_starting=max(entry.reached, state) < TaskState.RUNNING,
                 message=message,
+                held=None if coming else entry.held,  # it may get ready unseen
+                ready_since=entry.ready_since,
             )
         noted = one.noted or (one.container, Standing())
         if one.container and (one.container, standing) != noted:

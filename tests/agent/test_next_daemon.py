@@ -341,3 +341,19 @@ async def test_a_container_that_ends_during_its_hook_is_never_ready(
     await run_daemon(host, given, 7)
     assert any(container.endswith(".1") for container in host.runtime.starts)
     assert not any(seen.ready for seen in host.told[VICTIM])
+
+
+async def test_how_long_a_task_was_ready_is_counted_across_daemons(
+    autojump_clock, host, monkeypatch
+):
+    monkeypatch.setattr(ContainerState, "seconds_up", property(lambda _: trio.current_time() + 7))
+    given = with_one(PLAIN, restart=ON_FAILURE)
+    for _ in range(2):
+        await run_daemon(host, given, 10)
+        await trio.sleep(5)
+    async with host.daemon(given):
+        await trio.sleep(10)
+        host.runtime.end(FIRST, code=1)
+        await trio.sleep(10)
+    await run_daemon(host, given)
+    assert host.told[VICTIM][-1].held == 40
