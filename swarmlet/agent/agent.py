@@ -210,7 +210,9 @@ class Agent:
                 logger.warning("removals postponed reason=%s", current.hold)
             if has_changed:
                 # This spares the disk: no change writes nothing, and passing changes little.
-                await self._storing.store(current, difference)
+                # Also if the session ends now: in the next one this would not be a change.
+                with trio.CancelScope(shield=True):
+                    await self._storing.store(current, difference)
             if has_changed or before.remembered:
                 self._spread(current)
                 self.worker.assign(current)

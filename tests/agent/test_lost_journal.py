@@ -125,3 +125,24 @@ async def test_without_a_managers_word_they_end_and_the_host_works_again(
         await s.agent.assign(WORK)
         await until(lambda: any(state.status.running for state in containers.values()))
         assert s.passes[-1] == {WEB}
+
+
+async def test_an_assignment_is_carried_out_though_its_session_ends_before_it_is_stored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async def run_late(work: Callable[..., object], *arguments: object) -> object:
+        await trio.sleep(2)  # all threads are busy
+        return work(*arguments)
+
+    async with started(tmp_path, monkeypatch) as s:
+        await s.agent.assign(WORK)
+        await until(lambda: bool(s.passes))
+        monkeypatch.setattr(trio.to_thread, "run_sync", run_late)
+        nothing = Assign(sequence=1, epoch=1, index=2, full=True)
+        with trio.move_on_after(1):
+            await s.agent.assign(nothing)
+        await s.agent.assign(nothing)  # from the next leader
+        await trio.sleep(60)
+        assert not s.host.runtime.containers
+    with closing(Journal(tmp_path / "agent.db", Plain())) as journal:
+        assert not journal.load_assignment().items
