@@ -50,7 +50,7 @@ CHUNK_BYTES = 256 * 1024
 #: that one does may still be on its way.
 FETCH_ATTEMPTS = 4
 FETCH_PAUSE = 1.5
-#: Seconds that a registry has for a whole image; what came stays, and the next try goes on.
+#: Seconds without progress until a registry is given up; what came stays for the next try.
 REGISTRY_PATIENCE = 600.0
 
 #: Seconds without progress until a node that reads an image is given up, and between two questions.
@@ -240,16 +240,16 @@ class Images:
         self._distance = distance
         self._assignment = Assignment()
         self._fetching = Turns()
-        #: digests that a registry is being asked for
-        self._asking: dict[str, trio.CancelScope] = {}
+        #: by the digests that a registry is being asked for, with the nodes that were tried before
+        self._asking: dict[str, tuple[trio.CancelScope, set[NodeId]]] = {}
         self._assigned = Bell()
 
     def assign(self, assignment: Assignment) -> None:
         """Other nodes may have images now: a node that has one is better than its registry."""
         self._assignment = assignment
         self._assigned.ring()
-        for digest, scope in self._asking.items():
-            if self._sources(digest):
+        for digest, (scope, tried) in self._asking.items():
+            if self._untried(digest, tried):
                 scope.cancel()
 
     async def ensure(
@@ -276,12 +276,18 @@ class Images:
         if not self._can_run(digest):
             async with self._fetching.take(digest):
                 if not self._can_run(digest):
-                    with telling(self.store.arrivals, name, tell):
+                    with telling(self.store.arrivals, name, partial(self._got_on, digest, tell)):
                         auth = registry_auth if ask_registry else None
                         await self._fetch(name, digest, auth)
         layers = await self.store.unpack(Digest(digest))
         paths = tuple(str(path) for path in reversed(layers))
         return UnpackedImage(digest, self.store.config(Digest(digest)), paths)
+
+    def _got_on(self, digest: str, tell: Callable[[str], None], how_far: str) -> None:
+        if digest in self._asking:
+            scope, _ = self._asking[digest]
+            scope.deadline = trio.current_time() + REGISTRY_PATIENCE
+        tell(how_far)
 
     def config(self, image: str) -> ImageConfig:
         """Return how *image* starts, which was here before. Raises ImageError."""
@@ -360,13 +366,26 @@ class Images:
         )
 
     async def _fetch_once(self, name: str, digest: str, registry_auth: str | None) -> None:
-        told = self._assignment.find(Kind.IMAGE, digest, ImageView)
-        if await self._fetch_from_nodes(name, digest):
-            return
-        if told is not None and told.nodes:
-            await self._wait_for_news(told)
-        if await self._follow_reader(name, digest):
-            return
+        """Each node that is said to have it, also meanwhile, is tried before the registry."""
+        tried: set[NodeId] = set()
+        while True:
+            told = self._assignment.find(Kind.IMAGE, digest, ImageView)
+            tried |= self._untried(digest, tried)
+            if await self._fetch_from_nodes(name, digest):
+                return
+            if told is not None and told.nodes:
+                await self._wait_for_news(told)
+            if await self._follow_reader(name, digest):
+                return
+            if self._untried(digest, tried):
+                continue
+            if await self._pull(name, digest, registry_auth, tried):
+                return
+
+    async def _pull(
+        self, name: str, digest: str, registry_auth: str | None, tried: set[NodeId]
+    ) -> bool:
+        """Read it from its registry; False as soon as a node has it that was not *tried*."""
         if registry_auth is None:
             raise ImageNotFound("no other node has it, and `--pull never` leaves out its registry")
         # Imported late: most nodes at the edge never speak to a registry.
@@ -374,7 +393,8 @@ class Images:
 
         reference = parse_reference(f"{name}@{digest}")
         credentials = decode_credentials_untrusted(registry_auth)
-        with trio.move_on_after(REGISTRY_PATIENCE) as self._asking[digest]:
+        with trio.move_on_after(REGISTRY_PATIENCE) as scope:
+            self._asking[digest] = scope, tried
             try:
                 async with open_sources(
                     reference, self.store.registries, credentials=credentials
@@ -384,13 +404,14 @@ class Images:
                     )
             finally:
                 del self._asking[digest]
-            return
-        if not await self._fetch_from_nodes(name, digest):
+            return True
+        if trio.current_time() >= scope.deadline:
             raise ImageNotFound(f"the registry of {name} did not answer in {REGISTRY_PATIENCE:g} s")
+        return False
 
     async def _fetch_from_nodes(self, name: str, digest: str) -> bool:
         """Return whether a node had it whole: perhaps this one, on its registry's shelf."""
-        sources = self._sources(digest)
+        sources = self.sources_of(self._holders(digest))
         if sources or self.store.has(Digest(digest)):
             with suppress(BlobNotFound):
                 await self._take(name, digest, sources, runs=True)
@@ -409,13 +430,14 @@ class Images:
 
         So the outside is read once. False if that node cannot, or gets no further.
         """
-        view = self._assignment.find(Kind.IMAGE, digest, ImageView)
-        reader = view and self._assignment.find(Kind.NODE, view.reader, NodeView)
-        if not reader or reader.id == self._own:
-            return False
         seen: object = None
         deadline = trio.current_time() + READER_PATIENCE
         while trio.current_time() < deadline:
+            # The leader names another one if the reader's task has ended.
+            view = self._assignment.find(Kind.IMAGE, digest, ImageView)
+            reader = view and self._assignment.find(Kind.NODE, view.reader, NodeView)
+            if not reader or reader.id == self._own:
+                return False
             try:
                 await self._take(name, digest, [PeerSource(reader, self._dial)], runs=True)
             except BlobNotFound as exc:
@@ -430,13 +452,15 @@ class Images:
                 return True
         return False
 
-    def _sources(self, digest: str) -> list[BlobSource]:
-        """The nodes that have it, the nearest first."""
-        holders = self._assignment.find(Kind.IMAGE, digest, ImageView)
-        if holders is None:
-            return []
-        nodes = (self._assignment.find(Kind.NODE, node, NodeView) for node in holders.nodes)
-        return self.sources_of([node for node in nodes if node is not None])
+    def _holders(self, digest: str) -> list[NodeView]:
+        """The other nodes that are said to have it."""
+        view = self._assignment.find(Kind.IMAGE, digest, ImageView)
+        ids = view.nodes if view is not None else ()
+        nodes = (self._assignment.find(Kind.NODE, id_, NodeView) for id_ in ids if id_ != self._own)
+        return [node for node in nodes if node is not None]
+
+    def _untried(self, digest: str, tried: set[NodeId]) -> set[NodeId]:
+        return {node.id for node in self._holders(digest)} - tried
 
     def sources_of(self, nodes: Sequence[NodeView]) -> list[BlobSource]:
         """Those of *nodes* that can be asked, the nearest first."""

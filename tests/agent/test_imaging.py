@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import math
+from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.imaging import Images, telling
-from swarmlet.images.errors import ImageNotFound
+from swarmlet.agent.imaging import READER_PATIENCE, Images, telling
+from swarmlet.images import registry
+from swarmlet.images.errors import BlobComing, BlobNotFound, ImageNotFound
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -137,3 +141,87 @@ async def test_a_node_that_gave_an_image_away_does_not_send_all_others_to_the_re
             await trio.sleep(1)
             images.assign(assignment(ImageView(digest=DIGEST, reader=reader.id)))
     assert dialled == ["h1", "h3"]
+
+
+class Site:
+    """A node's images, with fetches that are pretended. Of the other nodes only h3 gives one."""
+
+    def __init__(self, folder: Path, patch: pytest.MonkeyPatch) -> None:
+        self.store = ImageStore(folder)
+        self.images = Images(self.store, NodeId("h2"), _nobody, near)
+        self.pulls: list[float] = []  # when the registry was asked
+        self.pull_seconds = 100
+        patch.setattr(self.store, "fetch", self._fetch)
+        patch.setattr(self.store, "unpack", AsyncMock(return_value=()))
+        patch.setattr(self.store, "config", Mock())
+        patch.setattr(registry, "open_sources", lambda *_, **__: nullcontext(["registry"]))
+
+    async def _fetch(self, digest: Digest, *sources: object, reference: str, **_: object) -> None:
+        if sources == ("registry",):
+            self.pulls.append(trio.current_time())
+            self.store.arrivals.expect(reference, [Descriptor(digest, self.pull_seconds, "")])
+            for seconds in range(0, self.pull_seconds, 20):
+                await trio.sleep(20)
+                self.store.arrivals.note(digest, seconds)
+        elif "node h3" not in map(str, sources):
+            raise BlobNotFound("not to be had") from BlobComing("not here", 0)
+
+    async def ensure(self, *views: ImageView | None) -> None:
+        """Meanwhile the leader tells one of the *views* every five seconds."""
+        nodes = [replace(OTHER, id=NodeId(f"h{n}"), name=f"h{n}") for n in range(10)]
+        known = {ItemKey(Kind.NODE, node.id): node for node in nodes}
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.images.ensure, f"localhost/web:1@{DIGEST}")
+            for view in views:
+                more = {ItemKey(Kind.IMAGE, DIGEST): view} if view else {}
+                self.images.assign(Assignment(records={**known, **more}))
+                await trio.sleep(5)
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+    return Site(tmp_path, monkeypatch)
+
+
+async def test_a_pull_is_not_left_for_a_node_that_has_failed_already(
+    site: Site, autojump_clock: object
+) -> None:
+    await site.ensure(*[HOLDER] * 10)
+    assert len(site.pulls) == 1
+
+
+async def test_a_pull_goes_on_after_each_new_node_that_fails(
+    site: Site, autojump_clock: object
+) -> None:
+    await site.ensure(*(replace(HOLDER, nodes=(NodeId(f"h{n}"),)) for n in range(4, 10)))
+    assert len(site.pulls) == 6
+
+
+async def test_a_pull_may_take_hours_while_it_gets_further(
+    site: Site, autojump_clock: object
+) -> None:
+    site.pull_seconds = 7200
+    await site.ensure()
+    assert len(site.pulls) == 1
+
+
+@pytest.mark.parametrize(
+    "news",
+    [
+        pytest.param(ImageView(digest=DIGEST, reader=NodeId("h3")), id="another reads"),
+        pytest.param(ImageView(digest=DIGEST, nodes=(NodeId("h3"),)), id="another has it"),
+        pytest.param(None, id="this one reads"),
+    ],
+)
+async def test_a_pull_through_a_reader_heeds_the_leader(
+    site: Site, autojump_clock: object, news: ImageView | None
+) -> None:
+    await site.ensure(ImageView(digest=DIGEST, reader=OTHER.id), news)
+    assert site.pulls == ([] if news else [pytest.approx(5, abs=1)])
+
+
+async def test_a_pull_begins_when_the_reader_gets_no_further(
+    site: Site, autojump_clock: object
+) -> None:
+    await site.ensure(*[ImageView(digest=DIGEST, reader=OTHER.id)] * 10)
+    assert site.pulls == [READER_PATIENCE]
