@@ -187,7 +187,7 @@ class Link:
         while not self._has_parted:
             rung, began = self._dial_now.rung, math.inf
             try:
-                found = await self._find(rung)
+                found = await self._find(rung, backoff)
                 if found is not None:
                     began = trio.current_time()
                     await self._hold(*found)
@@ -201,11 +201,11 @@ class Link:
                 await self._dial_now.wait_beyond(rung)
             backoff = min(backoff * BACKOFF_FACTOR, BACKOFF_MAX)
 
-    async def _find(self, rung: int) -> Opened | None:
+    async def _find(self, rung: int, backoff: float) -> Opened | None:
         """Ask every manager, one a little after the other, until one opens a session.
 
-        So a manager that is gone without a word costs a moment and not its whole timeout. *rung*:
-        of _dial_now, when the list was made.
+        So a manager that is gone without a word costs a moment and not its whole timeout: meanwhile
+        those that know no leader yet are asked again. *rung*: of _dial_now, when the list was made.
         """
         # By address: of managers that were named at the join only that is known.
         managers = {(m.address, m.port): m for m in self._managers()}
@@ -217,10 +217,21 @@ class Link:
             order = [first, *(where for where in order if where != first)]
         found: list[Opened] = []
         asked: set[tuple[str, int]] = set()
+        silent, all_heard = set(order), trio.Event()
         async with trio.open_nursery() as nursery:
 
-            async def ask(manager: ManagerView) -> None:
-                opened = await self._ask(manager, asked, rung)
+            async def ask(where: tuple[str, int]) -> None:
+                opened = await self._ask(managers[where], asked, rung)
+                silent.remove(where)
+                if not silent:
+                    all_heard.set()
+                pause = max(backoff, len(order) * STAGGER)
+                while opened is None and where not in asked:
+                    with trio.move_on_after(pause):
+                        await all_heard.wait()
+                        return
+                    pause = min(pause * BACKOFF_FACTOR, BACKOFF_MAX)
+                    opened = await self._ask(managers[where], asked, rung)
                 if opened is None:
                     return
                 if found:
@@ -230,7 +241,7 @@ class Link:
                 nursery.cancel_scope.cancel()
 
             for where in order:
-                nursery.start_soon(ask, managers[where])
+                nursery.start_soon(ask, where)
                 await trio.sleep(STAGGER)
         return found[0] if found else None
 
@@ -258,6 +269,8 @@ class Link:
                     keep = True
                     return stream, hello, answer
                 self._complain(f"{where}: {answer.reason}")
+                if answer.leader is None:  # it may know one soon, or be it
+                    asked.remove((target.address, target.port))
                 target = answer.leader
             except (OSError, EndOfStream, BadMessage) as exc:
                 self._complain(f"{where}: {exc}")

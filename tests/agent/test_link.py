@@ -372,3 +372,25 @@ async def test_reports_that_a_hello_has_no_room_for_come_before_the_first_ack(
     while not isinstance(message := await stream.receive(), Ack):
         heard |= {report.task: report.seen for report in message.reports}
     assert heard == seen
+
+
+async def test_an_election_is_not_missed_while_a_silent_manager_is_dialled(
+    autojump_clock: MockClock,
+) -> None:
+    class OneSilent(Managers):
+        async def connect(self, manager: ManagerView) -> FrameStream:
+            if manager == OTHER:
+                await trio.sleep_forever()
+            return await super().connect(manager)
+
+    managers = OneSilent()
+    link = make_link(managers, dict)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        with trio.fail_after(60):
+            for answer in Redirect(reason="no leader"), Redirect(reason="no leader"), WELCOME:
+                _, stream = await managers.next()
+                await stream.receive()
+                await stream.send(answer)
+            await link.wait_connected()
+        nursery.cancel_scope.cancel()
