@@ -304,6 +304,21 @@ class Link:
         self._hint = ManagerView(node=NodeId(stream.peer.node or ""), address=address, port=port)
         self._stream, self.connected = stream, True
         self.last_error = ""
+        try:
+            async with stream:
+                self._open(stream, hello, welcome)
+                if self._has_parted:  # farewell() has given up waiting for this session
+                    await stream.send(Farewell(0.0))
+                await self._live(stream, welcome)
+        except* (OSError, EndOfStream, BadMessage) as failures:
+            self._complain(f"manager {address}:{port}: {leaf_of(failures)}")
+        finally:
+            self._stream, self.connected = None, False
+            self.lost_at = trio.current_time()
+            self._changed.ring()
+            logger.info("session closed manager=%s reason=%s", stream.peer, self.last_error)
+
+    def _open(self, stream: FrameStream, hello: Hello, welcome: Welcome) -> None:
         # The answer may have taken long, and others were told other things meanwhile: what differs
         # from what this leader has heard is news.
         self._facts_told, self._images_told = hello.facts, hello.images
@@ -313,16 +328,6 @@ class Link:
         logger.info("session opened manager=%s", stream.peer)
         self._begin(welcome, stream.peer)
         self._changed.ring()
-        try:
-            async with stream:
-                await self._live(stream, welcome)
-        except* (OSError, EndOfStream, BadMessage) as failures:
-            self._complain(f"manager {address}:{port}: {leaf_of(failures)}")
-        finally:
-            self._stream, self.connected = None, False
-            self.lost_at = trio.current_time()
-            self._changed.ring()
-            logger.info("session closed manager=%s reason=%s", stream.peer, self.last_error)
 
     def _complain(self, text: str) -> None:
         if text != self.last_error:

@@ -394,3 +394,37 @@ async def test_an_election_is_not_missed_while_a_silent_manager_is_dialled(
                 await stream.send(answer)
             await link.wait_connected()
         nursery.cancel_scope.cancel()
+
+
+async def test_a_session_that_opens_after_the_farewell_still_carries_it(
+    autojump_clock: MockClock,
+) -> None:
+    managers = Managers()
+    link = make_link(managers, dict, [LEADER])
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        _, stream = await managers.next()
+        await stream.receive()
+        await link.farewell(0.0)
+        await stream.send(WELCOME)
+        assert await stream.receive() == Farewell(0.0)
+        await stream.aclose()
+
+
+async def test_a_session_that_opens_with_a_fault_is_closed(autojump_clock: MockClock) -> None:
+    def begin(*_: object) -> None:
+        raise OSError("the disk has failed")
+
+    managers = Managers()
+    link = make_link(managers, dict, [LEADER])
+    link._begin = begin
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        _, stream = await managers.next()
+        await stream.receive()
+        await stream.send(WELCOME)
+        await managers.next()
+        assert not link.connected
+        with pytest.raises(EndOfStream):
+            await stream.receive()
+        nursery.cancel_scope.cancel()
