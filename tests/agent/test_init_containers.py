@@ -124,3 +124,21 @@ async def test_a_container_that_never_ran_is_not_lost_with_its_host(autojump_clo
     cut_power(host.runtime)
     await run_daemon(host, JOB)
     assert (running(host.runtime), host.told[VICTIM][-1].ends) == (["migrate"], ())
+
+
+async def test_a_failure_is_not_counted_again_for_an_attempt_that_never_began(autojump_clock, host):
+    create, given = host.runtime.create, with_one(PLAIN, companions=(MIGRATE,))
+
+    async def create_unanswered(*asked):
+        await create(*asked)
+        await trio.sleep_forever()
+
+    await run_daemon(host, given)
+    host.runtime.end(host.runtime.starts[0], code=3)
+    host.runtime.create = create_unanswered
+    await run_daemon(host, given, 60)
+    cut_power(host.runtime)
+    host.runtime.create = create
+    await run_daemon(host, given, 60)
+    seen = host.told[VICTIM][-1]
+    assert (seen.attempt, [end.attempt for end in seen.ends]) == (1, [0])
