@@ -65,11 +65,14 @@ async def remove_unused(volumes: Volumes, supervisor: Supervisor, names: Iterabl
     """Not from under a container that has them by `--volumes-from`, and may be saving them."""
 
     def users(name: str) -> list[str]:
+        """Each time: one may have started while the volume before was being removed."""
         return ["another container"] if name in all_in_use(supervisor, volumes) else []
 
     for name in names:
         with suppress(OSError, LocalError):  # `volume prune` takes what is left
-            await remove_volume(volumes, name, partial(users, name))
+            # Most are asked for twice: with their container's files, and with its log.
+            if volumes.find(name) is not None:
+                await remove_volume(volumes, name, partial(users, name))
 
 
 async def fill_volumes(

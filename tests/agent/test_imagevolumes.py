@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from swarmlet.agent.entry import companion_id
-from swarmlet.agent.filling import clear_volumes
+from swarmlet.agent.filling import clear_volumes, remove_unused
 from swarmlet.agent.imagevolumes import free_places, plan
 from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.agent.standalone.volumes import Volumes
@@ -45,3 +46,7 @@ async def test_volumes_whose_container_is_gone_go_with_the_task(tmp_path: Path) 
     assert len(volumes.all()) == 3
     await clear_volumes(volumes, supervisor, "t1")
     assert not volumes.all()
+
+
+async def test_no_container_is_looked_at_for_a_volume_that_is_gone(tmp_path: Path) -> None:
+    await remove_unused(Volumes(tmp_path), Mock(spec=[]), ["gone"])
