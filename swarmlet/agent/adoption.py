@@ -105,7 +105,7 @@ class Adoption:
             others_go_on=self.companions.go_on(entry, task, state.id),
         )
         entry.container, entry.config = state.id, self.making.recall(task, state)
-        if phase is Phase.NEW:
+        if phase is Phase.NEW or any(end.container == state.id for end in entry.ends):
             await self._begin_again(entry, state)
             return
         entry.progress = Progress(phase=phase, attempt=attempt, recent=_restarts_of(entry))
@@ -139,6 +139,8 @@ class Adoption:
             entry.log_tail = await self.remains.tail(state.id)
             await self.remains.lay_aside(entry, entry.exit_of(state))
             entry.log_tail = ()
+            if entry.parts:  # once they are cleared away, only this tells that the attempt is over
+                await self.remains.note_ends(entry, state.id)
         entry.progress = Progress(attempt=attempt_of(state.id) + 1)
 
     def _keep_network(self, entry: Entry, state: ContainerState) -> None:

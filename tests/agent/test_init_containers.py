@@ -142,3 +142,18 @@ async def test_a_failure_is_not_counted_again_for_an_attempt_that_never_began(au
     await run_daemon(host, given, 60)
     seen = host.told[VICTIM][-1]
     assert (seen.attempt, [end.attempt for end in seen.ends]) == (1, [0])
+
+
+async def test_an_attempt_that_a_power_cut_has_ended_does_not_go_on_later(autojump_clock, host):
+    upload = replace(MIGRATE, name="upload", init=False)
+    never = RestartPolicy(condition=RestartCondition.NONE)
+    given = with_one(PLAIN, companions=(MIGRATE, upload), restart=never)
+    for number in range(2):
+        await run_daemon(host, given)
+        host.runtime.end(host.runtime.starts[number], code=0)
+    cut_power(host.runtime)
+    await run_daemon(host, given)
+    for container in host.runtime.containers.keys() - {FIRST}:
+        del host.runtime.containers[container]  # as if the power had failed before they ran
+    await run_daemon(host, given)
+    assert running(host.runtime) == ["migrate"]
