@@ -13,6 +13,7 @@ from ipaddress import ip_network
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -67,7 +68,9 @@ class Runtime:
 
     run_dir = Path("/dev/null/run")
     table = SimpleNamespace(
-        boot_id="boot", place_of=lambda _: SimpleNamespace(run="/dev/null/a", state="/dev/null/b")
+        boot_id="boot",
+        place_of=lambda _: SimpleNamespace(run="/dev/null/a", state="/dev/null/b"),
+        remove_groups=AsyncMock(),
     )
 
     def __init__(self) -> None:

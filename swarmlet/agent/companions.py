@@ -207,6 +207,11 @@ class Companions:
         for state in self._of(entry):
             await self._remains.keep_log(state.id)
 
+    async def remove_groups(self, entry: Entry) -> None:
+        """The task has ended and keeps its files, but needs no control groups."""
+        for state in self._of(entry):
+            await self._supervisor.table.remove_groups(state.id)
+
     async def clear(self, entry: Entry) -> None:
         """Remove all that there are, also of earlier attempts at the task."""
         for state in self._of(entry):

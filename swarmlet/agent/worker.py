@@ -472,6 +472,9 @@ class Worker:
         if entry.container and not (is_well and task and keeps_files(task.template.restart)):
             await self._endings.tidy(service, partial(self._remains.keep_log, entry.container))
             await self._companions.keep_logs(entry)
+        elif entry.container:
+            await self._supervisor.table.remove_groups(entry.container)
+            await self._companions.remove_groups(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
 
     async def _note_exit(self, entry: Entry, container: str) -> None:

@@ -19,5 +19,5 @@ def host(monkeypatch, tmp_path: Path) -> Host:
 
     do_without_threads(monkeypatch)
     made = Host(tmp_path)
-    made.runtime.table = SimpleNamespace(place_of=place_of)
+    made.runtime.table = SimpleNamespace(**vars(made.runtime.table) | {"place_of": place_of})
     return made

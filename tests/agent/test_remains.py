@@ -59,7 +59,8 @@ async def test_only_a_job_that_completed_keeps_its_files_also_with_the_next_daem
         template = replace(task.template, restart=RestartPolicy(condition=RestartCondition.NONE))
         return Assignment(records={ItemKey(Kind.TASK, VICTIM): replace(task, template=template)})
 
-    host, reduce = Host(tmp_path), AsyncMock()
+    host, reduce, remove_groups = Host(tmp_path), AsyncMock(), AsyncMock()
+    monkeypatch.setattr(host.runtime.table, "remove_groups", remove_groups)
     monkeypatch.setattr(host.runtime, "keep_log", reduce)
     async with host.daemon(job(Desired.RUNNING)) as worker:
         await until(lambda: worker.observations[VICTIM].ready)
@@ -71,6 +72,7 @@ async def test_only_a_job_that_completed_keeps_its_files_also_with_the_next_daem
         worker.assign(Assignment())
         await until(lambda: not worker.observations)
     assert reduce.called == (code != 0)
+    assert remove_groups.called == (code == 0)
 
 
 async def test_no_more_is_kept_however_often_a_task_crashes(
