@@ -46,19 +46,27 @@ class Logs:
         self._daemon = daemon
         self._nursery = nursery
         self._copies: dict[str, _Copy] = {}
+        self._unstarted: dict[str, str] = {}  # when this program began: paths by container
 
     async def go_on(self) -> None:
         """Go on with all logs after a restart. Raises ClientError."""
         filters = {"label": [f"{KIND}={CONTAINER}"]}
         for row in await self._daemon.ask("GET", "/containers/json", all=True, filters=filters):
-            if row["State"] == "created" or not is_whole(row["Labels"]):
+            if not is_whole(row["Labels"]):
                 continue
             path = log_path(row["Labels"])
+            if row["State"] == "created":
+                self._unstarted[row["Id"]] = path
             # One that has ended meanwhile has last lines, unless the kubelet has removed its log.
-            if state_of(row["State"]) == Running.RUNNING or await trio.Path(path).is_file():
+            elif state_of(row["State"]) == Running.RUNNING or await _is_file(path):
                 self.follow(row["Id"], path)
 
+    def catch_up(self, container: str) -> None:
+        """It has started, perhaps by a call from before the restart that was still under way."""
+        self.follow(container, self._unstarted.get(container, ""))
+
     def follow(self, container: str, path: str) -> None:
+        self._unstarted.pop(container, None)
         if path and container not in self._copies:
             self._copies[container] = copy = _Copy(path)
             with suppress(OSError):  # its task tries again
@@ -128,6 +136,11 @@ class Logs:
                 logger.error("log waits path=%s reason=%s", copy.path, exc)
             copy.is_stuck = True
         return False
+
+
+async def _is_file(path: str) -> bool:
+    """Never raises, as Path.is_file() may."""
+    return await trio.to_thread.run_sync(os.path.isfile, path)
 
 
 def _split(data: bytes) -> tuple[list[bytes], bytes]:

@@ -60,6 +60,7 @@ class Runtime:
         self._logs = logs
         self._streaming = streaming
         self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        self._making_image = trio.Lock()
         self._lowest_oom_score = find_lowest_oom_score()
         self._limits_huge_pages = _has_controller("hugetlb")
         self.handlers: dict[str, Handler] = {
@@ -151,12 +152,15 @@ class Runtime:
             raise Status(Code.INVALID_ARGUMENT, text)
         name, document = records.write_sandbox(request.config)
         self._fit(document["HostConfig"])
+        if folder := request.config.log_directory:
+            os.makedirs(folder, mode=0o755, exist_ok=True)
         try:
             made = await self._post("/containers/create", document, name=name)
         except Refused as exc:
             if exc.status != 404:
                 raise
-            await self._make_pause_image()
+            async with self._making_image:
+                await self._make_pause_image()
             made = await self._post("/containers/create", document, name=name)
         try:
             await self._daemon.ask("POST", f"/containers/{made['Id']}/start")
@@ -164,11 +168,12 @@ class Runtime:
             with trio.CancelScope(shield=True):
                 await self._remove_one(made["Id"])
             raise
-        if folder := request.config.log_directory:
-            os.makedirs(folder, mode=0o755, exist_ok=True)
         return MESSAGES["RunPodSandboxResponse"](pod_sandbox_id=made["Id"])
 
     async def _make_pause_image(self) -> None:
+        with suppress_missing():
+            await self._daemon.ask("GET", f"/images/{IMAGE}/json")
+            return  # it was made for another pod meanwhile
         repository, _, tag = IMAGE.partition(":")
         await self._daemon.send(
             "/images/create",
@@ -306,7 +311,10 @@ class Runtime:
         )
 
     async def _read_status(self, found: Mapping[str, Any]) -> Any:
-        if records.state_of(found["State"]["Status"]) == Running.EXITED:
+        state = records.state_of(found["State"]["Status"])
+        if state != Running.CREATED:
+            self._logs.catch_up(found["Id"])
+        if state == Running.EXITED:
             # Clients stop reading the log when they learn of the exit.
             await self._logs.finish(found["Id"], LAST_LINES_SECONDS)
         image: dict[str, Any] = {}

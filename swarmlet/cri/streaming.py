@@ -33,6 +33,7 @@ from swarmlet.cri.commands import Command, read_output, run_command
 from swarmlet.cri.forwarding import SpdyForwarding, forward_by_websocket
 from swarmlet.docker.multiplexing import STDERR
 from swarmlet.quickclass import dataclass
+from swarmlet.waiting import leaf_of
 
 logger = logging.getLogger(__name__)
 
@@ -128,8 +129,9 @@ class Streaming:
             else:
                 await self._attach(offer, channels, take)
                 status = _status(0)
-        except ClientError as exc:
-            status = {"metadata": {}, "status": "Failure", "message": str(exc)}
+        except* (ClientError, trio.BrokenResourceError) as failures:
+            # A client takes an end without a status for a success.
+            status = {"metadata": {}, "status": "Failure", "message": str(leaf_of(failures))}
         await channels.send("error", json.dumps(status).encode())
 
     async def _attach(

@@ -14,6 +14,7 @@ from swarmlet.agent.standalone.names import is_name
 from swarmlet.api.client import Refused
 from swarmlet.api.convert.create import read_create
 from swarmlet.cri import runtime
+from swarmlet.cri.logs import Logs
 from swarmlet.cri.messages import LOCALHOST, MESSAGES, Namespaced
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Status
@@ -32,7 +33,7 @@ class Node:
         #: of every container
         self.state = {"Status": "running", "Error": ""}
         daemon: Any = self
-        self.logs = AsyncMock()
+        self.logs = AsyncMock(Logs)
         self.runtime = runtime.Runtime(daemon, self.logs, AsyncMock())
 
     async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
