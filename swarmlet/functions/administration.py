@@ -126,8 +126,12 @@ class Administration:
             raise ApiError(400, f"replicas: {replicas} is more than {REPLICAS_MAX}")
         function = self._calls.function(name)
         await self._calls.look(function)
-        function.used = Used(replicas, now := time.time(), now)
-        await self._calls.scale(function, replicas)
+
+        def by_hand() -> int:
+            function.used = Used(replicas, now := time.time(), now)
+            return replicas
+
+        await self._calls.scale(function, by_hand)
         return Response(202)
 
     # Secrets.

@@ -11,7 +11,7 @@ import copy
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Container
+from collections.abc import AsyncIterator, Callable, Container
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -79,7 +79,11 @@ class Function:
         self.used = Used()
         self.looked_at = -FRESH_SECONDS
         self.is_unanswered = False  # the last look: calls leave the next one to keep_sizes()
-        self.changing = trio.Lock()
+        self.looking, self.changing = trio.Lock(), trio.Lock()
+
+    @property
+    def is_stale(self) -> bool:
+        return trio.current_time() - self.looked_at >= FRESH_SECONDS
 
     @property
     def in_flight(self) -> int:
@@ -88,6 +92,14 @@ class Function:
     def count(self, calls: int) -> None:
         """There are so many *calls* now."""
         self.used = self.scaling.used_by(calls, time.time(), self.used)
+
+    def first_size(self) -> int:
+        """For a call that has found no task."""
+        return replicas_of(self.service) or max(1, self.scaling.least)
+
+    def wanted_size(self) -> int:
+        replicas = replicas_of(self.service)
+        return self.scaling.wanted(time.time(), replicas, self.in_flight, self.used)
 
 
 class Calls:
@@ -130,7 +142,7 @@ class Calls:
         deadline = trio.current_time() + START_SECONDS
         while True:
             now = trio.current_time()
-            if now - function.looked_at >= FRESH_SECONDS:
+            if function.is_stale:
                 await self._refresh(function, refused)
             if 0 < replicas_of(function.service) < function.scaling.needed(function.in_flight):
                 self._more.set()
@@ -178,7 +190,9 @@ class Calls:
             await self.look(function)
         elif not function.is_unanswered:
             with trio.move_on_after(PATIENCE_SECONDS), suppress(ClientError):
-                await self.look(function)
+                async with function.looking:
+                    if function.is_stale:
+                        await self.look(function)
                 return
             function.is_unanswered = True
 
@@ -196,7 +210,7 @@ class Calls:
         async with function.changing:
             if not replicas_of(function.service):
                 function.count(1)
-                await self.scale(function, max(1, function.scaling.least))
+                await self.scale(function, function.first_size)
                 await trio.sleep(STARTING_PAUSE)  # the leader has to place it first
         reason = await self._look_at_tasks(function)
         waited = START_SECONDS - (deadline - trio.current_time())
@@ -245,7 +259,8 @@ class Calls:
         if replicas_of(service):
             await self._look_at_tasks(function)
         else:
-            function.tasks, function.looked_at = {}, trio.current_time()
+            function.tasks = {}
+        function.looked_at = trio.current_time()
 
     def _learn(self, function: Function, service: dict[str, Any]) -> None:
         function.service = service
@@ -254,7 +269,7 @@ class Calls:
             function.scaling = Scaling.read(labels)
         except SpecError as exc:  # by `service update`
             logger.warning("label ignored function=%s: %s", function.name, exc)
-        function.used = function.used.and_told(Used.read(labels))
+        function.used = function.used.and_told(Used.read(labels), function.scaling.keep_seconds)
 
     async def _look_at_tasks(self, function: Function) -> str:
         """Learn where the tasks are. Return why there is none, if that is known."""
@@ -269,8 +284,8 @@ class Calls:
             # Beside one that runs it is a warning, of a full disk for instance.
             and (task["Status"]["State"] == "running" or not task["Status"].get("Err"))
         }
-        function.looked_at = trio.current_time()
-        if function.tasks:
+        if function.tasks:  # else its service may have gone, which only look() finds out
+            function.looked_at = trio.current_time()
             return ""
         return next((task["Status"]["Err"] for task in found if task["Status"].get("Err")), "")
 
@@ -283,10 +298,13 @@ class Calls:
 
     # How many there should be.
 
-    async def scale(self, function: Function, replicas: int) -> None:
-        """Change the number of tasks, and tell other gateways what is needed. Raises ClientError"""
-        service = copy.deepcopy(function.service)
+    async def scale(self, function: Function, size: Callable[[], int]) -> None:
+        """Change the number of tasks, and tell other gateways what is needed. Raises ClientError.
+
+        *size* is asked again if another one has changed the service meanwhile.
+        """
         for tries_left in reversed(range(TRIES)):
+            service, replicas = copy.deepcopy(function.service), size()
             spec, labels = service["Spec"], service["Spec"]["Labels"]
             spec["Mode"] = {"Replicated": {"Replicas": replicas}}
             labels[USED] = function.used.write()
@@ -297,7 +315,7 @@ class Calls:
             except Refused as exc:
                 if not tries_left or "out of sequence" not in str(exc):
                     raise
-                service = await self._daemon.ask("GET", f"/services/{service['ID']}")
+                self._learn(function, await self._daemon.ask("GET", f"/services/{service['ID']}"))
                 continue
             self._learn(function, service)
             function.looked_at = -FRESH_SECONDS  # it has another version now
@@ -316,11 +334,12 @@ class Calls:
             self._more = trio.Event()
 
     async def _adjust_all(self) -> None:
+        for function in tuple(self.functions.values()):  # also those that were removed
+            await function.idle.close_old()
         for service in await self._daemon.ask("GET", "/services", filters={"label": [FUNCTION]}):
             name = service["Spec"]["Name"]
             function = self.function(name)
             try:
-                await function.idle.close_old()
                 self._learn(function, service)
                 if function.is_unanswered:
                     await self._look_at_tasks(function)
@@ -338,7 +357,6 @@ class Calls:
             function.used = Used(0, now, now)  # never called: it is idle from now on
         if function.in_flight:
             function.count(function.in_flight)
-        wanted = function.scaling.wanted(now, replicas, function.in_flight, function.used)
-        if wanted != replicas or function.scaling.is_news(function.used, told):
+        if function.wanted_size() != replicas or function.scaling.is_news(function.used, told):
             async with function.changing:
-                await self.scale(function, wanted)
+                await self.scale(function, function.wanted_size)

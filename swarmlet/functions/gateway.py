@@ -117,7 +117,7 @@ class Gateway:
             )
             return await begin(status, (*headers, *own))
 
-        headers = (*end_to_end(request.lines), *_forwarding(request, id_))
+        headers = (*_forwarded(request), ("X-Call-Id", id_))
         with trio.move_on_after(self._calls.seconds):
             try:
                 async with self._calls.reach(name) as upstream:
@@ -137,8 +137,7 @@ class Gateway:
                 raise ApiError(400, f"X-Callback-Url: {exc}") from None
         await self._calls.look(self._calls.function(name))
         body = await request.body.read(BODY_BYTES_MAX)
-        headers = end_to_end(request.lines)
-        waiting = Waiting(name, "POST", target, headers, body, callback)
+        waiting = Waiting(name, "POST", target, _forwarded(request), body, callback)
         id_ = await self._queue.add(waiting)
         return Response(202, b"", (("X-Call-Id", id_), *TEXT))
 
@@ -175,14 +174,14 @@ def _name_of(text: str) -> str:
     return name
 
 
-def _forwarding(request: Request, id_: str) -> Headers:
-    """What a function learns of the call; a proxy before this gateway knows it better."""
+def _forwarded(request: Request) -> Headers:
+    """The call's headers without its id, and who asked, unless a proxy has said that already."""
+    kept = (line for line in end_to_end(request.lines) if line[0].lower() != "x-call-id")
     told = (
-        ("X-Call-Id", id_),
         ("X-Forwarded-For", request.address),
         ("X-Forwarded-Host", request.headers.get("host", "")),
     )
-    return tuple((name, value) for name, value in told if name.lower() not in request.headers)
+    return (*kept, *(line for line in told if line[0].lower() not in request.headers))
 
 
 async def _or_refusal(

@@ -50,10 +50,14 @@ class Used:
     def write(self) -> str:
         return f"{self.tasks} {self.at:.0f} {self.called:.0f}"
 
-    def and_told(self, told: Used) -> Used:
-        """Return what is known with *told* by another gateway: the later word counts."""
-        latest = max(self, told, key=lambda used: used.at)
-        return Used(latest.tasks, latest.at, max(self.called, told.called))
+    def and_told(self, told: Used, keep_seconds: float = KEEP_SECONDS) -> Used:
+        """Return what is known with *told* by another gateway.
+
+        The later word counts. So does its greater need for a while, whatever few calls came here.
+        """
+        lasts = keep_seconds if told.tasks > self.tasks else 0
+        valid = told if told.at + lasts >= self.at else self
+        return Used(valid.tasks, valid.at, max(self.called, told.called))
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +94,7 @@ class Scaling:
     def used_by(self, calls: int, now: float, used: Used) -> Used:
         """Return *used* with *calls* at the same time. Many count for a while after they ended."""
         tasks = self.needed(calls)
-        if tasks >= used.tasks or now - used.at >= self._keep_seconds:
+        if tasks >= used.tasks or now - used.at >= self.keep_seconds:
             return Used(tasks, now, now)
         return Used(used.tasks, used.at, now)
 
@@ -102,7 +106,7 @@ class Scaling:
         needed = self.needed(calls)
         if not (needed or replicas):
             return 0  # also if it was scaled to zero by hand: the next call has one made
-        if now - used.at < self._keep_seconds:
+        if now - used.at < self.keep_seconds:
             needed = max(needed, used.tasks)
         if not needed and self.to_zero and now - used.called >= self.idle_seconds:
             return 0
@@ -111,14 +115,14 @@ class Scaling:
         return min(self.most, wanted) if needed > replicas else wanted
 
     @property
-    def _keep_seconds(self) -> float:
+    def keep_seconds(self) -> float:
         """How long what some gateway needed counts, and for all."""
         return min(KEEP_SECONDS, self.idle_seconds) if self.to_zero else KEEP_SECONDS
 
     def is_news(self, used: Used, told: Used) -> bool:
         """Whether others have to be told of *used*, who know what was *told* last."""
         latest = max(used.at - told.at, used.called - told.called)
-        return latest >= self._keep_seconds / 2
+        return latest >= self.keep_seconds / 2
 
 
 def _number(labels: Mapping[str, str], name: str, default: int, least: int, most: int) -> int:

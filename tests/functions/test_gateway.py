@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import time
+from dataclasses import replace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -11,11 +14,13 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import Body, Query, Request
-from swarmlet.api.client import Unreachable
+from swarmlet.api.client import Refused, Unreachable
 from swarmlet.functions.administration import Administration
 from swarmlet.functions.calls import FRESH_SECONDS, LOOK_SECONDS, Calls
 from swarmlet.functions.errors import CallFailed
+from swarmlet.functions.gateway import Gateway as Served
 from swarmlet.functions.queue import Queue, Waiting
+from swarmlet.functions.scaling import USED, Used
 from tests.ingress.daemons import LOSS_SECONDS, Pretended
 
 
@@ -30,17 +35,21 @@ class Gateway(Pretended):
         async with self.calls.reach("web"):
             return trio.current_time() - began
 
-    async def administer(self, method: str, **document: Any) -> None:
-        request = Request(
-            method=method,
-            target="/system/functions",
-            path="/system/functions",
-            version=(0, 0),
-            query=Query(""),
-            headers={},
-            body=Body.of(json.dumps(document).encode()),
-        )
-        await Administration(cast(Daemon, self), self.calls).respond(request, "functions")
+    async def administer(self, method: str, path: str = "functions", **document: Any) -> None:
+        request = request_of(method, f"/system/{path}", **document)
+        await Administration(cast(Daemon, self), self.calls).respond(request, path)
+
+
+def request_of(method: str, path: str, **document: Any) -> Request:
+    return Request(
+        method=method,
+        target=path,
+        path=path,
+        version=(0, 0),
+        query=Query(""),
+        headers={},
+        body=Body.of(json.dumps(document).encode()),
+    )
 
 
 async def test_a_task_with_a_warning_is_called(autojump_clock: MockClock) -> None:
@@ -132,3 +141,101 @@ async def test_a_task_that_stops_has_the_time_of_a_call(seconds: int, drain: int
     gateway = Gateway(seconds)
     await gateway.administer("PUT", service="web", image="fn:2")
     assert gateway.changes[0][1]["Swarmlet"] == {"DrainConnections": drain * 10**9}
+
+
+class Shared(Gateway):
+    """Its service is changed by others as well."""
+
+    is_removed = is_overtaken = False
+    looks = 0
+
+    def scale_elsewhere(self) -> None:
+        then = time.time() - 3
+        self.replicas, self.labels[USED] = 5, Used(5, then, then).write()
+
+    async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
+        await trio.sleep(0.01)
+        self.looks += path == "/tasks"
+        if self.is_removed:
+            return []
+        if method == "POST" and self.is_overtaken:
+            self.is_overtaken = False
+            self.scale_elsewhere()
+            raise Refused(500, "update out of sequence")
+        if method == "POST":
+            self.replicas = document["Mode"]["Replicated"]["Replicas"]
+            self.labels = dict(document["Labels"])
+        return await super().ask(method, path.replace("abc", "web"), document, **query)
+
+    async def keep_sizes(self) -> None:
+        with trio.move_on_after(2 * LOOK_SECONDS):
+            await self.calls.keep_sizes()
+
+
+async def test_a_quiet_gateway_leaves_a_busy_one_its_tasks(autojump_clock: MockClock) -> None:
+    gateway = Shared()
+    await gateway.call()
+    gateway.scale_elsewhere()
+    await gateway.keep_sizes()
+    assert gateway.replicas == 5
+
+
+@pytest.mark.parametrize("replicas", [0, 1], ids=["from zero", "to zero"])
+async def test_a_size_is_decided_again_if_another_gateway_was_first(
+    autojump_clock: MockClock, replicas: int
+) -> None:
+    gateway = Shared()
+    gateway.labels |= {"com.openfaas.scale.zero": "true", USED: "1 1 1"}
+    gateway.replicas, gateway.is_overtaken = replicas, True
+    await (gateway.keep_sizes() if replicas else gateway.call())
+    assert gateway.replicas == 5
+
+
+async def test_a_size_by_hand_stands_if_another_gateway_was_first(
+    autojump_clock: MockClock,
+) -> None:
+    gateway = Shared()
+    gateway.is_overtaken = True
+    await gateway.administer("POST", "scale-function/web", replicas=2)
+    await gateway.keep_sizes()
+    assert gateway.replicas == 2
+
+
+async def test_a_call_does_not_wait_for_a_function_that_was_removed(
+    autojump_clock: MockClock,
+) -> None:
+    gateway = Shared()
+    gateway.tasks = {}
+    await gateway.calls.look(gateway.calls.function("web"))
+    gateway.is_removed = True
+    with pytest.raises(CallFailed, match="there is no function web"):
+        await gateway.call()
+
+
+async def test_connections_to_a_removed_function_are_closed(autojump_clock: MockClock) -> None:
+    gateway, kept = Shared(), AsyncMock(begin_again=lambda: True)
+    await gateway.calls.function("web").idle.give_back("old", kept)
+    gateway.is_removed = True
+    await gateway.keep_sizes()
+    kept.aclose.assert_awaited()
+
+
+async def test_calls_at_the_same_time_share_a_look(autojump_clock: MockClock) -> None:
+    gateway = Shared()
+    await gateway.call()
+    await trio.sleep(2 * FRESH_SECONDS)
+    async with trio.open_nursery() as nursery:
+        for _ in range(50):
+            nursery.start_soon(gateway.call)
+    assert gateway.looks == 2
+
+
+async def test_a_call_for_later_tells_its_caller_and_has_one_id() -> None:
+    gateway = Served(cast(Daemon, Pretended()), seconds=60)
+    queue = gateway._queue = AsyncMock()
+    headers = {"host": "gateway", "x-call-id": "of the caller"}
+    request = request_of("POST", "/async-function/web")
+    lines = tuple(headers.items())
+    await gateway.respond(replace(request, address="192.0.2.7", headers=headers, lines=lines))
+    (kept,) = queue.add.call_args.args
+    assert kept.headers == (("X-Forwarded-For", "192.0.2.7"), ("X-Forwarded-Host", "gateway"))
