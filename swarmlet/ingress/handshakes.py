@@ -30,6 +30,7 @@ LOOK_SECONDS = 2.0
 class _Certificate(NamedTuple):
     context: ssl.SSLContext
     end: float
+    hosts: tuple[str, ...]
 
 
 class Handshakes:
@@ -40,6 +41,7 @@ class Handshakes:
         self.context.sni_callback = self._choose
         self.has_default = False
         self._known: dict[str, _Certificate] = {}  # by host, or *.example.com
+        self._loaded: dict[bytes, _Certificate] = {}  # by content: RSA keys are slow to check
         self._seen: set[str] = set()
 
     def has_certificate(self, host: str) -> bool:
@@ -72,17 +74,15 @@ class Handshakes:
     def take(self, secrets: list[tuple[str, bytes]]) -> None:
         """Use these, by name and content; of several for a host the first that is well."""
         known: dict[str, _Certificate] = {}
+        loaded: dict[bytes, _Certificate] = {}
         for name, pem in secrets:
             try:
-                (hosts, end), context = read_hosts_and_end(pem), _context()
-                text = certificates(pem)
-                assert isinstance(text, str), "it was read"
-                load_text(context, text)
+                one = loaded[pem] = self._loaded.get(pem) or _load(pem)
             except (ValueError, OSError) as exc:
                 logger.warning("certificate not used secret=%s: it %s", name, exc)
                 continue
-            known = {**dict.fromkeys(hosts, _Certificate(context, end)), **known}
-        self._known = known
+            known = {**dict.fromkeys(one.hosts, one), **known}
+        self._known, self._loaded = known, loaded
         logger.info("certificates hosts=%s", ", ".join(sorted(known)) or "none")
 
     def _choose(self, connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> int | None:
@@ -95,6 +95,15 @@ class Handshakes:
             logger.warning("client without a certificate for its host=%.100r", host)
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
         return None
+
+
+def _load(pem: bytes) -> _Certificate:
+    """Raises ValueError, OSError."""
+    (hosts, end), context = read_hosts_and_end(pem), _context()
+    text = certificates(pem)
+    assert isinstance(text, str), "it was read"
+    load_text(context, text)
+    return _Certificate(context, end, hosts)
 
 
 def _context() -> ssl.SSLContext:

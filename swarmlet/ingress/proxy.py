@@ -177,6 +177,7 @@ class Ingress:
             while True:
                 await trio.sleep(RETRY_PAUSE)
                 await self._table.refresh(RETRY_PAUSE)
+                routes = self._table.successors(routes) or routes
                 try:
                     return await self._connect(self._table.places(routes), routes[0].service)
                 except ClientError:

@@ -10,6 +10,7 @@ import logging
 import math
 import random
 from collections.abc import Iterable
+from operator import attrgetter
 from typing import NamedTuple
 
 import trio
@@ -58,6 +59,12 @@ class Table:
         ]
         random.shuffle(places)
         return places
+
+    def successors(self, routes: Iterable[Route]) -> list[Route]:
+        """The routes that take the same requests now, to whichever service and port."""
+        requests_of = attrgetter("host", "path", "is_exact", "is_plain")
+        taken = set(map(requests_of, routes))
+        return [route for route in self.routes if requests_of(route) in taken]
 
     async def refresh(self, age: float = FRESH_SECONDS) -> None:
         """Look if the last look is older than *age*. Raises ClientError if nothing is known."""

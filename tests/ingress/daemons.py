@@ -18,6 +18,7 @@ class Pretended:
     """Has one service, `web`, with a route and as a function. Each task has its own node."""
 
     def __init__(self) -> None:
+        self.name = "web"
         self.labels = {"com.openfaas.function": "web", "swarmlet.routes": "shop"}
         self.replicas = 1
         self.tasks = {"old": "running"}  # their states
@@ -37,7 +38,7 @@ class Pretended:
             self.changes.append((path, document, query))
             return None
         mode = {"Replicated": {"Replicas": self.replicas}}
-        spec = {"Name": "web", "Labels": dict(self.labels), "Mode": mode}
+        spec = {"Name": self.name, "Labels": dict(self.labels), "Mode": mode}
         service = {"ID": "abc", "Version": {"Index": 1}, "Spec": spec}
         if path == "/tasks":
             return [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -131,3 +132,13 @@ def test_the_serial_number_0_is_taken() -> None:
     changed = der.replace(b"\2\1\2\2\1\1", b"\2\1\2\2\1\0", 1)  # version 3, then the serial
     assert changed != der
     assert read_hosts(ssl.DER_cert_to_PEM_cert(changed).encode() + key) == ("a.example",)
+
+
+def test_a_new_certificate_is_the_only_one_that_is_read() -> None:
+    handshakes = Handshakes()
+    old, kept, new = ((host, b"".join(pair(host))) for host in ("old", "kept", "new"))
+    handshakes.take([old, kept])
+    with patch("swarmlet.ingress.handshakes.load_text") as load:
+        handshakes.take([new, kept])
+    assert load.call_count == 1
+    assert list(filter(handshakes.has_certificate, ("old", "kept", "new"))) == ["kept", "new"]

@@ -160,3 +160,13 @@ async def test_a_port_that_is_taken_for_a_host_is_told_once(
         assert (await site.post())[0] == 200
         await trio.sleep(2 * FRESH_SECONDS)
     assert caplog.text.count("for a port of all hosts write `/ 8080`") == 1
+
+
+@pytest.mark.parametrize(("route", "status"), [("shop", 200), ("shop/other, /", 503)])
+async def test_a_request_follows_its_route_to_another_service(
+    site: Site, autojump_clock: MockClock, route: str, status: int
+) -> None:
+    await site.post()
+    site.name, site.labels["swarmlet.routes"] = "green", route
+    site.tasks, site.listening = {"new": "running"}, {"new"}
+    assert (await site.post())[0] == status
