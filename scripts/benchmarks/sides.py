@@ -48,7 +48,7 @@ class Side:
                 await host.run("mkdir", "-p", str(host.run_dir))
                 await host.start_daemon(command=dockerd(host))
         for host in hosts:
-            await host.wait_ready(within=PATIENCE)
+            await host.wait_ready(within=PATIENCE, every=0.02)
 
     async def load_image(self, *hosts: Host) -> None:
         """Have the image in each host's own store, as after an earlier use."""

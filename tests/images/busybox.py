@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import subprocess
 import tarfile
+from functools import cache
 from pathlib import Path
 
 BUSYBOX = Path("/bin/busybox")
@@ -53,7 +54,13 @@ def busybox_rootfs(path: Path, busybox: Path = BUSYBOX) -> Path:
         FileNotFoundError: There is no busybox.
         ValueError: It is linked dynamically, so that it would not run alone.
     """
-    program = busybox.read_bytes()
+    path.write_bytes(_archive(busybox))
+    return path
+
+
+@cache
+def _archive(busybox: Path) -> bytes:
+    program, out = busybox.read_bytes(), io.BytesIO()
     # The dynamic linker's path stands in the program itself (ELF, PT_INTERP).
     if b"/ld-linux" in program[:4096] or b"/ld-musl" in program[:4096]:
         raise ValueError(f"{busybox} is not static; install the package busybox-static")
@@ -61,7 +68,7 @@ def busybox_rootfs(path: Path, busybox: Path = BUSYBOX) -> Path:
     links = {f"bin/{applet}": "busybox" for applet in listed.stdout.split()}
     links.pop("bin/busybox", None)
     links["usr/bin/env"] = "/bin/busybox"
-    with tarfile.open(path, "w", format=tarfile.USTAR_FORMAT) as tar:
+    with tarfile.open(fileobj=out, mode="w", format=tarfile.USTAR_FORMAT) as tar:
         for name, mode in sorted(DIRECTORIES.items()):
             tar.addfile(_member(name, tarfile.DIRTYPE, mode))
         _add_file(tar, "bin/busybox", program, 0o755)
@@ -71,7 +78,7 @@ def busybox_rootfs(path: Path, busybox: Path = BUSYBOX) -> Path:
             tar.addfile(member)
         for name, text in sorted(FILES.items()):
             _add_file(tar, name, text.encode(), 0o644)
-    return path
+    return out.getvalue()
 
 
 def _add_file(tar: tarfile.TarFile, name: str, data: bytes, mode: int) -> None:

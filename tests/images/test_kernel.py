@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.images.store import ImageStore
-from tests.images.busybox import BUSYBOX, busybox_rootfs
+from tests.images.busybox import BUSYBOX, _archive, busybox_rootfs
 from tests.images.making import (
     MadeImage,
     Part,
@@ -184,6 +184,7 @@ async def test_devices_of_an_image_do_not_reach_the_disk(tmp_path: Path) -> None
 @pytest.mark.skipif(not BUSYBOX.exists(), reason="needs the package busybox-static")
 async def test_busybox_runs_from_its_image(tmp_path: Path) -> None:
     first = busybox_rootfs(tmp_path / "one.tar").read_bytes()
+    _archive.cache_clear()
     assert busybox_rootfs(tmp_path / "two.tar").read_bytes() == first
     store = ImageStore(tmp_path / "images")
     await store.open()

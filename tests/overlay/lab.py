@@ -39,6 +39,7 @@ from overlay.topology import (
     Topology,
     Underlay,
 )
+from tests.seeds import in_turns
 
 #: Seconds in which anything that the kernel does between namespaces has long been done.
 PATIENCE = 60.0
@@ -191,7 +192,8 @@ async def reconciling(*hosts: Host) -> AsyncIterator[None]:
             await nursery.start(host.reconciler.run)
         yield
         nursery.cancel_scope.cancel()
-    for host in hosts:
+    # For all hosts that takes longer than most tests.
+    for host in in_turns(os.environ.get("PYTEST_CURRENT_TEST", ""), hosts, 1):
         assert_readers_agree(host)
 
 

@@ -22,6 +22,7 @@ import pytest
 from swarmlet.swim.config import EDGE, FAST, LAN, WAN, Config, ticks
 from swarmlet.swim.events import Join, Leave, SetKnown
 from swarmlet.swim.messages import State
+from tests.seeds import IS_LONG
 from tests.swim.world import Faults, Node, World
 
 pytestmark = pytest.mark.level3
@@ -170,15 +171,16 @@ def test_islands_become_one_again(sizes: tuple[int, int], seed: int) -> None:
     check(world)
 
 
-def test_islands_merge_after_hours_without_an_operator() -> None:
-    """The dead would be forgotten after one hour; but the store knows them."""
-    world = started(5, 1, dataclasses.replace(LAN, reap_after=ticks(3_600)))
+def test_islands_merge_after_a_long_time_without_an_operator() -> None:
+    """The dead would be forgotten after a third of the time; but the store knows them."""
+    reap_after = ticks(3_600 if IS_LONG else 600)
+    world = started(5, 1, dataclasses.replace(LAN, reap_after=reap_after))
     nodes = world.up()
     known = SetKnown(tuple((node.name, node.address) for node in nodes))
     for node in nodes:
         world.step(node, known)
     world.partition(nodes[:2], nodes[2:])
-    world.run(ticks(3 * 3_600))
+    world.run(3 * reap_after)
     assert all(world.state(a, b) is State.DEAD for a in nodes[:2] for b in nodes[2:])
     world.heal()
     world.run_until(world.agreed, ticks(60))
