@@ -27,6 +27,8 @@ hypothesis.settings.register_profile(
 hypothesis.settings.load_profile("swarmlet")
 
 LEVELS = ("level3", "level4", "level5", "level6")
+#: With --in-turns, a costly test runs with one seed of so many.
+TURNS = 3
 #: The longest, which begin first: at the end one of them would keep the other processes waiting.
 LONG = (
     "test_twenty_daemons_through_what_happens_in_the_field",
@@ -55,6 +57,7 @@ LONG = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write what the golden scripts gave")
+    parser.addoption("--in-turns", action="store_true", help="run a third of the costly tests")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -104,8 +107,17 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     return done
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def _skip_out_of_turn(items: list[pytest.Item]) -> None:
+    costly = [item for item in items if item.get_closest_marker("costly")]
+    for place, item in enumerate(costly):
+        if (place + run_seed()) % TURNS:
+            item.add_marker(pytest.mark.skip(reason="not its turn: scripts/test -k costly has all"))
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Levels 4 and 5 change the kernel: without root they are skipped, aloud."""
+    if config.getoption("--in-turns"):
+        _skip_out_of_turn(items)
     places = {name: place for place, name in enumerate(LONG)}
     items.sort(key=lambda item: places.get(getattr(item, "originalname", ""), len(LONG)))
     if os.geteuid() == 0:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,7 +17,9 @@ from scripts.benchmarks.__main__ import NAMES, question
 from scripts.benchmarks.accounts import account, size_of
 from scripts.benchmarks.report import Report, save
 from scripts.lowest import lowest
+from tests.conftest import _skip_out_of_turn
 from tests.lab import Lab, eventually
+from tests.seeds import VARIABLE
 
 ROOT = Path(__file__).parent.parent
 SHELL = [
@@ -87,8 +90,8 @@ def test_every_level_of_the_suite_is_run() -> None:
     marks = [
         mark.partition(":")[0] for mark in settings["tool"]["pytest"]["ini_options"]["markers"]
     ]
-    by_hand = {"level6"}
-    assert {marks for marks, _ in levels.LEVELS.values()} >= set(marks) - by_hand
+    others = {"level6", "costly"}  # one is run by hand, one is not a level
+    assert {marks for marks, _ in levels.LEVELS.values()} >= set(marks) - others
 
 
 def test_a_level_reads_only_its_own_files_and_loses_no_test_by_it(tmp_path: Path) -> None:
@@ -105,6 +108,15 @@ def test_a_level_reads_only_its_own_files_and_loses_no_test_by_it(tmp_path: Path
     whole = collect()
     assert whole.returncode
     assert "test_hidden.py::test_it: its file must name the mark level4" in whole.stderr
+
+
+def test_three_seeds_give_each_costly_test_one_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    items = [Mock() for _ in range(8)]
+    items[0].get_closest_marker.return_value = None
+    for seed in "789":
+        monkeypatch.setenv(VARIABLE, seed)
+        _skip_out_of_turn([*items])
+    assert [item.add_marker.call_count for item in items] == [0, *[2] * 7]
 
 
 def test_a_report_has_medians_and_the_ratio_of_ours_to_the_peers(

@@ -128,6 +128,7 @@ async def test_a_container_outlives_daemon_and_zygote_again_and_again() -> None:
         assert (state["Status"], state["ExitCode"]) == ("exited", 137)
 
 
+@pytest.mark.costly
 async def test_a_service_gets_its_task_and_loses_it() -> None:
     async with box() as b:
         host = b.host

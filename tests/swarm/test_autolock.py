@@ -15,6 +15,7 @@ from tests.swarm.test_recovery import info, managers_in, raft, voters
 pytestmark = pytest.mark.level5
 
 
+@pytest.mark.costly
 async def test_a_locked_manager_runs_its_tasks_and_waits_for_the_key_with_all_else() -> None:
     async with swarm(3, 0) as s:
         h1, h2, h3 = s.hosts

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.level5
 ON_SHOP = "--detach", "--network", "shop", "busybox", "sleep", "1000"
 
 
+@pytest.mark.costly
 async def test_a_backup_restores_the_swarm_on_a_host_with_another_address() -> None:
     async with swarm(2, 1) as s:
         h1, h2, h3 = s.hosts

@@ -29,6 +29,7 @@ done
 """
 
 
+@pytest.mark.costly
 async def test_nodes_behind_routers_take_part_in_everything() -> None:
     async with Lab(4, behind=2) as lab:
         s, (h1, h2, h3, h4) = Swarm(lab), lab.hosts

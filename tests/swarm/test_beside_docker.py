@@ -99,6 +99,7 @@ async def start(host: Host) -> None:
     await host.wait_ready()
 
 
+@pytest.mark.costly
 async def test_a_docker_on_the_same_host_is_lived_with() -> None:
     async with Lab(2) as lab:
         s = Swarm(lab)

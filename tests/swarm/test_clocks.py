@@ -69,6 +69,7 @@ async def listed(s: Swarm) -> dict[str, Any]:
     return {node["Description"]["Hostname"]: node for node in json.loads(answer.body)}
 
 
+@pytest.mark.costly
 async def test_managers_that_were_off_past_the_end_of_their_certificates_elect_and_renew() -> None:
     async with Lab(3) as lab:
         s = Swarm(lab)
@@ -160,6 +161,7 @@ async def pids(s: Swarm, service: str) -> dict[str, Any]:
     return {task: status["PID"] for task, status in found.items() if status["PID"]}
 
 
+@pytest.mark.costly
 async def test_a_swarm_founded_long_ago_a_minute_ago() -> None:
     async with Lab(3) as lab:
         s = Swarm(lab)

@@ -78,6 +78,7 @@ async def entries_are_missed(host: Host, other: Host, task: str) -> None:
     await host.run(*check)
 
 
+@pytest.mark.costly
 async def test_containers_on_managers_and_workers_find_each_other_and_services(
     tmp_path: Path,
 ) -> None:

@@ -14,6 +14,7 @@ from tests.swarm.cluster import swarm
 pytestmark = pytest.mark.level5
 
 
+@pytest.mark.costly
 async def test_a_worker_is_in_or_out() -> None:
     async with swarm(1, 1) as s:
         h1, h2 = s.hosts

@@ -20,6 +20,7 @@ async def inside(host: Host, *words: str) -> str:
     return (await host.run("docker", "exec", container, *words, check=False)).stdout
 
 
+@pytest.mark.costly
 async def test_networks_take_the_data_path() -> None:
     async with Lab(2) as lab:
         s, (h1, h2) = Swarm(lab), lab.hosts

@@ -85,6 +85,7 @@ async def test_hosts_that_get_other_addresses_are_the_same_nodes(
         assert await _lives(s, "web") == before
 
 
+@pytest.mark.costly
 async def test_hosts_that_all_got_other_addresses_while_off_find_each_other() -> None:
     """A site's power cut, and another router: another subnet, and nobody where the disks say."""
     options = ("--listen", "0.0.0.0:7947", "--advertise", "")

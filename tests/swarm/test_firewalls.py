@@ -42,6 +42,7 @@ async def finding(host: Host) -> dict[str, str]:
     return dict(json.loads((await host.run(sys.executable, "-c", program)).stdout))
 
 
+@pytest.mark.costly
 async def test_a_swarm_behind_ufw_and_firewalld() -> None:
     async with swarm(1, 1) as s:
         with_ufw, with_firewalld = s.hosts

@@ -92,6 +92,7 @@ async def deploy(host: Host, name: str, process: str, **more: Any) -> None:
     assert status in (200, 202)
 
 
+@pytest.mark.costly
 async def test_functions_run_when_they_are_called_whatever_happens_to_the_leader() -> None:
     async with swarm(3, 0, image=False) as s:
         h1, h2, _ = s.hosts

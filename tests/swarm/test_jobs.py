@@ -57,6 +57,7 @@ async def test_jobs_end_well_and_run_again_when_they_are_told_to() -> None:
         assert "non-zero exit (3)" in bad.stderr
 
 
+@pytest.mark.costly
 async def test_a_job_survives_its_leader_and_the_node_that_ran_a_part_of_it() -> None:
     async with swarm(3, 0) as s:
         h1, h2, _ = s.hosts

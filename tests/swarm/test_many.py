@@ -53,6 +53,7 @@ CROWD = 200
 INOTIFIES = "ls -l /proc/$(pgrep -of 'm swarmlet[.]daemon')/fd | grep -c inotify"
 
 
+@pytest.mark.costly
 async def test_a_crowd_of_tasks_on_another_node_is_heard_and_seen_whole() -> None:
     async with swarm(1, 1) as s:
         h1, h2 = s.hosts

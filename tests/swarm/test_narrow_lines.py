@@ -12,6 +12,7 @@ pytestmark = pytest.mark.level5
 VXLAN_BYTES = 50
 
 
+@pytest.mark.costly
 async def test_networks_fit_the_narrowest_line_while_it_is_there() -> None:
     async with swarm(workers=1) as story:
         h1, h2 = story.hosts

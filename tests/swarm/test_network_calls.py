@@ -98,6 +98,7 @@ class Chance(random.Random):
 
 
 @pytest.mark.parametrize("seed", fresh("network calls"))
+@pytest.mark.costly
 async def test_whatever_is_asked_of_networks_the_others_have_theirs(seed: int) -> None:
     chance, done = Chance(seed), 0
     async with swarm(1, 0) as s:

@@ -32,6 +32,7 @@ async def find_leader(s: Swarm) -> Host | None:
     return None
 
 
+@pytest.mark.costly
 async def test_a_leader_that_dies_between_commit_and_answer_is_not_noticed() -> None:
     async with swarm(3, 0, image=False) as s:
         folder = Path(s.lab.folder)

@@ -45,6 +45,7 @@ async def role_on_disk(host: Host, *, has_log: bool) -> None:
     await eventually(lambda: (host.state_dir / "raft").exists() is has_log, until=bool)
 
 
+@pytest.mark.costly
 async def test_the_last_manager_goes_on_alone_and_the_others_come_back() -> None:
     async with swarm(3, 1) as s:
         h1, h2, h3, h4 = s.hosts
@@ -112,6 +113,7 @@ async def test_the_last_manager_goes_on_alone_and_the_others_come_back() -> None
         await voters(h2, 1)
 
 
+@pytest.mark.costly
 async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
     """The node goes on: gossip, containers, the API; only its vote is missing."""
     async with swarm(3, 0) as s:
@@ -165,6 +167,7 @@ async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
         assert h3.container_pids() == [pid]
 
 
+@pytest.mark.costly
 async def test_every_manager_changes_the_key_of_its_log_also_one_that_was_away() -> None:
     def keys(host: Host) -> set[str]:
         return {path.name for path in (host.state_dir / "identity").glob("log-*.key")}

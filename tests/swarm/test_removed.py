@@ -15,6 +15,7 @@ pytestmark = pytest.mark.level5
 LOGS = ("swarmlet", "service", "logs", "--raw", "web")
 
 
+@pytest.mark.costly
 async def test_a_removed_managers_old_disk_reads_nothing_of_a_worker() -> None:
     async with swarm(2, 1) as s:
         h1, h2, h3 = s.hosts

@@ -19,6 +19,7 @@ KILLS = [signal.SIGKILL] * 3
 RESTART_SECONDS = 2.0
 
 
+@pytest.mark.costly
 async def test_a_restart_of_each_daemon_moves_no_task_and_loses_no_request() -> None:
     async with swarm(3, 0) as s, traffic(s):
         follow = ("sh", "-c", "swarmlet service logs -f --raw writer > $HOME/followed")

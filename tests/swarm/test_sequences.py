@@ -229,6 +229,7 @@ async def _know_no_names(s: Swarm) -> None:
 
 
 @pytest.mark.parametrize("seed", fresh("swarm sequences", SEQUENCES))
+@pytest.mark.costly
 async def test_all_who_should_meet_do_and_nobody_else(seed: int) -> None:
     print(f"SWARMLET_SEED={run_seed()} {'SWARMLET_LONG=1 ' * IS_LONG}replays these steps")
     sizes = len(MANAGERS), len(HOSTS) - len(MANAGERS)

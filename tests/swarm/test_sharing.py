@@ -44,6 +44,7 @@ async def test_run_takes_the_image_from_the_node_that_has_it() -> None:
         assert "image load" in missing.stderr
 
 
+@pytest.mark.costly
 async def test_loss_of_a_node_does_not_take_the_only_copy_along() -> None:
     async with Lab(3) as lab:
         s = Swarm(lab)

@@ -34,6 +34,7 @@ PATIENCE = 120.0
 VERDICT = re.compile(r" member (suspect|dead) member=(\S+) .* by=(\S+)$", re.MULTILINE)
 
 
+@pytest.mark.costly
 async def test_twenty_daemons_through_what_happens_in_the_field() -> None:
     async with swarm(MANAGERS, WORKERS, image=False, options=OPTIONS) as s:
         group = Group(s, {name: node["ID"] for name, node in (await s.nodes()).items()})

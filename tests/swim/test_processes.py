@@ -23,6 +23,7 @@ MEMBERS = 20
 PATIENCE = 90.0
 
 
+@pytest.mark.costly
 async def test_twenty_processes_through_all_that_happens_in_the_field() -> None:
     async with group(OurProgram()) as g:
         await g.start_all(MEMBERS)
