@@ -84,9 +84,10 @@ class Storing:
         arguments = (self._assignment, self._missing)
         try:
             await trio.to_thread.run_sync(self._journal.store_assignment, *arguments)
-        except JournalRefused as exc:
+        except Exception as exc:  # also a lack of memory or threads: the work must be done
             if not self._refused.is_set():
-                logger.error("assignment not stored reason=%s", exc)
+                is_odd = not isinstance(exc, JournalRefused)
+                logger.error("assignment not stored reason=%s", exc, exc_info=is_odd)
             self._refused.set()
             self._unstored.set()
             return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing, nullcontext
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -142,6 +142,24 @@ async def test_an_assignment_is_carried_out_though_its_session_ends_before_it_is
         with trio.move_on_after(1):
             await s.agent.assign(nothing)
         await s.agent.assign(nothing)  # from the next leader
+        await trio.sleep(60)
+        assert not s.host.runtime.containers
+    with closing(Journal(tmp_path / "agent.db", Plain())) as journal:
+        assert not journal.load_assignment().items
+
+
+async def test_an_assignment_is_carried_out_whatever_keeps_it_from_being_stored(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async with started(tmp_path, monkeypatch) as s:
+        await s.agent.assign(WORK)
+        await until(lambda: bool(s.passes))
+        nothing = Assign(sequence=1, epoch=1, index=2, full=True)
+        with monkeypatch.context() as patch, suppress(RuntimeError):  # it would end the session
+            no_thread = Mock(side_effect=RuntimeError("can't start new thread"))
+            patch.setattr(Journal, "store_assignment", no_thread)
+            await s.agent.assign(nothing)
+        await s.agent.assign(nothing)
         await trio.sleep(60)
         assert not s.host.runtime.containers
     with closing(Journal(tmp_path / "agent.db", Plain())) as journal:
