@@ -59,6 +59,11 @@ class Exit:
             return f"task: {self.fault}"
         if self.lost:
             return "its host went down while it ran"
+        if self.oom_killed and self.code == 0:
+            return (
+                "task: exited with 0, but the kernel had killed one of its processes because "
+                "memory ran out (OOM); raise --limit-memory or make it use less"
+            )
         if self.oom_killed:
             return (
                 "task: killed by the kernel because its memory ran out (OOM): it used more than "

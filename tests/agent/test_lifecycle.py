@@ -60,3 +60,8 @@ def test_containers_that_a_user_ends_are_no_crash_loop() -> None:
         now += policy.delay
         progress = restarted(progress, attempt, now)
     assert progress.recent == ()
+
+
+def test_a_task_that_outlives_a_kill_for_memory_is_not_said_to_be_killed() -> None:
+    assert Exit(code=137, oom_killed=True).text.startswith("task: killed by the kernel")
+    assert Exit(code=0, oom_killed=True).text.startswith("task: exited with 0, but the kernel")
