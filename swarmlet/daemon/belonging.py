@@ -11,6 +11,7 @@ import logging
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -57,7 +58,7 @@ from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
 from swarmlet.model import ClusterId, NodeId, Role, TaskId
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.state import SCHEMA
-from swarmlet.waiting import Stopped, run_unless, wait_any
+from swarmlet.waiting import Stopped, leaf_of, run_unless, wait_any
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
@@ -462,10 +463,11 @@ class Belonging:
             if node is not None:
                 await node.leave(self._round_trip())
                 await self._end()
-            await end_tasks(self._supervisor)
-            await self._network.leave()
+            with self._still_in("leaving failed", "run `swarmlet leave` again"):
+                await end_tasks(self._supervisor)
+                await self._network.leave()
+                await forget_cluster(self._settings, self._vault)
             self._error = ""
-            await forget_cluster(self._settings, self._vault)
             logger.info("cluster left")
 
     async def unlock(self, key: str) -> None:
@@ -500,12 +502,21 @@ class Belonging:
             node = self.node
             if node is None:
                 raise Unavailable("this node is not part of a swarm")
-            membership, credentials = node.membership, node.credentials
             await self._end()
             try:
                 await trio.to_thread.run_sync(work)
             finally:
-                await self._begin(membership, credentials, must_listen=False)
+                with self._still_in("the node did not start again", "restart the daemon"):
+                    await self._begin(node.membership, node.credentials, must_listen=False)
+
+    @contextmanager
+    def _still_in(self, what: str, advice: str) -> Iterator[None]:
+        """After a failure in here no node runs, but the disk has the cluster: do not seem free."""
+        try:
+            yield
+        except Exception as exc:
+            self._error = f"{what} ({leaf_of(exc)}): mend that, and {advice}"
+            raise
 
     def _round_trip(self) -> float:
         """To the managers. A life in another role has measured none at first."""
@@ -537,14 +548,14 @@ class Belonging:
             node = self.node
             if node is None:
                 return
-            membership, credentials = node.membership, node.credentials
             # The session ends on purpose: the node is not looking for its managers.
             until = self._excused_until = trio.current_time() + SESSION_PATIENCE
             self._round_trip_before = node.calls.round_trip(None)
             await node.stop(back_in=BACK_IN)
             await self._end()
-            logger.info("role changed role=%s", credentials.role)
-            node = await self._begin(membership, credentials, must_listen=False)
+            logger.info("role changed role=%s", node.credentials.role)
+            # As they are now: it may have renewed its certificate while it stopped.
+            node = await self._begin(node.membership, node.credentials, must_listen=False)
             gone = self._node_gone
         with trio.move_on_at(until):
             await wait_any([node.agent.link.wait_connected, gone.wait])

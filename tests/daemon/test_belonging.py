@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,6 +16,7 @@ from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.daemon import belonging
 from swarmlet.daemon.belonging import BETWEEN_LEADERS, SESSION_PATIENCE, Belonging
 from swarmlet.daemon.config import Settings
+from swarmlet.manager.errors import Conflicting
 
 
 def node_without_session(**given: Any) -> Mock:
@@ -101,3 +102,40 @@ async def test_only_a_manager_that_misses_no_majority_counts_on_a_leader(
         host.node.manager = manager
         status = host.status(LocalStatus(state=LocalState.INACTIVE, name="h1", version=""))
         assert status.has_majority is has_majority
+
+
+async def test_the_next_life_has_a_certificate_that_came_while_the_last_one_ended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async with changing_role(tmp_path, monkeypatch) as host:
+        renewed = host.node.credentials = Mock()
+        await trio.sleep(2)
+        assert host.node.credentials is renewed
+
+
+async def test_a_node_that_cannot_begin_again_still_belongs_to_its_swarm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async with changing_role(tmp_path, monkeypatch) as host:
+        await trio.sleep(2)
+        monkeypatch.setattr(belonging, "Node", Mock(side_effect=OSError("no journal")))
+        with pytest.raises(OSError, match="no journal"):
+            await host._restart_node(lambda: None)  # as `unlock` and `recover` do
+        assert state_of(host)[0] == "error"
+        with pytest.raises(Conflicting, match="no journal"):
+            await host.join(Mock())  # one that fails erases the log and the identity
+
+
+async def test_leaving_can_be_repeated_after_it_has_failed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    forget = AsyncMock(side_effect=[OSError("read-only"), None])
+    monkeypatch.setattr(belonging, "forget_cluster", forget)
+    monkeypatch.setattr(belonging, "end_tasks", AsyncMock())
+    async with changing_role(tmp_path, monkeypatch) as host:
+        await trio.sleep(2)
+        host.node.leave, host._network.leave, host._round_trip = AsyncMock(), AsyncMock(), float
+        with pytest.raises(OSError, match="read-only"):
+            await host.leave(force=True)
+        await host.leave(force=True)
+        assert (forget.call_count, state_of(host)) == (2, ("inactive", ""))
