@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -228,6 +229,12 @@ def telling(arrivals: Arrivals, name: str, tell: Callable[[str], None]) -> Itera
         yield
 
 
+class _Round:
+    """The tries of one task to fetch an image. They count for all that waited when they began."""
+
+    failure = ""
+
+
 class Images:
     """Brings in what tasks need; two tasks that need the same image wait for one transfer."""
 
@@ -240,17 +247,23 @@ class Images:
         self._distance = distance
         self._assignment = Assignment()
         self._fetching = Turns()
-        #: by the digests that a registry is being asked for, with the nodes that were tried before
-        self._asking: dict[str, tuple[trio.CancelScope, set[NodeId]]] = {}
+        #: by name, digest and login, while a task waits for one
+        self._next_rounds = WeakValueDictionary[tuple[str, str, str | None], _Round]()
+        #: by the digests that are being fetched: the holders that were asked
+        self._tried: dict[str, set[NodeId]] = {}
+        #: by the digests that a registry is being asked for
+        self._asking: dict[str, trio.CancelScope] = {}
         self._assigned = Bell()
 
     def assign(self, assignment: Assignment) -> None:
         """Other nodes may have images now: a node that has one is better than its registry."""
         self._assignment = assignment
         self._assigned.ring()
-        for digest, (scope, tried) in self._asking.items():
-            if self._untried(digest, tried):
-                scope.cancel()
+        for digest, tried in self._tried.items():
+            # One that is named again later has got the image again.
+            tried.intersection_update(node.id for node in self._holders(digest))
+            if digest in self._asking and self._has_untried(digest):
+                self._asking[digest].cancel()
 
     async def ensure(
         self,
@@ -273,20 +286,42 @@ class Images:
         name, _, digest = image.partition("@")
         if not digest:
             digest = self.store.resolve(name).digest
-        if not self._can_run(digest):
-            async with self._fetching.take(digest):
-                if not self._can_run(digest):
-                    with telling(self.store.arrivals, name, partial(self._got_on, digest, tell)):
-                        auth = registry_auth if ask_registry else None
-                        await self._fetch(name, digest, auth)
-        layers = await self.store.unpack(Digest(digest))
+        auth = registry_auth if ask_registry else None
+        await self._have(name, digest, auth, tell)
+        try:
+            layers = await self.store.unpack(Digest(digest))
+        except BlobNotFound:  # a layer was damaged, and is gone now
+            await self._have(name, digest, auth, tell)
+            layers = await self.store.unpack(Digest(digest))
         paths = tuple(str(path) for path in reversed(layers))
         return UnpackedImage(digest, self.store.config(Digest(digest)), paths)
 
+    async def _have(
+        self, name: str, digest: str, registry_auth: str | None, tell: Callable[[str], None]
+    ) -> None:
+        """Fetch the image, unless it is here or another task has tried the same meanwhile."""
+        if self._can_run(digest):
+            return
+        key = name, digest, registry_auth
+        round_ = self._next_rounds.setdefault(key, _Round())
+        async with self._fetching.take(digest):
+            if self._can_run(digest):
+                return
+            if round_.failure:
+                raise ImageNotFound(round_.failure)
+            self._next_rounds.pop(key, None)
+            try:
+                with telling(self.store.arrivals, name, partial(self._got_on, digest, tell)):
+                    await self._fetch(name, digest, registry_auth)
+            except ImageNotFound as exc:
+                round_.failure = str(exc)
+                raise
+            finally:
+                self._tried.pop(digest, None)
+
     def _got_on(self, digest: str, tell: Callable[[str], None], how_far: str) -> None:
         if digest in self._asking:
-            scope, _ = self._asking[digest]
-            scope.deadline = trio.current_time() + REGISTRY_PATIENCE
+            self._asking[digest].deadline = trio.current_time() + REGISTRY_PATIENCE
         tell(how_far)
 
     def config(self, image: str) -> ImageConfig:
@@ -367,25 +402,22 @@ class Images:
 
     async def _fetch_once(self, name: str, digest: str, registry_auth: str | None) -> None:
         """Each node that is said to have it, also meanwhile, is tried before the registry."""
-        tried: set[NodeId] = set()
         while True:
             told = self._assignment.find(Kind.IMAGE, digest, ImageView)
-            tried |= self._untried(digest, tried)
+            self._tried[digest] = {node.id for node in self._holders(digest)}
             if await self._fetch_from_nodes(name, digest):
                 return
             if told is not None and told.nodes:
                 await self._wait_for_news(told)
             if await self._follow_reader(name, digest):
                 return
-            if self._untried(digest, tried):
+            if self._has_untried(digest):
                 continue
-            if await self._pull(name, digest, registry_auth, tried):
+            if await self._pull(name, digest, registry_auth):
                 return
 
-    async def _pull(
-        self, name: str, digest: str, registry_auth: str | None, tried: set[NodeId]
-    ) -> bool:
-        """Read it from its registry; False as soon as a node has it that was not *tried*."""
+    async def _pull(self, name: str, digest: str, registry_auth: str | None) -> bool:
+        """Read it from its registry; False as soon as a node has it that was not tried."""
         if registry_auth is None:
             raise ImageNotFound("no other node has it, and `--pull never` leaves out its registry")
         # Imported late: most nodes at the edge never speak to a registry.
@@ -394,7 +426,7 @@ class Images:
         reference = parse_reference(f"{name}@{digest}")
         credentials = decode_credentials_untrusted(registry_auth)
         with trio.move_on_after(REGISTRY_PATIENCE) as scope:
-            self._asking[digest] = scope, tried
+            self._asking[digest] = scope
             try:
                 async with open_sources(
                     reference, self.store.registries, credentials=credentials
@@ -459,8 +491,8 @@ class Images:
         nodes = (self._assignment.find(Kind.NODE, id_, NodeView) for id_ in ids if id_ != self._own)
         return [node for node in nodes if node is not None]
 
-    def _untried(self, digest: str, tried: set[NodeId]) -> set[NodeId]:
-        return {node.id for node in self._holders(digest)} - tried
+    def _has_untried(self, digest: str) -> bool:
+        return any(node.id not in self._tried[digest] for node in self._holders(digest))
 
     def sources_of(self, nodes: Sequence[NodeView]) -> list[BlobSource]:
         """Those of *nodes* that can be asked, the nearest first."""

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.imaging import READER_PATIENCE, Images, telling
+from swarmlet.agent.imaging import FETCH_ATTEMPTS, READER_PATIENCE, Images, telling
 from swarmlet.images import registry
 from swarmlet.images.errors import BlobComing, BlobNotFound, ImageNotFound
 from swarmlet.images.manifest import Descriptor
@@ -225,3 +225,40 @@ async def test_a_pull_begins_when_the_reader_gets_no_further(
 ) -> None:
     await site.ensure(*[ImageView(digest=DIGEST, reader=OTHER.id)] * 10)
     assert site.pulls == [READER_PATIENCE]
+
+
+@pytest.mark.parametrize("between", [None, ImageView(digest=DIGEST, reader=OTHER.id)])
+async def test_a_node_that_has_failed_is_asked_when_it_has_the_image_again(
+    site: Site, autojump_clock: object, monkeypatch: pytest.MonkeyPatch, between: ImageView | None
+) -> None:
+    given: list[object] = []
+
+    async def fetch(digest: Digest, source: object, *, reference: str, **_: object) -> None:
+        if source == "registry" or trio.current_time() < 10:
+            await site._fetch(digest, source, reference=reference)
+        given.append(str(source))
+
+    monkeypatch.setattr(site.store, "fetch", fetch)
+    await site.ensure(HOLDER, between, HOLDER)
+    assert given == ["node h1"]
+
+
+async def test_tasks_that_wait_for_one_image_share_its_failure(
+    site: Site, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fetch = AsyncMock(side_effect=BlobNotFound("no such image"))
+    monkeypatch.setattr(site.store, "fetch", fetch)
+
+    async def fail(reason: str = "no such image", ask_registry: bool = True) -> None:
+        with pytest.raises(ImageNotFound, match=reason):
+            await site.images.ensure(f"localhost/web:1@{DIGEST}", ask_registry=ask_registry)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(fail)
+        await trio.sleep(1)
+        for _ in range(100):
+            nursery.start_soon(fail)
+        nursery.start_soon(fail, "--pull never", False)
+    assert fetch.call_count == 2 * FETCH_ATTEMPTS
+    await fail()
+    assert fetch.call_count == 3 * FETCH_ATTEMPTS

@@ -5,19 +5,21 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 import trio
 
+from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.imaging import Images, PeerSource, serve_blob, serve_blobs
 from swarmlet.images.errors import BlobNotFound
 from swarmlet.images.manifest import OCI_LAYER, Descriptor
 from swarmlet.images.reference import digest_of
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeId
-from swarmlet.session import BlobAnswer, BlobRequest, NodeView
+from swarmlet.session import BlobAnswer, BlobRequest, ImageView, ItemKey, Kind, NodeView
 from swarmlet.transport import Framed, FrameStream, Protocol
 from tests.identity.makers import Cluster
 from tests.images.making import tar_of
@@ -128,3 +130,26 @@ async def test_transfer_in_a_thread_ends_when_it_is_given_up(tmp_path: Path) -> 
                 nursery.start_soon(here.fetch_blob, BLOB, [source])
                 await begun.wait()
                 nursery.cancel_scope.cancel()
+
+
+async def test_a_layer_that_turns_out_damaged_is_fetched_again(tmp_path: Path) -> None:
+    there, here = await opened(tmp_path / "there"), await opened(tmp_path / "here")
+    image = await there.import_rootfs(pieces(tar_of(("data", b"whole"))), reference="shop")
+    (layer,) = (await here.fetch(image.digest, there)).manifest.layers
+    (tmp_path / "here/blobs/sha256" / layer.digest[7:]).write_bytes(bytes(layer.size))
+
+    async def serve(stream: FrameStream) -> None:
+        await serve_blobs(there, stream, await stream.receive())
+
+    async with peer_that(serve) as peer, trio.open_nursery() as tasks:
+        images = Images(here, NodeId("here"), peer.dial, lambda _: 0.0)
+        records = {
+            ItemKey(Kind.NODE, peer.node.id): peer.node,
+            ItemKey(Kind.IMAGE, image.digest): ImageView(
+                digest=image.digest, nodes=(peer.node.id,)
+            ),
+        }
+        images.assign(Assignment(records=records))
+        for _ in range(3):
+            tasks.start_soon(partial(images.ensure, f"shop@{image.digest}", ask_registry=False))
+    assert (here.layers(image.digest)[0] / "data").read_bytes() == b"whole"
