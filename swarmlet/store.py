@@ -75,6 +75,7 @@ class Store:
         self._state = ClusterState()
         self._changed = trio.Event()
         self._log: Log | None = None
+        self._unsettled: int | None = None  # the term of a change that may yet be applied
 
     # What Raft calls.
 
@@ -130,12 +131,11 @@ class Store:
         """Commit *change* and return the index it has; its effect is in the state by then.
 
         Raises:
-            ChangeConflict: a guard failed; nothing of it was done.
+            ChangeConflict: a guard failed, or an earlier change came late; nothing of it was done.
             ChangeTooLarge: make the texts in it shorter.
             NotLeader: nothing of it was done.
             OutcomeUnknown: it may have been done, or may yet be.
         """
-        assert self._log is not None, "no log is attached"
         command = COMMAND_FORMAT + pack(change)
         if len(command) > bytes_max:
             raise ChangeTooLarge(
@@ -143,6 +143,20 @@ class Store:
                 "environment, the labels or the options in it are too long (an update also keeps "
                 "what it replaces); put large things into an image or a volume"
             )
+        if change.term == self._unsettled:
+            # Both may take the same name, address or slot, which no guard notices. The log keeps
+            # its order: after an empty change the state has the earlier one, or never will.
+            await self._commit(COMMAND_FORMAT + pack(Change(term=change.term)), patience)
+            self._unsettled = None
+            raise ChangeConflict("an earlier change may have come late")
+        try:
+            return await self._commit(command, patience)
+        except (OutcomeUnknown, trio.Cancelled):
+            self._unsettled = change.term
+            raise
+
+    async def _commit(self, command: bytes, patience: float) -> int:
+        assert self._log is not None, "no log is attached"
         outcome = await self._log.propose(command, timeout=patience)
         match outcome:
             case Committed(result=Applied(index)):

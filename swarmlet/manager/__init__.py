@@ -36,6 +36,7 @@ What always holds
     - Only the leader writes, one change after the other under a lock, and every change carries its
       term: what a deposed leader decided is void.
     - What a decision was computed from guards it. A loop that was overtaken looks again.
+    - After a change whose outcome is unknown, no other is made until the log has settled it.
     - The clock of the log never goes back (clock.py), whatever the boxes believe the year to be.
     - If many nodes vanish at once the leader doubts itself first, and moves nothing.
     - A node is told only what its own tasks need, secrets included.

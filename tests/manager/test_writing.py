@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
@@ -107,3 +109,34 @@ async def test_requests_are_remembered_up_to_a_number_and_for_a_time() -> None:
     await put(leadership, "later", "later")
     assert leadership.store.state.index == index + 1, "nothing is written to forget"
     assert len(leadership.store.state.rows(Table.REQUEST)) == REQUESTS_MAX + 1 - FORGOTTEN_MAX
+
+
+@pytest.mark.parametrize("patience", [1, 60], ids=["cancelled", "timed out"])
+async def test_nothing_is_given_out_twice_while_the_log_stalls(
+    autojump_clock: object, patience: float
+) -> None:
+    leadership = lead(World(1))
+    store = leadership.store
+    entries: list[bytes] = []
+
+    class StalledLog(LogOfOne):
+        async def propose(self, command: bytes, **options: float) -> Committed | Dropped | Unknown:  # type: ignore[override]
+            if is_stalled:
+                entries.append(command)
+                await trio.sleep(options["timeout"])
+                return Unknown("no answer in time")
+            while entries:
+                await super().propose(entries.pop(0), **options)
+            return await super().propose(command, **options)
+
+    def take_next(id_: str, state: ClusterState, draft: Draft) -> None:
+        draft.put(replace(config(id_), name=f"number{len(state.rows(Table.CONFIG))}"))
+
+    store.attach(StalledLog(store))
+    is_stalled = True
+    for id_ in "ab":
+        with trio.move_on_after(patience), suppress(Unclear):
+            await Writer(leadership).write(partial(take_next, id_))
+    is_stalled = False
+    await Writer(leadership).write(partial(take_next, "c"))
+    assert [row.name for row in store.state.rows(Table.CONFIG).values()] == ["number0", "number1"]
