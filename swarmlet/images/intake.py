@@ -176,7 +176,8 @@ class Intake:
         content = {blob.digest: blob for blob in (manifest.config, *manifest.layers)}
         missing = [blob for blob in content.values() if not hold(blob.digest)]
         wanted = sum(blob.size for blob in missing)
-        await self.workers.run(partial(self.blobs.check_space, wanted))
+        begun = (self.blobs.partial_size(blob.digest) for blob in missing)
+        await self.workers.run(lambda: self.blobs.check_space(wanted - sum(begun)))
         if name:
             self.fetcher.arrivals.expect(name, missing)
         read = partial(read_image, self.blobs, digest, names, self.platform)

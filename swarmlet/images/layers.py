@@ -177,11 +177,11 @@ class Layers:
             return
         sync_file_system(self._folder)
         for layer in waiting:
-            # A layer that was discarded meanwhile has no folder any more.
+            # One that was discarded meanwhile may be here again, with files that the sync missed.
             with self._lock, contextlib.suppress(FileNotFoundError):
-                if layer.chain_id in self._layers:
+                if self._layers.get(layer.chain_id) is layer:
                     (layer.path.parent / "settled").touch(mode=0o600)
-                self._unsettled.discard(layer.chain_id)
+                    self._unsettled.discard(layer.chain_id)
 
     def discard(
         self, keep: Collection[Digest], *, most: int | None = None

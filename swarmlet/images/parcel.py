@@ -148,8 +148,9 @@ async def _pack_layer(store: ImageStore, layer: Descriptor) -> Piece:
     as_it_is = Piece(layer, layer.digest)
     if layer.media_type not in COMPRESSED:
         return as_it_is
-    if layer.digest in store.packed:
-        return Piece(store.packed[layer.digest], layer.digest)
+    described = replace(layer, media_type=COMPRESSED[layer.media_type], urls=())
+    if known := store.packed.get(layer.digest):  # perhaps of an image that describes it otherwise
+        return Piece(replace(described, digest=known.digest, size=known.size), layer.digest)
     async with store.open_blob(layer.digest) as stream:
         head = await anext(stream.chunks, b"")
     if sniff(head[:MAGIC_BYTES]):
@@ -160,9 +161,7 @@ async def _pack_layer(store: ImageStore, layer: Descriptor) -> Piece:
             total.update(chunk)
             size += len(chunk)
     digest = Digest(f"sha256:{total.hexdigest()}")
-    packed = replace(
-        layer, digest=digest, size=size, media_type=COMPRESSED[layer.media_type], urls=()
-    )
+    packed = replace(described, digest=digest, size=size)
     store.packed = {stored: it for stored, it in store.packed.items() if store.has(stored)}
     store.packed[layer.digest] = packed
     return Piece(packed, layer.digest)

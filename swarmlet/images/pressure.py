@@ -44,8 +44,8 @@ async def relieve(store: ImageStore, root: Path, pins: Collection[Digest]) -> in
     for digest in list(_candidates(store, pins)):
         if await _free(root) >= FREE_ENOUGH:
             break
-        with suppress(ImageError):  # somebody else was faster
-            removal = await store.remove(digest, force=True, pins=pins)
+        with suppress(ImageError):  # somebody has removed it meanwhile, or has taken it
+            removal = await store.remove(digest, force=True, pins=pins, running=store.in_use())
             gone += len(removal.deleted)
     logger.warning("disk nearly full: images removed images=%d", gone)
     return gone

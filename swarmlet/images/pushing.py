@@ -36,7 +36,7 @@ from swarmlet.images.http import Response, Upload, join_url, split_url
 from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.parcel import Document, Parcel, Piece, open_piece, pack
 from swarmlet.images.policy import RegistryPolicy
-from swarmlet.images.reference import NO_REGISTRY, Digest, Reference, parse_reference
+from swarmlet.images.reference import NO_REGISTRY, Digest, Reference
 from swarmlet.images.registry import Credentials, Registry
 from swarmlet.images.store import ImageStore
 from swarmlet.quickclass import dataclass
@@ -115,7 +115,7 @@ def find_names(store: ImageStore, name: Reference, *, all_tags: bool) -> list[Re
     Raises:
         ImageNotFound: There is none, in the words that Docker has for it.
     """
-    names = (parse_reference(text) for image in store.images() for text in image.references)
+    names = (other for image in store.catalog for other in image.names if other.tag)
     tagged = sorted((other for other in names if other.name == name.name), key=str)
     if not tagged:
         raise ImageNotFound(
@@ -199,7 +199,7 @@ async def send_parcel(
             push = _Push(store, name, registry, mounts, departures or Departures(), bring)
             await push.send(parcel)
 
-    known = find_mounts(store, name) if mounts is None else mounts
+    known = find_mounts(store, name, parcel) if mounts is None else mounts
     try:
         await send(known)
     except RegistryDenied:
@@ -208,11 +208,14 @@ async def send_parcel(
         await send({})  # it may be the other repositories that we have no right to
 
 
-def find_mounts(store: ImageStore, name: Reference) -> dict[Digest, list[str]]:
+def find_mounts(store: ImageStore, name: Reference, parcel: Parcel) -> dict[Digest, list[str]]:
     """Say of blobs in which other repositories of the same registry they may be, by our names."""
     found: dict[Digest, list[str]] = {}
     sources: set[str] = set()
+    wanted = {piece.stored for piece in (*parcel.configs, *parcel.layers)}
     for image in store.catalog:
+        if wanted.isdisjoint(blob.digest for blob in image.content):
+            continue
         for other in (*image.names, *sorted(image.former_names, key=str)):
             if other.registry != name.registry or other.repository == name.repository:
                 continue

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.files.durable import is_damage, write_atomically
+from swarmlet.files.durable import is_damage, is_disk_full, write_atomically
 from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, read_object, write_document
 from swarmlet.images.errors import BadManifest, BlobNotFound, ImageError
@@ -184,15 +184,23 @@ class Shelf:
         async with self._changing:
             kept = {key: entry for key, entry in self._entries.items() if stays(*key, entry)}
             if len(kept) < len(self._entries):
-                await self._commit(kept)
+                await self._commit(kept, collects=True)
 
-    async def _commit(self, entries: Entries) -> None:
-        """Write *entries*, then believe them. The caller has the lock."""
+    async def _commit(self, entries: Entries, *, collects: bool = False) -> None:
+        """Write *entries*, then believe them. The caller has the lock.
+
+        A change that *collects* is believed on a full disk, too, where it makes room. What the old
+        table brings back after a restart is collected again.
+        """
         if len(entries) > ENTRIES_MAX:
             raise ImageError(
                 f"this node's registry is full with {ENTRIES_MAX} tags; delete some that are old"
             )
-        await self._workers.run(partial(self._write, entries))
+        try:
+            await self._workers.run(partial(self._write, entries))
+        except OSError as error:
+            if not (collects and is_disk_full(error)):
+                raise
         self._entries = entries
         self._changed.ring()
 
@@ -227,13 +235,14 @@ def _read_table(data: bytes, blobs: Blobs) -> Iterator[tuple[tuple[str, str], En
 def _content_of(data: bytes, blobs: Blobs, depth: int = 0) -> set[Digest]:
     """Return what the manifest *data* needs, to the last blob. Raises BlobNotFound."""
     content: set[Digest] = set()
+    is_index = read_document(data, what="a manifest")["manifests"].is_given
     for named in named_in(data):
         if blobs.size(named.digest) is None:
             if "foreign" in named.media_type or named.media_type.startswith(FOREIGN_LAYER):
                 continue  # it is fetched from its maker
             raise BlobNotFound(f"{named.digest} is not here; push it before its manifest")
         content.add(named.digest)
-        if "manifest" in named.media_type or "index" in named.media_type:
+        if is_index and ("manifest" in named.media_type or "index" in named.media_type):
             if depth >= DEPTH_MAX:
                 raise BadManifest("indexes in indexes in indexes are not taken")
             inner = blobs.read(named.digest, DOCUMENT_BYTES_MAX)

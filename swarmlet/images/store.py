@@ -318,15 +318,12 @@ class ImageStore:
                 names.append(asked)
         name = reference or digest
         follow = self._unpacking.follow if unpacks else None
-        try:
-            with holding(self._blobs) as hold, ExitStack() as kept:
-                bypass = None if is_kept else partial(self._unpacking.bypass, kept)
-                image = await intake.fetch(digest, sources, names, hold, name, follow, bypass)
-                if platform:
-                    image = await self._intake.read(digest, names, platform)
-                (image,) = await self._add([image], by_hand=by_hand)
-        finally:
-            self.arrivals.forget(name)
+        with holding(self._blobs) as hold, ExitStack() as kept, self.arrivals.fetching(name):
+            bypass = None if is_kept else partial(self._unpacking.bypass, kept)
+            image = await intake.fetch(digest, sources, names, hold, name, follow, bypass)
+            if platform:
+                image = await self._intake.read(digest, names, platform)
+            (image,) = await self._add([image], by_hand=by_hand)
         return image
 
     async def fetch_for(
@@ -335,7 +332,7 @@ class ImageStore:
         """Bring the image *digest* as hosts with *platform* use it. It gets into no list: hold its
         blobs. Raises as fetch()."""
         intake = replace(self._intake, platform=platform)
-        with holding(self._blobs) as hold:
+        with holding(self._blobs) as hold, self.arrivals.fetching(digest):
             return await intake.fetch(digest, sources, (), hold, digest)
 
     async def join(

@@ -11,6 +11,7 @@ import io
 import logging
 import select
 import time
+from collections import Counter
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -233,6 +234,7 @@ class Arrivals:
         self._images: dict[str, Sequence[Descriptor]] = {}  # by the name they were asked for
         self._bytes: dict[Digest, int] = {}
         self._listeners: dict[str, Callable[[], None]] = {}
+        self._fetches: Counter[str] = Counter()
 
     @contextmanager
     def heard_by(self, listener: Callable[[], None], name: str) -> Iterator[None]:
@@ -257,9 +259,18 @@ class Arrivals:
             if any(blob.digest == digest for blob in self._images.get(name, ())):
                 listener()
 
-    def forget(self, name: str) -> None:
-        for blob in self._images.pop(name, ()):
-            self._bytes.pop(blob.digest, None)
+    @contextmanager
+    def fetching(self, name: str) -> Iterator[None]:
+        """Forget the image *name* at the end, but for what other fetches wait for."""
+        self._fetches[name] += 1
+        try:
+            yield
+        finally:
+            self._fetches -= Counter([name])
+            if name not in self._fetches:
+                self._images.pop(name, None)
+                left = (blob.digest for blobs in self._images.values() for blob in blobs)
+                self._bytes = {digest: self._bytes[digest] for digest in left}
 
     def of(self, name: str) -> list[tuple[Descriptor, int]]:
         """The blobs of an image that were missing, and how many bytes of each are here."""

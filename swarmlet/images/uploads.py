@@ -76,7 +76,7 @@ class Uploads:
 
         Raises:
             OutOfOrder: Another piece is wanted next.
-            NoSpace, DigestMismatch: The upload has ended.
+            NoSpace, DigestMismatch, UploadNotFound: The upload has ended.
         """
         async with upload.turn, aclosing(in_blocks(chunks)) as blocks:
             if start not in (None, upload.offset):
@@ -87,6 +87,9 @@ class Uploads:
                     await self._workers.run(partial(self._write, upload, block))
                 except ImageError:
                     self.cancel(upload.id)
+                    raise
+                except ValueError:  # its file is closed if another request has ended it
+                    self.find(upload.id)
                     raise
                 upload.seen_at = trio.current_time()
 

@@ -1,0 +1,162 @@
+"""Work on images that is taken up again, meets other work, or meets a full disk."""
+
+from __future__ import annotations
+
+import errno
+import io
+import json
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from swarmlet.images import pressure, pushing
+from swarmlet.images.errors import BlobNotFound, NoSpace
+from swarmlet.images.layers import Layers
+from swarmlet.images.manifest import DOCKER_LAYER, OCI_LAYER, OCI_MANIFEST
+from swarmlet.images.parcel import pack
+from swarmlet.images.placing import Limits
+from swarmlet.images.reference import parse_reference
+from swarmlet.images.uploads import UploadNotFound
+from tests.images.making import describe, digest_of, make_image, stream, tar_of
+from tests.images.shelf import Shelf
+from tests.images.test_store import open_store
+
+LAYER = tar_of(("file", bytes(100_000)))
+IMAGE = make_image(LAYER, compress=False)
+
+
+async def test_a_pull_that_goes_on_needs_room_only_for_the_rest(tmp_path, monkeypatch) -> None:
+    store = await open_store(tmp_path, limits=Limits(free_bytes_min=0))
+    source = Shelf(IMAGE.blobs, breaks_after={digest_of(LAYER): len(LAYER) - 1000})
+    with pytest.raises(BlobNotFound):
+        await store.fetch(IMAGE.digest, source)
+    disk = SimpleNamespace(f_bavail=999, f_frsize=1)
+    monkeypatch.setattr(os, "statvfs", lambda _: disk)
+    with pytest.raises(NoSpace):
+        await store.fetch(IMAGE.digest, source)
+    disk.f_bavail = 1000
+    await store.fetch(IMAGE.digest, source)
+    assert store.is_complete(IMAGE.digest)
+
+
+@pytest.mark.parametrize("second", ["web:1", "other:1"])
+async def test_a_cancelled_pull_leaves_another_its_progress(tmp_path, monkeypatch, second) -> None:
+    store = await open_store(tmp_path)
+    await store.read_document(IMAGE.digest, [Shelf(IMAGE.blobs)])
+    asked, expect, seen = trio.Event(), store.arrivals.expect, []
+
+    @asynccontextmanager
+    async def stalls(*_: object, **__: object) -> AsyncIterator[None]:
+        asked.set()
+        await trio.sleep_forever()
+        yield
+
+    def cancel_first(name, blobs) -> None:
+        expect(name, blobs)
+        first.cancel_scope.cancel()
+
+    pull = partial(store.fetch, IMAGE.digest)
+    with store.arrivals.heard_by(lambda: seen.append(store.arrivals.of(second)), second):
+        async with trio.open_nursery() as others, trio.open_nursery() as first:
+            first.start_soon(partial(pull, Mock(open_blob=stalls), reference="web:1"))
+            await asked.wait()
+            monkeypatch.setattr(store.arrivals, "expect", cancel_first)
+            others.start_soon(partial(pull, Shelf(IMAGE.blobs), reference=second))
+    assert seen
+    assert [count for _, count in seen[-1]] == [len(IMAGE.config), len(LAYER)]
+    assert store.arrivals.of(second) == []
+
+
+def test_a_layer_that_is_unpacked_again_during_a_sync_is_not_settled(tmp_path, monkeypatch) -> None:
+    layers = Layers(tmp_path, Limits(), boot="first")
+
+    def unpack_anew(*_: object) -> None:
+        layers.discard(())
+        layers.unpack(io.BytesIO(LAYER), digest_of(LAYER), digest_of(LAYER), (), lambda: None)
+
+    unpack_anew()
+    monkeypatch.setattr("swarmlet.images.layers.sync_file_system", unpack_anew)
+    layers.settle()
+    assert not layers.is_settled
+    after_power_cut = Layers(tmp_path, Limits(), boot="second")
+    after_power_cut.recover()
+    assert after_power_cut.find(digest_of(LAYER)) is None
+
+
+async def test_an_image_that_is_taken_while_room_is_made_keeps_its_tag(
+    tmp_path, monkeypatch
+) -> None:
+    store = await open_store(tmp_path)
+    await store.fetch(IMAGE.digest, Shelf(IMAGE.blobs), reference="web:1", by_hand=True)
+    monkeypatch.setattr(pressure, "SPARED", -60)
+    monkeypatch.setattr(pressure, "FREE_ENOUGH", 2)
+    store.in_use = lambda: [IMAGE.digest]
+    assert await pressure.relieve(store, tmp_path, pins=()) == 0
+    assert store.find(IMAGE.digest).references == ("web:1",)
+
+
+async def test_the_registry_gives_up_old_manifests_on_a_full_disk(tmp_path, monkeypatch) -> None:
+    store = await open_store(tmp_path)
+    for digest, data in IMAGE.blobs.items():
+        await store.ingest(digest, len(data), stream(data))
+    await store.shelf.put("web", IMAGE.digest, IMAGE.manifest, OCI_MANIFEST)
+    full = Mock(side_effect=OSError(errno.ENOSPC, "No space left on device"))
+    monkeypatch.setattr("swarmlet.images.shelf.write_atomically", full)
+    monkeypatch.setattr("swarmlet.images.shelf.UNTAGGED_AGE", -60)
+    monkeypatch.setattr("swarmlet.images.store.ORPHAN_AGE", -60)
+    await store.shelf.collect(())
+    assert await store.sweep() > len(LAYER)
+    assert not (await open_store(tmp_path)).shelf.entries()
+
+
+async def test_the_registry_takes_blobs_whose_types_sound_like_manifests(tmp_path) -> None:
+    store = await open_store(tmp_path)
+    await store.ingest(digest_of(b"{}"), 2, stream(b"{}"))
+    artifact = {
+        "config": describe(b"{}", "application/vnd.amazon.soci.index.v1+json"),
+        "layers": [describe(b"{}", "application/vnd.cncf.openpolicyagent.manifest.layer.v1+json")],
+    }
+    target = await store.shelf.put("web", "1", json.dumps(artifact).encode(), OCI_MANIFEST)
+    assert (await open_store(tmp_path)).shelf.blobs() == {target.digest, digest_of(b"{}")}
+
+
+async def test_a_piece_for_an_upload_that_was_just_cancelled_is_refused(tmp_path) -> None:
+    uploads = (await open_store(tmp_path)).uploads
+    upload = await uploads.begin()
+
+    async def late() -> AsyncIterator[bytes]:
+        uploads.cancel(upload.id)
+        yield b"more"
+
+    with pytest.raises(UploadNotFound):
+        await uploads.append(upload, late())
+    assert not list((tmp_path / "ingest").iterdir())
+
+
+async def test_a_pushed_layer_is_described_as_its_own_image_has_it(tmp_path) -> None:
+    store = await open_store(tmp_path)
+    other = IMAGE.manifest.replace(OCI_LAYER.encode(), DOCKER_LAYER.encode())
+    source = Shelf({**IMAGE.blobs, digest_of(other): other})
+    await pack(store, await store.fetch(digest_of(other), source))
+    parcel = await pack(store, await store.fetch(IMAGE.digest, source))
+    assert parcel.layers[0].blob.media_type == f"{OCI_LAYER}+gzip"
+
+
+async def test_unrelated_images_cost_a_push_nothing(tmp_path, monkeypatch) -> None:
+    store = await open_store(tmp_path)
+    await store.import_rootfs(stream(tar_of(("other", b""))), reference="other")
+    for number in range(pushing.SOURCES_MAX):
+        await store.tag("other", f"localhost:5000/other{number}")
+    await store.fetch(IMAGE.digest, Shelf(IMAGE.blobs), reference="localhost:5000/base")
+    await store.tag(IMAGE.digest, "localhost:5000/web")
+    monkeypatch.setattr(pushing, "_Push", sent := Mock(return_value=AsyncMock()))
+    await pushing.push(store, name := parse_reference("localhost:5000/web"))
+    assert sent.call_args.args[3].get(digest_of(LAYER)) == ["base"]
+    monkeypatch.setattr(store, "summary", None)  # it opens the file of each layer
+    assert pushing.find_names(store, name, all_tags=False) == [name]
