@@ -16,8 +16,8 @@ import os
 import shutil
 import threading
 import time
-from collections.abc import AsyncIterable, Callable, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -105,9 +105,7 @@ class Builder:
             async with telling:
                 await tell(event)
 
-        if not self._turns.value:
-            await tell(Noted(f"waiting for another build to end: {BUILDS_MAX} run at once"))
-        async with self._turns:
+        async with self._turn(request.staged, tell):
             folder = await trio.to_thread.run_sync(self._make_folder)
             begun: list[Path] = []
             try:
@@ -217,6 +215,14 @@ class Builder:
             finally:
                 if staged:
                     await _finally(partial(self.contexts.give_back, staged, folder / "context"))
+
+    @asynccontextmanager
+    async def _turn(self, staged: str, tell: Tell) -> AsyncIterator[None]:
+        with self.contexts.holding(staged):
+            if not self._turns.value:
+                await tell(Noted(f"waiting for another build to end: {BUILDS_MAX} run at once"))
+            async with self._turns:
+                yield
 
     def _take(self, staged: str, place: Path) -> None:
         place.rmdir()

@@ -21,7 +21,8 @@ import secrets
 import threading
 import time
 from bisect import bisect_left
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, parent_of
@@ -46,6 +47,7 @@ class Contexts:
         self._keys: dict[str, str] = {}  # by token
         self._changing = threading.RLock()  # builds begin and end side by side
         self._large: set[str] = set()  # tokens of contexts that are not kept
+        self._held: set[str] = set()  # tokens of builds that have come
 
     def stage(self, name: str, listing: bytes) -> tuple[str, list[int]]:
         """Make the context that the client calls *name* ready for what it has now.
@@ -84,6 +86,15 @@ class Contexts:
             self._large.add(token)
         changed = [n for n, (path, how) in enumerate(now.items()) if before.get(path) != how]
         return token, changed
+
+    @contextmanager
+    def holding(self, token: str) -> Iterator[None]:
+        """Keep the files, however long their build waits for its turn. This needs no thread."""
+        self._held.add(token)
+        try:
+            yield
+        finally:
+            self._held.discard(token)
 
     def take(self, token: str, target: Path) -> None:
         """Move the files to the empty folder *target*. Raises BuildError."""
@@ -131,8 +142,11 @@ class Contexts:
 
     def _is_in_use(self, path: Path) -> bool:
         """Whether a build has taken its files, or may still come for them."""
-        if path.name.removeprefix(NEW) not in self._keys:
+        token = path.name.removeprefix(NEW)
+        if token not in self._keys:
             return False
+        if token in self._held:
+            return True
         return path.stat().st_mtime >= time.time() - PATIENCE or not (path / "files").exists()
 
     def _remove(self, path: Path) -> None:
