@@ -48,6 +48,7 @@ class ImageRecord:
         lacks_own: The index has an image for this host, but that is not here.
         kept_at: When a user made, loaded or pulled it without a tag, so that only a user removes
             it; 0.0 for other images.
+        is_loaded: A name with a digest came from an archive, so there may be no other copy.
         former_names: Those with a digest that it has lost, which still tell a push where its blobs
             are. They are not stored.
     """
@@ -62,6 +63,7 @@ class ImageRecord:
     variants: tuple[ImageRecord, ...] = ()
     lacks_own: bool = False
     kept_at: float = 0.0
+    is_loaded: bool = False
     former_names: frozenset[Reference] = field(default=frozenset(), compare=False)
 
     @property
@@ -91,7 +93,8 @@ class ImageRecord:
     @cached_property
     def table_entries(self) -> tuple[bytes, ...]:
         """Its part of the table on the disk, all of which is written at each change."""
-        return encode_entries(self.target, Row(self.names, self.tagged_at, self.kept_at))
+        row = Row(self.names, self.tagged_at, self.kept_at, self.is_loaded)
+        return encode_entries(self.target, row)
 
     @property
     def platform(self) -> Platform:
@@ -322,7 +325,8 @@ class Catalog:
         for image in loaded:
             names = tuple(name for name in image.names if not _has_part(self._named(name), image))
             if names:
-                found.append(replace(image, names=names))
+                has_digest = any(name.digest for name in names)
+                found.append(replace(image, names=names, is_loaded=has_digest))
             elif not image.names:
                 staying = (o for o in self._having(image.digest) if o.references or o.kept_at)
                 shown = next((one for one in staying if _is_shown_as(one, image)), image)
@@ -409,7 +413,14 @@ def _merged(image: ImageRecord, known: ImageRecord | None, new: Iterable[Referen
         # Its tags keep it now, or each rebuild under one tag would leave an image.
         kept_at = 0.0
     former = known.former_names if known else frozenset()
-    return replace(image, names=names, tagged_at=tagged_at, kept_at=kept_at, former_names=former)
+    return replace(
+        image,
+        names=names,
+        tagged_at=tagged_at,
+        kept_at=kept_at,
+        is_loaded=image.is_loaded or bool(known and known.is_loaded),
+        former_names=former,
+    )
 
 
 def _take_names(

@@ -196,13 +196,19 @@ class Layers:
             for chain_id in self._layers.keys() - set(keep):
                 if len(doomed) == most:
                     break
-                layer = self._layers.pop(chain_id)
-                self._unsettled.discard(chain_id)
+                layer = self._layers[chain_id]
                 path = self._folder / f"old-{os.getpid()}-{next(self._names)}"
-                with contextlib.suppress(FileNotFoundError):
+                try:
                     os.rename(layer.path.parent, path)
                     doomed.append(path)
                     freed += layer.size
+                except FileNotFoundError:
+                    pass
+                except OSError as exc:  # forgotten, its folder would block the next unpacking
+                    logger.warning("image layer not removed chain=%s reason=%s", chain_id, exc)
+                    continue
+                del self._layers[chain_id]
+                self._unsettled.discard(chain_id)
         return doomed, freed
 
     def _path(self, chain_id: Digest) -> Path:

@@ -61,7 +61,7 @@ def _candidates(store: ImageStore, pins: Collection[Digest]) -> Iterator[Digest]
     for image in sorted(store.images(), key=lambda image: image.tagged_at):
         record = store.find(image.digest)
         # What was fetched has a name with its digest as well.
-        is_elsewhere = any(name.digest for name in record.names)
+        is_elsewhere = not record.is_loaded and any(name.digest for name in record.names)
         came_at = max(record.tagged_at, record.kept_at)
         if is_elsewhere and came_at < latest and not is_pinned(record, pins):
             yield image.digest

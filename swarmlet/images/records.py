@@ -173,7 +173,11 @@ def read_catalog(root: Path, blobs: Blobs, host: Platform) -> Catalog:
     for digest, row in _read_table(root / "index.json", blobs).items():
         try:
             image = read_image(blobs, digest, row.names, host)
-            images.append(replace(image, tagged_at=row.tagged_at, kept_at=row.kept_at))
+            images.append(
+                replace(
+                    image, tagged_at=row.tagged_at, kept_at=row.kept_at, is_loaded=row.is_loaded
+                )
+            )
         except ImageError as error:
             logger.warning("image dropped digest=%s reason=%s", digest, error)
         except OSError:

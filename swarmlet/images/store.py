@@ -504,7 +504,8 @@ class ImageStore:
         Blobs wait for ORPHAN_AGE, for a fetch to go on with, unless their image is *gone*.
         """
         orphans = set(self._blobs.digests()) - self._needed()
-        aged = await self.workers.run(partial(self._blobs.older, orphans, ORPHAN_AGE))
+        age = ORPHAN_AGE + self.uploads.busy_seconds()
+        aged = await self.workers.run(partial(self._blobs.older, orphans, age))
         freed = await self._discard({*gone, *aged})
         await self.workers.run(self._blobs.discard_partials)
         return freed

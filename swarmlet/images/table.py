@@ -26,6 +26,8 @@ SHORT_NAME = "org.opencontainers.image.ref.name"
 TAGGED_AT = "io.swarmlet.image.tagged-at"
 #: Ours: when a user asked for it without a tag, likewise.
 KEPT_AT = "io.swarmlet.image.kept-at"
+#: Ours: an archive gave it a name with a digest, which otherwise says that it was fetched.
+LOADED = "io.swarmlet.image.loaded"
 #: Entries of about 400 bytes each, all of which are written at each change.
 ENTRIES_MAX = 8_000
 
@@ -37,6 +39,7 @@ class Row:
     names: tuple[Reference, ...] = ()
     tagged_at: float = 0.0
     kept_at: float = 0.0
+    is_loaded: bool = False
 
 
 def encode_table(entries: Iterable[tuple[Descriptor, Sequence[Reference]]]) -> bytes:
@@ -55,6 +58,7 @@ def encode_entries(descriptor: Descriptor, row: Row) -> tuple[bytes, ...]:
     entry = write_document(describe(bare))
     head = f'{entry[:-1].decode()},"annotations":{{"{FULL_NAME}":'
     kept = f',"{KEPT_AT}":"{row.kept_at}"' if row.kept_at else ""
+    kept += f',"{LOADED}":"true"' if row.is_loaded else ""
     tagged = f'{kept},"{TAGGED_AT}":"{row.tagged_at}"' if row.tagged_at else kept
     return tuple(
         f'{head}{quoted(name.canonical)},"{SHORT_NAME}":{quoted(name.familiar)}'
@@ -82,6 +86,7 @@ def decode_rows(data: bytes) -> dict[Digest, Row]:
         table[descriptor.digest] = Row(
             tagged_at=max(row.tagged_at, _time(descriptor, TAGGED_AT)),
             kept_at=max(row.kept_at, _time(descriptor, KEPT_AT)),
+            is_loaded=row.is_loaded or LOADED in descriptor.annotations,
         )
     return {key: replace(row, names=tuple(names.get(key, ()))) for key, row in table.items()}
 

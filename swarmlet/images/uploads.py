@@ -5,6 +5,7 @@ Trio. An upload that broke off waits for an hour; a restart of the daemon ends i
 
 from __future__ import annotations
 
+import math
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import aclosing
@@ -21,6 +22,8 @@ from swarmlet.images.transfer import Workers, in_blocks
 #: Uploads that are open at a time, and seconds for which one waits for its next piece.
 UPLOADS_MAX = 100
 IDLE_MAX = 3600.0
+#: Seconds between two uploads of one push, and for a whole push.
+PAUSE_MAX, PUSH_MAX = 60.0, 24 * 3600.0
 
 
 class UploadNotFound(BlobNotFound):
@@ -49,6 +52,13 @@ class Uploads:
         self._blobs = blobs
         self._workers = workers
         self._open: dict[str, Upload] = {}
+        self._busy_since = self._ended_at = -math.inf
+
+    def busy_seconds(self) -> float:
+        """How long a push may have been going on, whose blobs still wait for their manifest."""
+        now = trio.current_time()
+        is_busy = self._open or now - self._ended_at < PAUSE_MAX
+        return min(now - self._busy_since, PUSH_MAX) if is_busy else 0.0
 
     async def begin(self) -> Upload:
         """Raises NoSpace, ImageError: there are too many."""
@@ -57,6 +67,7 @@ class Uploads:
             raise ImageError(f"{UPLOADS_MAX} uploads are open; try again when some have ended")
         writer = await self._workers.run(self._blobs.write)
         upload = Upload(secrets.token_hex(16), writer, trio.current_time())
+        self._busy_since = upload.seen_at - self.busy_seconds()
         self._open[upload.id] = upload
         return upload
 
@@ -105,6 +116,7 @@ class Uploads:
                 if upload.writer.digest != digest:
                     raise DigestMismatch(f"{digest} was announced, {upload.writer.digest} came")
                 await self._workers.run(upload.writer.commit)
+                self._ended_at = trio.current_time()
             finally:
                 self.cancel(upload.id)
 

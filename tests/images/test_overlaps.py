@@ -6,6 +6,7 @@ import errno
 import io
 import json
 import os
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
@@ -22,6 +23,7 @@ from swarmlet.images.manifest import DOCKER_LAYER, OCI_LAYER, OCI_MANIFEST
 from swarmlet.images.parcel import pack
 from swarmlet.images.placing import Limits
 from swarmlet.images.reference import parse_reference
+from swarmlet.images.table import FULL_NAME, LAYOUT
 from swarmlet.images.uploads import UploadNotFound
 from tests.images.making import describe, digest_of, make_image, stream, tar_of
 from tests.images.shelf import Shelf
@@ -160,3 +162,47 @@ async def test_unrelated_images_cost_a_push_nothing(tmp_path, monkeypatch) -> No
     assert sent.call_args.args[3].get(digest_of(LAYER)) == ["base"]
     monkeypatch.setattr(store, "summary", None)  # it opens the file of each layer
     assert pushing.find_names(store, name, all_tags=False) == [name]
+
+
+async def test_a_full_node_keeps_an_image_that_an_archive_named_by_digest(
+    tmp_path, monkeypatch
+) -> None:
+    entry = describe(IMAGE.manifest, OCI_MANIFEST)
+    entry["annotations"] = {FULL_NAME: f"localhost/web@{IMAGE.digest}"}
+    archive = tar_of(
+        ("oci-layout", LAYOUT),
+        ("index.json", json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()),
+        *((f"blobs/{digest.replace(':', '/')}", data) for digest, data in IMAGE.blobs.items()),
+    )
+    store = await open_store(tmp_path)
+    await store.load(stream(archive))
+    await store.tag(IMAGE.digest, "web:1")
+    monkeypatch.setattr(pressure, "SPARED", -60)
+    monkeypatch.setattr(pressure, "FREE_ENOUGH", 2)
+    assert await pressure.relieve(await open_store(tmp_path), tmp_path, pins=()) == 0
+
+
+async def test_the_first_blob_of_a_slow_push_waits_for_the_last(
+    tmp_path, monkeypatch, mock_clock
+) -> None:
+    store, began = await open_store(tmp_path), time.time()
+    monkeypatch.setattr(time, "time", lambda: began + mock_clock.current_time())
+    for data, seconds in (b"first", 0), (b"second", 3000), (b"third", 3000):
+        upload = await store.uploads.begin()
+        mock_clock.jump(seconds)
+        await store.sweep()
+        await store.uploads.append(upload, stream(data))
+        await store.uploads.finish(upload, digest_of(data))
+        await store.sweep()
+    assert store.has(digest_of(b"first"))
+    mock_clock.jump(600)  # and no manifest comes
+    await store.sweep()
+    assert not store.has(digest_of(b"first"))
+
+
+def test_a_layer_that_cannot_be_moved_away_stays_in_use(tmp_path, monkeypatch) -> None:
+    layers = Layers(tmp_path, Limits(), boot="first")
+    layers.unpack(io.BytesIO(LAYER), digest_of(LAYER), digest_of(LAYER), (), lambda: None)
+    monkeypatch.setattr(os, "rename", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    assert layers.discard(()) == ([], 0)
+    assert layers.find(digest_of(LAYER)) is not None
