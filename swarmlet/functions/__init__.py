@@ -21,5 +21,5 @@ What always holds
       labels and in the swarm's configs. A lost gateway costs the calls on their way, nothing else.
     - Several gateways serve the same functions, one on each manager for instance.
     - A function that never answers, ends or sends without end costs its callers their time limit,
-      and other functions nothing.
+      and leaves room for the calls of other functions.
 """

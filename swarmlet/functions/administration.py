@@ -19,10 +19,11 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     json_response,
 )
+from swarmlet.api.client import Refused
 from swarmlet.docker.loglines import split_details
 from swarmlet.docker.multiplexing import FrameReader
 from swarmlet.fields.reader import Fields
-from swarmlet.functions.calls import Calls
+from swarmlet.functions.calls import TRIES, Calls
 from swarmlet.functions.errors import CallFailed
 from swarmlet.functions.scaling import REPLICAS_MAX, USED, Scaling, Used
 from swarmlet.functions.spec import (
@@ -86,6 +87,15 @@ class Administration:
         """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""
         secrets, networks = await self._ids("secrets"), await self._ids("networks")
         wanted = read_function(document, secrets, networks, self._calls.seconds)
+        for _ in range(TRIES - 1):
+            try:
+                return await self._store(wanted, is_update=is_update)
+            except Refused as exc:
+                if "out of sequence" not in str(exc):  # else it was scaled meanwhile
+                    raise
+        return await self._store(wanted, is_update=is_update)
+
+    async def _store(self, wanted: dict[str, Any], *, is_update: bool) -> Answer:
         name = wanted["Name"]
         current = await self._calls.find_service(name)
         if not current:

@@ -11,8 +11,9 @@ import copy
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Container
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -23,7 +24,7 @@ from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.api.connector import Connector
 from swarmlet.fields.errors import SpecError
-from swarmlet.functions.errors import CallFailed
+from swarmlet.functions.errors import CallFailed, why_failed
 from swarmlet.functions.scaling import USED, Scaling, Used
 from swarmlet.functions.spec import FUNCTION, replicas_of
 from swarmlet.quickclass import dataclass
@@ -80,6 +81,22 @@ class Function:
         self.looked_at = -FRESH_SECONDS
         self.is_unanswered = False  # the last look: calls leave the next one to keep_sizes()
         self.looking, self.changing = trio.Lock(), trio.Lock()
+        self._shared_looks = 0
+        self._failure: tuple[int, str] | None = None  # of the last of them
+
+    async def share(self, look: Callable[[Function], Awaitable[object]]) -> None:
+        """Look, or wait for the look of another call and fail if that does."""
+        before = self._shared_looks
+        async with self.looking:
+            if self._shared_looks == before:
+                try:
+                    await look(self)
+                    self._failure = None
+                except (CallFailed, ClientError) as exc:
+                    self._failure = why_failed(self.name, exc)
+                self._shared_looks += 1
+            if self._failure is not None:
+                raise CallFailed(*self._failure)
 
     @property
     def is_stale(self) -> bool:
@@ -153,17 +170,21 @@ class Calls:
                 calls[""] -= 1
                 return connected
             if not function.tasks:  # other calls change them: nothing waits from here to the choice
-                await self._wait_for_task(function, deadline)
+                if now >= deadline:
+                    raise self._too_late(function)
+                await function.share(partial(self._wait_for_task, deadline=deadline))
                 continue
             place = self._choose(function, refused)
-            if not place.runs and now - function.looked_at > STARTING_PAUSE:
+            is_new = not place.runs and place.task not in refused
+            if is_new and now - function.looked_at > STARTING_PAUSE:
                 # It may have gone meanwhile, and only one that is there is waited for.
-                await self._look_at_tasks(function)
+                await function.share(self._look_at_tasks)
                 if place.task not in function.tasks:
                     continue
                 place = function.tasks[place.task]
             calls[place.task] += 1
             calls[""] -= 1
+            looked_at = function.looked_at
             try:
                 wait = 1 if place.task in refused or not place.runs else None
                 stream = await self._connector.connect(place.task, place.node, PORT, wait)
@@ -172,7 +193,8 @@ class Calls:
                 calls[""] += 1
                 if not isinstance(exc, ClientError):
                     raise
-                function.looked_at = -FRESH_SECONDS
+                if place.runs or function.looked_at == looked_at:  # else another call has looked
+                    function.looked_at = -FRESH_SECONDS
                 if place.task in refused:  # so were all others
                     await trio.sleep_until(now + REFUSED_PAUSE)
                 since = refused.setdefault(place.task, now)
@@ -187,7 +209,7 @@ class Calls:
     async def _refresh(self, function: Function, refused: Container[str]) -> None:
         """Look again. Tasks run on without a leader, so one that is known will do meanwhile."""
         if not any(place.runs and place.task not in refused for place in function.tasks.values()):
-            await self.look(function)
+            await function.share(self.look)
         elif not function.is_unanswered:
             with trio.move_on_after(PATIENCE_SECONDS), suppress(ClientError):
                 async with function.looking:
@@ -218,8 +240,6 @@ class Calls:
             reason = reason or await self._last_failure(function)
         if reason:
             raise CallFailed(503, f"function {function.name} does not start: {reason}")
-        if waited >= START_SECONDS:
-            raise self._too_late(function)
         if not function.tasks:
             await trio.sleep(min(max(STARTING_PAUSE, waited / 10), STARTING_PAUSE_MAX))
 

@@ -13,7 +13,8 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import Body, Query, Request
+from swarmlet.api.calls.clients import CLIENTS_PER_USER_MAX
+from swarmlet.api.calls.exchange import Body, Query, Relayed, Request, Response
 from swarmlet.api.client import Refused, Unreachable
 from swarmlet.functions.administration import Administration
 from swarmlet.functions.calls import FRESH_SECONDS, LOOK_SECONDS, Calls
@@ -239,3 +240,71 @@ async def test_a_call_for_later_tells_its_caller_and_has_one_id() -> None:
     await gateway.respond(replace(request, address="192.0.2.7", headers=headers, lines=lines))
     (kept,) = queue.add.call_args.args
     assert kept.headers == (("X-Forwarded-For", "192.0.2.7"), ("X-Forwarded-Host", "gateway"))
+
+
+@pytest.mark.parametrize("tasks", [{}, {"new": "preparing"}], ids=["not placed", "placed"])
+async def test_calls_that_wait_for_a_start_share_their_looks(
+    autojump_clock: MockClock, tasks: dict[str, str]
+) -> None:
+    async def looks_of(calls: int) -> int:
+        gateway = Shared()
+        gateway.replicas, gateway.tasks = 0, tasks
+        async with trio.open_nursery() as nursery:
+            for _ in range(calls):
+                nursery.start_soon(gateway.call)
+                await trio.sleep(1 / calls)
+            gateway.looks = 0
+            await trio.sleep(10)
+            gateway.tasks, gateway.listening = {"new": "running"}, {"new"}
+        return gateway.looks
+
+    assert await looks_of(20) <= 2 * await looks_of(1)
+
+
+async def test_first_calls_without_a_leader_fail_together(autojump_clock: MockClock) -> None:
+    gateway = Gateway()
+    gateway.has_leader = False
+
+    async def call() -> None:
+        with pytest.raises(CallFailed, match="does not have a leader"):
+            await gateway.call()
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(call)
+    assert trio.current_time() == LOSS_SECONDS
+    gateway.has_leader = True
+    await gateway.call()
+
+
+async def test_a_deployment_that_meets_a_scaling_keeps_its_size(autojump_clock: MockClock) -> None:
+    gateway = Shared()
+    gateway.is_overtaken = True
+    await gateway.administer("PUT", service="web", image="fn:2")
+    assert gateway.changes[0][1]["TaskTemplate"]["ContainerSpec"]["Image"] == "fn:2"
+    assert gateway.replicas == Used.read(gateway.labels).tasks == 5
+
+
+async def test_functions_that_hang_leave_room_for_others(autojump_clock: MockClock) -> None:
+    class Hanging(Pretended):
+        async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
+            if "hangs" in path:
+                await trio.sleep_forever()
+            return await super().ask(method, path, document, **query)
+
+    gateway = Served(cast(Daemon, Hanging()), seconds=60)
+    begin = AsyncMock()
+
+    async def call(name: str) -> int:
+        relayed = await gateway.respond(request_of("GET", f"/function/{name}"))
+        assert isinstance(relayed, Relayed)
+        refusal = await relayed.run(begin)
+        return refusal.status if isinstance(refusal, Response) else int(begin.call_args.args[0])
+
+    async with trio.open_nursery() as nursery:
+        for name in ("hangs", "hangs-too") * (CLIENTS_PER_USER_MAX // 2):
+            nursery.start_soon(call, name)
+        await wait_all_tasks_blocked()
+        assert len(nursery.child_tasks) < CLIENTS_PER_USER_MAX
+        assert [await call("hangs"), await call("web")] == [429, 200]
+    assert await call("hangs") == 504
