@@ -35,6 +35,8 @@ STOP_SECONDS = 30.0
 START_SECONDS = 2.0
 #: Of one pod's containers.
 STOPS_AT_ONCE = 16
+#: In the filter of one list: the head of a request has a limit.
+IDS_MAX = 100
 #: Of both streams of ExecSync; the rest is thrown away. A kubelet takes messages of 16 MiB.
 OUTPUT_BYTES_MAX = (16 << 20) - 1024
 #: The longest wait for a log's last lines before an exit is told. `crictl` gives a call 2 seconds.
@@ -364,17 +366,15 @@ class Runtime:
 
     async def _container_stats(self, request: Any) -> Any:
         id_ = await self._find(request.container_id, CONTAINER)
-        rows = [row for row in await self._rows(CONTAINER, sized=True) if row["Id"] == id_]
+        rows = await self._sized_rows([id_] if id_ else [])
         if not rows:
             raise _missing("container", request.container_id)
         return MESSAGES["ContainerStatsResponse"](stats=(await self._read_stats(rows))[0])
 
     async def _list_container_stats(self, request: Any) -> Any:
-        rows = [
-            row
-            for row in await self._rows(CONTAINER, sized=True)
-            if row["State"] == "running" and _matches(records.read_container(row), request.filter)
-        ]
+        rows = await self._running_rows(
+            lambda row: _matches(records.read_container(row), request.filter)
+        )
         return MESSAGES["ListContainerStatsResponse"](stats=await self._read_stats(rows))
 
     async def _read_stats(self, rows: list[dict[str, Any]]) -> list[Any]:
@@ -395,7 +395,8 @@ class Runtime:
         id_ = await self._find(request.pod_sandbox_id, SANDBOX)
         for row in await self._rows(SANDBOX):
             if row["Id"] == id_:
-                return MESSAGES["PodSandboxStatsResponse"](stats=await self._stats_of_pod(row))
+                (stats,) = await self._stats_of_pods([row])
+                return MESSAGES["PodSandboxStatsResponse"](stats=stats)
         raise _missing("pod", request.pod_sandbox_id)
 
     async def _list_pod_stats(self, request: Any) -> Any:
@@ -404,14 +405,18 @@ class Runtime:
             for row in await self._rows(SANDBOX)
             if row["State"] == "running" and _matches(records.read_sandbox(row), request.filter)
         ]
-        return MESSAGES["ListPodSandboxStatsResponse"](
-            stats=[await self._stats_of_pod(row) for row in rows]
-        )
+        return MESSAGES["ListPodSandboxStatsResponse"](stats=await self._stats_of_pods(rows))
 
-    async def _stats_of_pod(self, row: Mapping[str, Any]) -> Any:
-        of_pod = await self._rows(CONTAINER, pod=row["Id"], sized=True)
-        of_pod = [one for one in of_pod if one["State"] == "running"]
+    async def _stats_of_pods(self, pods: list[dict[str, Any]]) -> list[Any]:
+        ids = {pod["Id"] for pod in pods}
+        running = await self._running_rows(lambda row: row["Labels"][POD] in ids)
         info = await self._daemon.ask("GET", "/info")
+        return [await self._stats_of_pod(pod, running, info) for pod in pods]
+
+    async def _stats_of_pod(
+        self, row: Mapping[str, Any], running: list[dict[str, Any]], info: Mapping[str, Any]
+    ) -> Any:
+        of_pod = [one for one in running if one["Labels"][POD] == row["Id"]]
         own, *stats = [await self._ask_stats(one) for one in (row, *of_pod)]
         now = time.time_ns()
         containers = [
@@ -430,12 +435,26 @@ class Runtime:
         if not self._limits_huge_pages:
             host.pop("HugePages", None)
 
-    async def _rows(self, kind: str, *, pod: str = "", sized: bool = False) -> list[dict[str, Any]]:
+    async def _rows(self, kind: str, *, pod: str = "") -> list[dict[str, Any]]:
         labels = [f"{KIND}={kind}", *([f"{POD}={pod}"] if pod else [])]
         rows: list[dict[str, Any]] = await self._daemon.ask(
-            "GET", "/containers/json", all=True, size=sized, filters={"label": labels}
+            "GET", "/containers/json", all=True, filters={"label": labels}
         )
         return [row for row in rows if records.is_whole(row["Labels"])]
+
+    async def _running_rows(self, is_wanted: Callable[[Any], bool]) -> list[dict[str, Any]]:
+        """With their sizes, for which the daemon walks through the files of each."""
+        running = [row for row in await self._rows(CONTAINER) if row["State"] == "running"]
+        return await self._sized_rows([row["Id"] for row in running if is_wanted(row)])
+
+    async def _sized_rows(self, ids: list[str]) -> list[dict[str, Any]]:
+        rows = []
+        for at in range(0, len(ids), IDS_MAX):
+            filters = {"id": ids[at : at + IDS_MAX]}
+            rows += await self._daemon.ask(
+                "GET", "/containers/json", all=True, size=True, filters=filters
+            )
+        return rows
 
     async def _inspect(self, id_: str, kind: str) -> dict[str, Any]:
         """Raises Status if it is not there, or not one of ours."""

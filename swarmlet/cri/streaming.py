@@ -27,7 +27,7 @@ from swarmlet.api.calls.exchange import (
     error_response,
 )
 from swarmlet.api.calls.websocket import accept
-from swarmlet.api.client import ClientError
+from swarmlet.api.client import ClientError, Refused
 from swarmlet.cri.channels import Channels, SpdyChannels, WebSocketChannels
 from swarmlet.cri.commands import Command, read_output, run_command
 from swarmlet.cri.forwarding import SpdyForwarding, forward_by_websocket
@@ -39,6 +39,8 @@ logger = logging.getLogger(__name__)
 
 #: For the client to come, and how many may be awaited.
 OFFER_SECONDS, OFFERS_MAX = 60.0, 1000
+#: From the end of a container's streams until the daemon tells of its exit.
+EXIT_SECONDS = 10.0
 VERSION, NEWEST = "v4.channel.k8s.io", "v5.channel.k8s.io"
 FORWARDING = "portforward.k8s.io"
 GONE = (trio.BrokenResourceError, trio.ClosedResourceError)
@@ -153,6 +155,22 @@ class Streaming:
                 nursery.cancel_scope.cancel()
         finally:
             await trio.aclose_forcefully(stream)
+        if request.stdin and found["Config"]["Tty"]:
+            # The client may have typed the keys that detach: it is enough that the daemon is there.
+            await self._daemon.ask("GET", "/version")
+        else:
+            await self._check_exit(offer.container)
+
+    async def _check_exit(self, container: str) -> None:
+        """Raises ClientError unless it has ended: a daemon that stops also closes its streams."""
+        with trio.move_on_after(EXIT_SECONDS):
+            try:
+                await self._daemon.ask("POST", f"/containers/{container}/wait")
+            except Refused as exc:
+                if exc.status != 404:
+                    raise
+            return
+        raise ClientError("the connection to the daemon ended before the container did")
 
     async def _feed(self, channels: Channels, kind: str, stream: RawStream, id_: str) -> None:
         """Give the command what the client types, and its terminal the client's size."""

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
+from trio.testing import MockClock
 
-from swarmlet.api.client import Refused
+from swarmlet.api.client import Refused, Unreachable
 from swarmlet.cri import records, runtime
 from swarmlet.cri.logs import Logs
 from swarmlet.cri.messages import MESSAGES
 from swarmlet.cri.streaming import Offer, Streaming
 from tests.cri.test_logs import FIRST, Ended
+from tests.cri.test_runtime import Node
 
 
 @pytest.fixture(autouse=True)
@@ -89,3 +91,50 @@ async def test_a_start_that_outlasts_a_restart_has_its_log(
 async def test_a_log_that_cannot_be_looked_at_does_not_end_the_program(tmp_path: Path) -> None:
     async with trio.open_nursery() as nursery:
         await Ended(tmp_path / ("long" * 100)).logs(nursery).go_on()
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+@pytest.mark.parametrize("then", ["exited", "removed", "runs", "no daemon"])
+async def test_an_attach_succeeds_if_the_container_ended_or_the_client_detached(
+    autojump_clock: MockClock, then: str, terminal: bool
+) -> None:
+    async def ask(method: str, path: str, **query: Any) -> Any:
+        if receive.called and then == "no daemon":
+            raise Unreachable(then)
+        if receive.called and then == "removed" and path.startswith("/containers"):
+            raise Refused(404, then)
+        if path.endswith("/wait") and then == "runs":
+            await trio.sleep_forever()
+        return {"State": {"Pid": 7}, "Config": {"Tty": terminal}}
+
+    daemon, channels = AsyncMock(ask=ask), AsyncMock(receive=trio.sleep_forever)
+    receive = daemon.upgrade.return_value.receive_some = AsyncMock(return_value=b"")
+    offer = Offer("attach", "c", MESSAGES["AttachRequest"](stdin=True), 0)
+    await Streaming(daemon)._serve(offer, channels)
+    fails = then == "no daemon" or (then == "runs" and not terminal)
+    assert (b'"Failure"' if fails else b'"Success"') in channels.send.call_args.args[1]
+
+
+async def test_statistics_size_only_what_is_asked_for_and_in_one_list() -> None:
+    node = Node()
+    pods = [await node.pod() for _ in range(3)]
+    ids = [await node.container(pod) for pod in pods]
+    ask, sized = node.ask, []
+
+    async def counting(method: str, path: str, **query: Any) -> Any:
+        if path.endswith("/stats"):
+            return {"cpu_stats": {}, "memory_stats": {}, "pids_stats": {}}
+        found = await ask(method, path, **query)
+        if query.get("size"):
+            sized.append([row["Id"] for row in found])
+        return found
+
+    with patch.object(node, "ask", counting):
+        await node.call("ContainerStats", container_id=ids[0])
+        await node.call("ListContainerStats", filter={"id": ids[1][:12]})
+        await node.call("ListContainerStats", filter={"pod_sandbox_id": pods[2][:12]})
+        await node.call("PodSandboxStats", pod_sandbox_id=pods[0])
+        await node.call("ListPodSandboxStats", filter={"id": "none"})
+        stats = (await node.call("ListPodSandboxStats")).stats
+    assert sized == [[ids[0]], [ids[1]], [ids[2]], [ids[0]], ids]
+    assert [one.attributes.id for pod in stats for one in pod.linux.containers] == ids

@@ -47,11 +47,12 @@ class Node:
             self.made[id_] = query["name"], document
             return {"Id": id_}
         if word == "json":
-            wanted = {tuple(label.split("=")) for label in query["filters"]["label"]}
+            wanted = {tuple(label.split("=")) for label in query["filters"].get("label", ())}
             return [
                 {"Id": id_, "State": self.state["Status"], "Created": 0, "ImageID": "", **made}
                 for id_, (_, made) in self.made.items()
                 if wanted <= made["Labels"].items()
+                and id_.startswith(tuple(query["filters"].get("id", [""])))
             ]
         found = [id_ for id_ in self.made if id_.startswith(word)]
         if not found:
