@@ -26,3 +26,10 @@ async def wait_hung_up(stream: object, *, by_fin: bool = False) -> None:
     with select.epoll() as poll:
         poll.register(stream.socket.fileno(), select.EPOLLRDHUP if by_fin else 0)
         await trio.lowlevel.wait_readable(poll)
+
+
+def has_ended(stream: trio.SocketStream) -> bool:
+    """Whether the peer will send no more, whatever is still to be read."""
+    poll = select.poll()
+    poll.register(stream.socket.fileno(), select.POLLRDHUP)
+    return bool(poll.poll(0))

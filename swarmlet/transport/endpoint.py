@@ -32,6 +32,7 @@ from swarmlet.quickclass import dataclass
 from swarmlet.streams import tcpinfo
 from swarmlet.streams.accepting import accept_all
 from swarmlet.streams.addresses import format_address
+from swarmlet.streams.hangups import has_ended
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.dial import dial
@@ -59,6 +60,8 @@ logger = logging.getLogger(__name__)
 #: Behind a line that drops larger packets in silence a node would never get through the handshake.
 #: On Ethernet it costs a hundredth of the throughput.
 SEGMENT_BYTES_MAX = 1220
+#: Each takes some milliseconds, and a tenth of a second on a small board that is busy.
+HANDSHAKES_PER_TURN = 2
 
 #: No more files or memory just now: accept again a little later (accept(2)).
 _CAPACITY_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
@@ -192,8 +195,26 @@ class Transport:
                     self._complain("*", "capacity", f"no connection could be accepted: {exc}")
                     await trio.sleep(_CAPACITY_PAUSE)
                     continue
-                for stream in streams:
-                    nursery.start_soon(self._serve_connection, stream, handlers)
+                await self._let_in(streams, handlers, nursery)
+
+    async def _let_in(
+        self, streams: list[trio.SocketStream], handlers: Handlers, nursery: trio.Nursery
+    ) -> None:
+        """Serve a few in each turn of the loop, and of a crowd only those who still wait.
+
+        A slow host that shook hands with all at once would answer no ping meanwhile. Then others
+        ask it by stream, too, and it never catches up.
+        """
+        begun = 0
+        for stream in streams:
+            if begun >= HANDSHAKES_PER_TURN and has_ended(stream):
+                self._failed_handshakes += 1
+                stream.socket.close()
+                continue
+            nursery.start_soon(self._serve_connection, stream, handlers)
+            begun += 1
+            if begun % HANDSHAKES_PER_TURN == 0:
+                await trio.lowlevel.cancel_shielded_checkpoint()  # else the rest would stay open
 
     async def _serve_connection(self, tcp: trio.SocketStream, handlers: Handlers) -> None:
         """The boundary of one connection: what the world does to it ends here."""

@@ -6,9 +6,11 @@ import logging
 import os
 import random
 import resource
+import socket
 import ssl
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -16,6 +18,7 @@ import trio
 from swarmlet.identity import Credentials, TrustRequest, joining_context
 from swarmlet.transport import PeerRefused, Protocol, Transport
 from swarmlet.transport.dial import dial
+from swarmlet.transport.endpoint import HANDSHAKES_PER_TURN
 from swarmlet.transport.protocols import STRANGERS_PER_ADDRESS_MAX, STREAMS_PER_NODE_MAX
 from swarmlet.transport.verdict import encode_verdict, receive_verdict
 from tests.identity.makers import Cluster
@@ -346,3 +349,24 @@ async def test_hostile_words_do_not_move_the_cursor(cluster: Cluster) -> None:
     with pytest.raises(PeerRefused) as refusal:
         await receive_verdict(ours)
     assert str(refusal.value) == "?[2Jcleared??name=fake"
+
+
+@pytest.mark.parametrize("have_left", [False, True])
+async def test_callers_who_came_during_a_pause_leave_time_for_other_work(
+    manager: Node, monkeypatch: pytest.MonkeyPatch, have_left: bool
+) -> None:
+    shake_hands, crowd, hello = AsyncMock(return_value=False), 20, client_hello()
+    monkeypatch.setattr(manager.transport, "_shake_hands", shake_hands)
+    async with serving(manager) as address, AsyncExitStack() as callers:
+        for _ in range(crowd):  # this blocks the node's loop
+            callers.enter_context(socket.create_connection(address)).sendall(hello)
+        if have_left:
+            await callers.aclose()
+        seen = 0
+        with trio.fail_after(60):
+            while seen + manager.transport.statistics().failed_handshakes < crowd:
+                await trio.lowlevel.checkpoint()
+                # This task may be the first of one turn and the last of the next.
+                assert shake_hands.call_count - seen <= 2 * HANDSHAKES_PER_TURN
+                seen = shake_hands.call_count
+    assert (seen < crowd) == have_left
