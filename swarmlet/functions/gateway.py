@@ -14,9 +14,7 @@ import logging
 import platform
 import secrets
 import time
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeVar
 from urllib.parse import unquote
@@ -39,6 +37,7 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.listening import for_programs, serve_http
 from swarmlet.api.calls.relaying import relay
+from swarmlet.api.calls.room import Room
 from swarmlet.api.calls.upstream import Broken, end_to_end
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.fields.errors import SpecError
@@ -58,8 +57,6 @@ T = TypeVar("T")
 USER = "admin"
 #: Under way at a time. All may come from one address, and each has a connection to the daemon.
 CALLS_MAX = CLIENTS_PER_USER_MAX - 40
-#: A function leaves room for one call of others for every so many of its own.
-CALLS_PER_SPARE = 5
 TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
 
 
@@ -70,7 +67,7 @@ class Gateway:
         self._daemon = daemon
         self._password = password
         self._calls = Calls(daemon, seconds)
-        self._under_way: Counter[str] = Counter()  # by function; the queue has its own bounds
+        self._room = Room(CALLS_MAX)  # the queue has its own bounds
         self._queue = Queue(daemon, self._calls)
         self._administration = Administration(daemon, self._calls)
 
@@ -126,7 +123,9 @@ class Gateway:
             return await begin(status, (*headers, *own))
 
         headers = (*_forwarded(request), ("X-Call-Id", id_))
-        with self._room_for(name), trio.move_on_after(self._calls.seconds):
+        if why := self._room.why_full(name):
+            raise CallFailed(429, why)
+        with self._room.taken(name), trio.move_on_after(self._calls.seconds):
             try:
                 async with self._calls.reach(name) as upstream:
                     await relay(request, upstream, begin_timed, target=target, headers=headers)
@@ -134,21 +133,6 @@ class Gateway:
                 raise CallFailed(*why_failed(name, exc)) from None
             return
         raise CallFailed(504, f"function {name} did not answer within {self._calls.seconds:g} s")
-
-    @contextmanager
-    def _room_for(self, name: str) -> Iterator[None]:
-        """Count a call within the block. Raises CallFailed if the function has had its share."""
-        own, total = self._under_way[name], self._under_way.total()
-        if own >= CALLS_PER_SPARE * (CALLS_MAX - total):
-            text = f"{total} calls are under way already, {own} of function {name[:70]}"
-            raise CallFailed(429, f"{text}; try again later")
-        self._under_way[name] += 1
-        try:
-            yield
-        finally:
-            self._under_way[name] -= 1
-            if not self._under_way[name]:
-                del self._under_way[name]
 
     async def _call_later(self, request: Request, name: str, target: str) -> Answer:
         if request.method != "POST":

@@ -29,6 +29,7 @@ from swarmlet.api.calls.exchange import (
 from swarmlet.api.calls.listening import serve_http
 from swarmlet.api.calls.pool import IDLE_SECONDS, Pool
 from swarmlet.api.calls.relaying import relay
+from swarmlet.api.calls.room import Room
 from swarmlet.api.calls.upstream import Broken, Unanswered, Upstream, end_to_end
 from swarmlet.api.client import ClientError
 from swarmlet.api.connector import Connector
@@ -67,7 +68,7 @@ class Ingress:
         self._https_port = https_port
         self._table = Table(daemon)
         self._connector = Connector(daemon)
-        self._requests = self._retrying = 0
+        self._room, self._retrying = Room(REQUESTS_MAX), 0
         self._idle = Pool[Place](IDLE_MAX)
 
     async def respond(self, request: Request, *, scheme: str) -> Response | Relayed:
@@ -101,13 +102,12 @@ class Ingress:
         routes: list[Route],
         begin: Begin,
     ) -> Response | Upgraded | None:
-        if self._requests >= REQUESTS_MAX:
-            return _refusal(503, f"{REQUESTS_MAX} requests are under way already; try again later")
         service, places = routes[0].service, self._table.places(routes)
+        if why := self._room.why_full(service):
+            return _refusal(503, why)
         places.sort(key=self._is_avoided)
         async with AsyncExitStack() as held:
-            self._requests += 1
-            held.callback(self._count_out)
+            held.enter_context(self._room.taken(service))
             ask = partial(
                 relay,
                 request,
@@ -149,9 +149,6 @@ class Ingress:
             protocol = next(iter(values_of(head.headers, "upgrade")), "tcp")
             join = partial(splice, server=upstream.raw())
             return Upgraded(join, "", held.pop_all().aclose, protocol, end_to_end(head.headers))
-
-    def _count_out(self) -> None:
-        self._requests -= 1
 
     async def run(self) -> None:
         """Look for routes, and close connections that no request has wanted, until cancelled."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, cast
 
@@ -434,3 +434,13 @@ async def test_a_service_learns_who_asked_for_what() -> None:
         b"X-Forwarded-Proto: http",
         b"X-Real-IP: 127.0.0.1",
     ]
+
+
+async def test_a_service_that_hangs_leaves_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proxy, "REQUESTS_MAX", 6)
+    async with serving("ingress", silent) as swarm, AsyncExitStack() as clients:
+        for _ in range(5):
+            client = await clients.enter_async_context(await swarm.connect())
+            await client.send_all(request())
+        await eventually(lambda: swarm.open == 5)
+        assert b"5 requests are under way already, 5 for " in await swarm.exchange(request())

@@ -8,6 +8,7 @@ The way of a call
     proxy.py      hands it on as it is, streams and upgrades too, over upstream.py
     kept.py       keeps the connections for that, and finds out when one is dead
     relaying.py   hands a web client's request to a container; pool.py keeps such connections
+    room.py       how many such requests one service may have
     once.py       makes a change once, though its request is sent to one leader after another
 
 What a handler is given and gives back
