@@ -8,6 +8,7 @@ and timestamps that do not follow each other).
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from enum import IntEnum
 from functools import cache
 from typing import NamedTuple
@@ -62,6 +63,19 @@ def example(care: Care) -> tuple[Chain, ...]:
 
 def has_zones(chains: Iterable[Chain]) -> bool:
     return any(chain.name == _ZONELESS for chain in chains)
+
+
+def before_zones(chains: tuple[Chain, ...], listing: str) -> tuple[Chain, ...]:
+    """Return *chains* of IPv4 that leave every handshake alone, if the *listing* has no zones."""
+    if _ZONELESS in listing:  # of another release, or changed by another program
+        return chains
+    note = f"tcp flags & syn != 0 update @{_ZONELESS} {{ ip saddr . th sport . ether saddr }}"
+    return tuple(
+        replace(chain, rules=(chain.rules[0], note, *chain.rules[1:]))
+        if chain.name == _ZONELESS
+        else chain
+        for chain in chains
+    )
 
 
 def leave_alone(table: str, clients: Iterable[tuple[IPAddress, int, str]]) -> str:

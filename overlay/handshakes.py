@@ -2,8 +2,8 @@
 
 Sync, in the thread of a Pass (kernel.py). If the task's answer was lost, the client repeats its
 SYN. No rule can tell that from a new connection that clashes: the task would answer both, and the
-client be reset. So the rules are told of them. And of conversations by UDP, which would go on from
-another port: to a server of DTLS or of a game that is another client.
+client be reset. So the rules are told of them first. And of conversations by UDP, which would go on
+from another port: to a server of DTLS or of a game that is another client.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ FLOWS_MAX = 10_000
 
 
 def keep_out_of_zones(visits: Visits, namespace: str) -> None:
-    """Call it when the zones are there, so that no more begin without. Raises OSError."""
+    """Call it when no more can begin unnoticed (clashes.before_zones). Raises OSError."""
     visits.enter(namespace)
     if not conntrack.count():
         return

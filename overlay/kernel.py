@@ -15,8 +15,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import assert_never
 
-from overlay import forgetting, netlink, netlinkwrites, netns, nftables, passage, shaping
-from overlay.clashes import Care, example, has_zones
+from overlay import conntrack, forgetting, netlink, netlinkwrites, netns, nftables, passage, shaping
+from overlay.clashes import Care, before_zones, example, has_zones
 from overlay.faults import Faults
 from overlay.handshakes import keep_out_of_zones
 from overlay.indexes import index_in_order, new_index
@@ -55,7 +55,7 @@ from overlay.rtnetlink import Message
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
 from overlay.shortcuts import port_request
 from overlay.sublinks import alias_of, create_sublink, read_sublink
-from overlay.tables import Chain
+from overlay.tables import Chain, difference
 from overlay.topology import IPAddress, Topology
 from overlay.visits import Visits
 
@@ -442,15 +442,22 @@ class Pass:
         if chains is None:
             nftables.remove(nft, table)
         else:
-            made = forgetting.from_the_start(nftables.replace(nft, table, chains, known))
+            is_ipv4 = table == self._naming.table  # no client came by IPv6 before there were zones
+            gets_zones = is_ipv4 and known and not has_zones(known.chains) and has_zones(chains)
+            first = chains
+            if known and gets_zones and conntrack.count():
+                first = before_zones(chains, known.listing or "")
+            made = forgetting.from_the_start(nftables.replace(nft, table, first, known))
             forgetting.carry_over(self._visits, self._memory.rulesets, namespace, made.generation)
             self._memory.rulesets[key] = made
             if made.generation == nftables.NEVER:
                 self.doubted.add(namespace)  # another program changed rules as well
-            is_ipv4 = table == self._naming.table  # no client came by IPv6 before there were zones
-            if is_ipv4 and known and not has_zones(known.chains) and has_zones(chains):
+            if gets_zones:
                 self.doubted.add(namespace)  # for the generation after that
                 keep_out_of_zones(self._visits, namespace)
+                if rest := difference(table, first, chains):
+                    nft(rest)
+                    self._memory.rulesets[key] = replace(made, chains=chains)
 
     def _request(self, operation: Operation) -> Message:
         create = isinstance(operation, Create)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import socket
 import struct
+import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ import pytest
 import trio
 from trio.socket import SocketType
 
+from overlay import conntrack
 from overlay.clashes import Care
 from overlay.conntrack import CT_DELETE, zoneless
 from overlay.netns import run_in_netns
@@ -173,6 +175,46 @@ async def test_a_handshake_from_before_the_zones_goes_on_though_its_answer_was_l
         await ends.design(zones=True)
         for namespace in (ends.task, ends.cluster.client):
             run_in(namespace, "nft", "delete table ip lossy")
+
+
+@pytest.mark.parametrize("begins", ["before the change", "after the listing", "in a zone"])
+async def test_so_it_does_if_the_change_takes_long(
+    ends: Ends, monkeypatch: pytest.MonkeyPatch, begins: str
+) -> None:
+    """The client repeats its SYN after a second: the task must not see a second connection."""
+    client = ends.stack.enter_context(socket_in(ends.cluster.client, socket.SOCK_STREAM))
+    client.setblocking(False)
+    zoneless = conntrack.zoneless
+
+    def wait_for_syn() -> None:
+        look = partial(run_in, ends.task, "nft", "list table ip counting")
+        before, until = look(), time.monotonic() + PATIENCE
+        client.connect_ex((str(OUTSIDE[2]), PUBLISHED_PORT))
+        while look() == before:
+            assert time.monotonic() < until
+            time.sleep(0.1)
+
+    def list_slowly(protocol: int, *, assured: bool) -> list[object]:
+        found: list[object] = [*zoneless(protocol, assured=assured)]
+        if not assured and ends.task.samefile("/proc/thread-self/ns/net"):
+            wait_for_syn()
+        return found
+
+    await ends.design(zones=begins == "in a zone")
+    older = await ends.connect(3)
+    chain = "chain c { type filter hook input priority 0; tcp flags & syn != 0"
+    run_in(ends.cluster.client, "nft", f"table ip lossy {{ {chain} drop; }}; }}")
+    run_in(ends.task, "nft", f"table ip counting {{ {chain} counter; }}; }}")
+    if begins != "after the listing":
+        wait_for_syn()
+    monkeypatch.setattr(conntrack, "zoneless", list_slowly)
+    if begins == "in a zone":
+        run_in(ends.task, "nft", "add chain ip swl foreign")
+        await ends.cluster.hosts[0].reconciler.heal()
+    await ends.design(zones=True)
+    wait_for_syn()
+    assert len(run_in(ends.task, "ss", "-Htn", "state", "syn-recv").splitlines()) == 1
+    await talk(*older, b"a")
 
 
 async def test_a_conversation_by_udp_from_before_the_zones_keeps_its_port(ends: Ends) -> None:
