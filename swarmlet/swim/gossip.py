@@ -89,6 +89,8 @@ from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
 
 #: Packets taken in one go before others get their turn.
 PACKETS_PER_TURN = 64
+#: And before a verdict: more than the socket holds by default. In a flood it is never empty.
+PACKETS_PER_TICK = 512
 #: Conversations of ours that run at a time; further ones fail at once.
 STREAMS_MAX = 32
 #: Seconds of suspend (boot clock less monotonic clock) that are no rounding.
@@ -357,7 +359,7 @@ class Gossip:
             await trio.lowlevel.wait_readable(own)
             with self._faults.contained("tick"):
                 self._tick()
-            self._drain(own)
+            self._drain(own, PACKETS_PER_TURN)
             with self._faults.contained("refusal"):
                 self._read_refusals(own)
 
@@ -396,26 +398,25 @@ class Gossip:
             return
         missed = max(0, passed - planned) + (int(slept / TICK) if slept >= SUSPEND_LEAST else 0)
         self._counts["ticks_missed"] += missed
-        while self._drain(self._socket):
-            pass
+        if missed < self._core.config.pause():  # after a pause the core accuses no member anyway
+            self._drain(self._socket, PACKETS_PER_TICK)
         self._read_refusals(self._socket)
         self._ticked_at = now
         self._take(Tick(missed))
 
-    def _drain(self, own: stdlib_socket.socket) -> bool:
-        """Take the packets that have come, up to PACKETS_PER_TURN; True when there may be more."""
-        for _ in range(PACKETS_PER_TURN):
+    def _drain(self, own: stdlib_socket.socket, most: int) -> None:
+        """Take the packets that have come, up to *most*."""
+        for _ in range(most):
             try:
                 packet, source = own.recvfrom(PACKET_BYTES_MAX + 1)
             except BlockingIOError:
-                return False
+                return
             except OSError:
                 continue  # the report of a packet of ours (udp(7)); _read_refusals has it
             self._counts["packets_received"] += 1
             self._counts["bytes_received"] += len(packet)
             with self._faults.contained("packet"):
                 self._receive_untrusted(packet, (source[0], source[1]))
-        return True
 
     def _receive_untrusted(self, packet: bytes, source: Address) -> None:
         try:

@@ -475,3 +475,25 @@ async def test_members_is_frozen_and_current(autojump_clock: trio.testing.MockCl
         await eventually(lambda: a.state_of(c) is State.LEFT, within=2)
         assert before[c.gossip.member].state is State.ALIVE
         assert not a.gossip.members[c.gossip.member].alive
+
+
+@pytest.mark.parametrize(("late", "most"), [(1.0, 1000), (30.0, 100)])
+async def test_packets_without_end_leave_turns_to_others(mock_clock, monkeypatch, late, most):
+    async with group() as members:
+        a = await members.start("a")
+        await trio.testing.wait_all_tasks_blocked()
+        turns = [0]
+        with stdlib_socket.socket(type=stdlib_socket.SOCK_DGRAM) as camera:
+
+            def send_next(*_):
+                turns[-1] += 1
+                if sum(turns) < 2000:
+                    camera.sendto(b"video", a.address)
+
+            monkeypatch.setattr(a.gossip, "_receive_untrusted", send_next)
+            send_next()
+            mock_clock.jump(late)
+            while sum(turns) < 2000:
+                turns.append(0)
+                await trio.lowlevel.checkpoint()
+        assert max(turns) < most + 64, "the order of tasks changes from turn to turn"
