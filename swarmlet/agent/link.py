@@ -12,7 +12,7 @@ import math
 import random
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import TypeAlias
@@ -121,6 +121,9 @@ class Link:
         self._news = Bell()
         self._dial_now = Bell()
         self._moved = Bell()
+        self._silent: Collection[NodeId] = ()
+        self._fell_silent = Bell()
+        self._found: Opened | None = None  # a session that is open, and not yet taken up
         self._stream: FrameStream | None = None
         self._hint: ManagerView | None = None
         self._images_told: tuple[HeldImage, ...] = ()
@@ -162,6 +165,11 @@ class Link:
         self._moved.ring()
         self._dial_now.ring()
 
+    def doubt(self, silent: Collection[NodeId]) -> None:
+        """These nodes' hosts do not answer now. If the leader's is one, look for a new leader."""
+        self._silent = silent
+        self._fell_silent.ring()
+
     async def farewell(self, seconds: float, round_trip: float = 0.0) -> None:
         """Close the session on purpose: back in *seconds*, or 0 for good, and none follows."""
         if not seconds:
@@ -187,13 +195,17 @@ class Link:
         while not self._has_parted:
             rung, began = self._dial_now.rung, math.inf
             try:
-                found = await self._find(rung, backoff)
-                if found is not None:
-                    began = trio.current_time()
+                await self._find(rung, backoff)
+                while (found := self._found) is not None:
+                    began, self._found = trio.current_time(), None
                     await self._hold(*found)
             except* Exception as failures:
                 # A fault of the session, or of an item in it: the next session brings it again.
                 self._complain(self._boundary.explain("session", failures))
+            finally:
+                if self._found is not None:
+                    await self._found[0].aclose()
+                    self._found = None
             if trio.current_time() - began >= HELD_AFTER:
                 backoff = BACKOFF_MIN
                 continue
@@ -201,22 +213,26 @@ class Link:
                 await self._dial_now.wait_beyond(rung)
             backoff = min(backoff * BACKOFF_FACTOR, BACKOFF_MAX)
 
-    async def _find(self, rung: int, backoff: float) -> Opened | None:
-        """Ask every manager, one a little after the other, until one opens a session.
+    async def _find(self, rung: int, backoff: float) -> None:
+        """Ask every manager, one a little after the other, until one opens a session: *_found*.
 
         So a manager that is gone without a word costs a moment and not its whole timeout: meanwhile
         those that know no leader yet are asked again. *rung*: of _dial_now, when the list was made.
         """
         # By address: of managers that were named at the join only that is known.
         managers = {(m.address, m.port): m for m in self._managers()}
-        order = self._rng.sample(sorted(managers), k=len(managers))
-        hint, self._hint = self._hint, None
+        asked: set[tuple[str, int]] = set()
+        if self._stream is None:
+            hint, self._hint = self._hint, None
+        else:
+            hint, leader = None, self._stream.peer
+            asked = {leader.address, *(at for at, m in managers.items() if m.node == leader.node)}
+        order = sorted(managers.keys() - asked)
+        order = self._rng.sample(order, k=len(order))
         if hint is not None:
             first = hint.address, hint.port
             managers[first] = hint
             order = [first, *(where for where in order if where != first)]
-        found: list[Opened] = []
-        asked: set[tuple[str, int]] = set()
         silent, all_heard = set(order), trio.Event()
         async with trio.open_nursery() as nursery:
 
@@ -234,16 +250,15 @@ class Link:
                     opened = await self._ask(managers[where], asked, rung)
                 if opened is None:
                     return
-                if found:
+                if self._found is not None:
                     await opened[0].aclose()
                     return
-                found.append(opened)
+                self._found = opened
                 nursery.cancel_scope.cancel()
 
             for where in order:
                 nursery.start_soon(ask, where)
                 await trio.sleep(STAGGER)
-        return found[0] if found else None
 
     async def _ask(
         self, manager: ManagerView, asked: set[tuple[str, int]], rung: int
@@ -369,6 +384,7 @@ class Link:
             nursery.start_soon(self._tell_forever, stream, welcome, reported)
             nursery.start_soon(self._beat_forever, stream, welcome.heartbeat)
             nursery.start_soon(self._end_when_moved, self._moved.rung)
+            nursery.start_soon(self._end_when_replaced)
             limit = trio.CapacityLimiter(PROBES_MAX)
             while True:
                 message = await stream.receive()
@@ -403,6 +419,23 @@ class Link:
     async def _end_when_moved(self, rung: int) -> None:
         await self._moved.wait_beyond(rung)
         raise OSError("this host has another address now")
+
+    async def _end_when_replaced(self) -> None:
+        """Ask the other managers while the leader's host is silent.
+
+        A leader that loses its power closes nothing, and heartbeats may be minutes apart. The
+        session stays until there is another: the line may only be full, or gone for a moment.
+        """
+        backoff = BACKOFF_MIN
+        while True:
+            while self.leader not in self._silent:
+                backoff = BACKOFF_MIN
+                await self._fell_silent.wait()
+            await self._find(self._dial_now.rung, backoff)
+            if self._found is not None:
+                raise OSError("its host is silent, and another manager leads")
+            await trio.sleep(backoff)
+            backoff = min(backoff * BACKOFF_FACTOR, BACKOFF_MAX)
 
     async def _tell_forever(
         self, stream: FrameStream, welcome: Welcome, reported: trio.Event

@@ -428,3 +428,31 @@ async def test_a_session_that_opens_with_a_fault_is_closed(autojump_clock: MockC
         with pytest.raises(EndOfStream):
             await stream.receive()
         nursery.cancel_scope.cancel()
+
+
+async def test_a_silent_leader_is_left_once_another_leads(autojump_clock: MockClock) -> None:
+    managers, known = Managers(), [LEADER]
+    link = make_link(managers, dict, known)
+
+    async def answer(manager, message):
+        name, stream = await managers.next()
+        assert name == manager.node
+        assert isinstance(await stream.receive(), Hello)
+        await stream.send(message)
+        await trio.sleep(0.01)
+
+    with trio.fail_after(100):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(link.run)
+            await answer(LEADER, replace(WELCOME, heartbeat=60.0))
+            known.append(OTHER)
+            link.doubt({LEADER.node})
+            await answer(OTHER, Redirect(leader=LEADER, reason="follows"))
+            link.doubt({OTHER.node})
+            await trio.sleep(30)
+            assert (link.leader, managers.count) == (LEADER.node, 2), "it was only the line"
+            link.doubt({LEADER.node})
+            await answer(OTHER, Redirect(reason="no leader"))
+            await answer(OTHER, WELCOME)
+            assert (link.leader, managers.count) == (OTHER.node, 4)
+            nursery.cancel_scope.cancel()
