@@ -260,6 +260,7 @@ class Dispatcher:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._tell_forever, session)
                 nursery.start_soon(self._beat_forever, session)
+                nursery.start_soon(session.send_probes)
                 await self._listen(session)
                 nursery.cancel_scope.cancel()
 
@@ -548,13 +549,13 @@ class Dispatcher:
         number = self._probe_number
         send, receive = trio.open_memory_channel[Reach](1)
         self._probes[number] = (witness, send)
+        session.probes[number] = Probe(number, row.id, row.facts.address, row.facts.port)
+        session.has_probes.ring()
         try:
             with send, receive:
-                await session.stream.send(Probe(number, row.id, row.facts.address, row.facts.port))
                 return await receive.receive()
-        except OSError:
-            return Reach.SILENT
         finally:
+            session.probes.pop(number, None)
             del self._probes[number]
 
     def _probed(self, witness: NodeId, number: int, reach: Reach) -> None:

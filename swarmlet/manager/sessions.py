@@ -10,8 +10,9 @@ from swarmlet.manager.assignments import NOTHING, Assignments
 from swarmlet.manager.draining import Position
 from swarmlet.manager.packing import Body
 from swarmlet.model import Cluster, NodeId
-from swarmlet.session import Assign, Item, ItemKey, in_pieces
+from swarmlet.session import Assign, Item, ItemKey, Probe, in_pieces
 from swarmlet.transport import FrameStream
+from swarmlet.waiting import Bell
 
 #: Sessions that work out their news at one time. Trio runs all that are woken before anything else.
 TOLD_A_STEP = 25
@@ -27,11 +28,21 @@ class Session:
         self.poked = trio.Event()
         self.planned_ticks = 0
         self.position = Position()
+        self.probes: dict[int, Probe] = {}  # to be sent, by their numbers
+        self.has_probes = Bell()
         self._told = NOTHING
         self._sequence = 0
 
     def poke(self) -> None:
         self.poked.set()
+
+    async def send_probes(self) -> None:
+        """A job of the session's own: who asks soon gives up, and half a send ends the stream."""
+        while True:
+            while not self.probes:
+                await self.has_probes.wait()
+            probes, self.probes = self.probes, {}
+            await self.stream.send_many(probes.values())
 
     async def tell(self, assignments: Assignments, *, cluster: Cluster | None, index: int) -> None:
         """Send what changed since it was last told; all of it the first time."""

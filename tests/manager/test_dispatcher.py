@@ -38,6 +38,7 @@ from swarmlet.session import (
     Heartbeat,
     Hello,
     Kind,
+    Probe,
     Reach,
     Report,
     Status,
@@ -332,3 +333,32 @@ async def test_two_agents_with_one_identity_are_reported_and_a_restart_is_not(
         greeting = dataclasses.replace(hello(), life=2)
         await sessions.enter_async_context(session(dispatcher, greeting))
         assert reported == [(WORKER, "192.0.2.1")]
+
+
+async def test_a_witness_behind_a_full_line_keeps_its_session(autojump_clock: MockClock) -> None:
+    async def answers(*_):
+        await trio.sleep(0.1)
+        return Reach.ALIVE
+
+    ours, theirs = memory_stream_pair()
+    peer = Peer(protocol=Protocol.SESSION, address=("192.0.2.1", 1), node=WORKER)
+    stream, pump = FrameStream(ours, peer, wire), theirs.send_stream.send_all_hook
+
+    async def slowly():
+        await trio.sleep(0.5)
+        assert pump is not None
+        await pump()
+
+    world = World(3)
+    world.edit_node("n3", facts=NodeFacts(address="192.0.2.3"))
+    async with leading(world, reach=answers) as (_, dispatcher), trio.open_nursery() as nursery:
+        nursery.start_soon(dispatcher.serve, FrameStream(theirs, peer, wire))
+        await stream.send(hello())
+        assert [type(await stream.receive()) for _ in range(2)] == [Welcome, Assign]
+        theirs.send_stream.send_all_hook = slowly
+        dispatcher.suspect(NodeId("n3"))
+        heard: list[type] = []
+        while Heartbeat not in heard:
+            heard.append(type(await stream.receive()))
+        assert Probe in heard
+        nursery.cancel_scope.cancel()
