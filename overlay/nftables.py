@@ -93,8 +93,12 @@ class Known:
 
 
 @apart
-def replace(nft: Nft, table: str, chains: tuple[Chain, ...], known: Known | None) -> Known:
+def replace(
+    nft: Nft, table: str, chains: tuple[Chain, ...], known: Known | None, *, refill: bool = False
+) -> Known:
     """Make *table* of *chains*; *known* is what it was by the last verify().
+
+    *refill* is for a namespace with tables of others: see tables.difference().
 
     Raises:
         NftError: nft does not understand a rule, or the kernel lacks something it needs.
@@ -103,7 +107,7 @@ def replace(nft: Nft, table: str, chains: tuple[Chain, ...], known: Known | None
     before = generation()
     commands = unnoted = None
     if known and known.ours and known.generation == before:
-        commands = tables.difference(table, known.chains, chains)
+        commands = tables.difference(table, known.chains, chains, refill=refill)
         if commands and contacts.chain_in(known.chains) == contacts.chain_in(chains):
             unnoted = known.unnoted
     commands = commands or tables.whole(table, chains)

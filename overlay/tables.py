@@ -5,7 +5,7 @@ Tables are named as nft does it, with their family: "ip swl".
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TypeAlias
@@ -79,11 +79,16 @@ def whole(table: str, chains: Iterable[Chain]) -> str:
     return "\n".join([*lines, "}", ""])
 
 
-def difference(table: str, old: Sequence[Chain], new: Sequence[Chain]) -> str | None:
+def difference(
+    table: str, old: Sequence[Chain], new: Sequence[Chain], *, refill: bool = False
+) -> str | None:
     """Return the commands that turn *table* from *old* into *new*.
 
     None when a base chain changes its hook: that takes the table as a whole. Chains are emptied
     before any is deleted, and made before any is filled, because rules and maps name chains.
+
+    With *refill*, a map that loses an element is written whole. For `add element` and `delete
+    element` nft reads the sets of ranges in all tables: 55 MB for a block list of 50,000.
     """
     # Most are the same object, and there may be hundreds in each of hundreds of tables.
     kept = set(map(id, old)) & set(map(id, new))
@@ -126,14 +131,26 @@ def difference(table: str, old: Sequence[Chain], new: Sequence[Chain]) -> str | 
         for rule in chain.rules
     ]
     for was, chain in [*changed, *((Chain(chain.name, ()), chain) for chain in added)]:
-        lines += [
-            f"{what} element {table} {chain.name} {elements}"
-            for what, elements in _exchange(was.verdicts or (), chain.verdicts or ())
-        ]
+        lines += (_refill if refill else _edit)(table, was, chain)
     lines += [f"delete map {table} {c.name}" for c in removed if c.verdicts is not None]
     lines += [f"delete {c.remembers.kind} {table} {c.name}" for c in removed if c.remembers]
     lines += [f"delete chain {table} {chain.name}" for chain in removed]
     return "\n".join([*lines, ""])
+
+
+def _edit(table: str, was: Chain, chain: Chain) -> Iterator[str]:
+    for what, elements in _exchange(was.verdicts or (), chain.verdicts or ()):
+        yield f"{what} element {table} {chain.name} {elements}"
+
+
+def _refill(table: str, was: Chain, chain: Chain) -> Iterator[str]:
+    before, after = set(was.verdicts or ()), set(chain.verdicts or ())
+    if before - after:
+        before.clear()
+        yield f"flush map {table} {chain.name}"
+    if fresh := sorted(after - before):
+        declaration = f"{_map_type(table, chain)}; elements = {_elements(fresh)};"
+        yield f"add map {table} {chain.name} {{ {declaration} }}"
 
 
 @lru_cache(maxsize=4)  # the sandboxes of a network have the same map

@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import replace as replace_with
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 from unittest.mock import Mock
@@ -213,3 +214,18 @@ def test_how_full_a_set_is_makes_no_other_table() -> None:
     assert nftables.read(Mock(return_value=used), "ip swl") == nftables.read(
         Mock(return_value=empty), "ip swl"
     )
+
+
+def test_maps_change_without_the_commands_that_read_block_lists(space: Path, nft: Nft) -> None:
+    known, heard = replace(space, nft, OPEN), Mock(wraps=nft)
+    for members in ("12", "123", "34", "", "5"):
+        verdicts = tuple((f"10.0.0.{n}", f"goto to-{n}") for n in members)
+        targets = (Chain(f"to-{n}", ("accept",)) for n in members)
+        chains = *OPEN, *targets, Chain("peers", ("ip saddr vmap @peers",), verdicts=verdicts)
+        change = partial(nftables.replace, heard, "ip swl", chains, known, refill=True)
+        known = in_space(space, change)
+        assert " element " not in heard.call_args.args[0]
+        assert "delete table" not in heard.call_args.args[0]
+        found = verify(space, nft, chains, None)
+        assert found is not None
+        assert found.ours
