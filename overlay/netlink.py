@@ -41,6 +41,7 @@ from overlay.resources import (
 )
 from overlay.rtnetlink import (
     Attributes,
+    Keep,
     Message,
     NetlinkSocket,
     attributes,
@@ -215,10 +216,12 @@ def read_addresses(
             yield index, length, _address(local), _address(values.get(IFA_ADDRESS, local))
 
 
-def read_routes(sock: NetlinkSocket) -> Iterator[tuple[int, IPNetwork, bool]]:
+def read_routes(
+    sock: NetlinkSocket, keep: Keep | None = None
+) -> Iterator[tuple[int, IPNetwork, bool]]:
     """Return of each IPv4 route, in any table, its link's index (0: none), its destination, and
     whether that is on the link. Not of those to this host itself, and of broadcasts."""
-    for body in sock.dump(RTM_GETROUTE, RTMSG.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)):
+    for body in sock.dump(RTM_GETROUTE, RTMSG.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0), keep):
         _, length, _, _, _, _, _, kind, _ = RTMSG.unpack_from(body)
         if kind in (RTN_LOCAL, RTN_BROADCAST, RTN_ANYCAST, RTN_MULTICAST):
             continue

@@ -18,7 +18,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TypeAlias
@@ -52,6 +52,7 @@ DUMPS_MAX = 5
 ANSWER_SECONDS = 10
 
 Attributes: TypeAlias = dict[int, bytes]
+Keep: TypeAlias = Callable[[bytes], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,19 +129,19 @@ class NetlinkSocket:
             return body
         raise NetlinkError(errno.EPROTO, "no answer")
 
-    def dump(self, kind: int, body: bytes) -> list[bytes]:
-        """Return the bodies of all objects of a table, as of one moment.
+    def dump(self, kind: int, body: bytes, keep: Keep | None = None) -> list[bytes]:
+        """Return the bodies of all objects of a table, or of those to *keep*, as of one moment.
 
         Raises:
             NetlinkError: refused, or the table never held still.
         """
         for _ in range(DUMPS_MAX):
-            found, consistent = self._dump_once(kind, body)
+            found, consistent = self._dump_once(kind, body, keep)
             if consistent:
                 return found
         raise NetlinkError(errno.EAGAIN, f"table {kind} changed during {DUMPS_MAX} dumps")
 
-    def _dump_once(self, kind: int, body: bytes) -> tuple[list[bytes], bool]:
+    def _dump_once(self, kind: int, body: bytes, keep: Keep | None) -> tuple[list[bytes], bool]:
         self._send([Message(kind, NLM_F_DUMP, body)], NLM_F_REQUEST)
         found: list[bytes] = []
         consistent = True
@@ -155,7 +156,8 @@ class NetlinkSocket:
                     return found, consistent
                 if answer == NLMSG_ERROR:
                     raise _error(answer_body, flags) or NetlinkError(errno.EPROTO, "no dump")
-                found.append(answer_body)
+                if keep is None or keep(answer_body):
+                    found.append(answer_body)
 
     def _execute_batch(self, messages: Sequence[Message]) -> list[NetlinkError | None]:
         self._send(messages, NLM_F_REQUEST | NLM_F_ACK)

@@ -7,21 +7,33 @@ what leads everywhere: a default route, or the two halves that a VPN lays over i
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from ipaddress import ip_network
+from itertools import count
 from socket import AF_INET6
 
 from overlay import netlink
 from overlay.naming import Naming
 from overlay.resources import HOST
-from overlay.rtnetlink import NetlinkSocket
+from overlay.rtnetlink import NetlinkSocket, attribute
 from overlay.topology import IPAddress, IPNetwork
 
 #: Shorter prefixes lead everywhere. The largest private network is a /8.
 LENGTH_MIN = 8
 #: This host itself, its links, multicast and what is reserved: no network has these addresses.
 SPECIAL = tuple(map(ip_network, ("127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3")))
+#: Routes to public addresses that count. A router, a block list or a split tunnel has up to a
+#: million, and hardly any user gives such addresses to containers.
+PUBLIC_ROUTES_MAX = 200
+#: And those to private ones. Each takes a kilobyte here.
+PRIVATE_ROUTES_MAX = 5000
+#: A destination in 10/8, 100.64/10, 172.16/12 or 192.168/16, found without taking the route apart.
+_TO_PRIVATE = re.compile(
+    re.escape(attribute(netlink.RTA_DST, bytes(4))[:4])
+    + rb"(?:\x0a|\x64[\x40-\x7f]|\xac[\x10-\x1f]|\xc0\xa8)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +101,14 @@ def _read(sock: NetlinkSocket, naming: Naming) -> Iterator[Surrounding]:
             if address != other:
                 yield Surrounding(ip_network(address), names[index])
     names[0] = ""
-    for index, destination, is_link in netlink.read_routes(sock):
+    public, private = count(), count()
+
+    def counts(route: bytes) -> bool:
+        if _TO_PRIVATE.search(route):
+            return next(private) < PRIVATE_ROUTES_MAX
+        return next(public) < PUBLIC_ROUTES_MAX
+
+    for index, destination, is_link in netlink.read_routes(sock, counts):
         if index in names:
             yield Surrounding(destination, names[index], is_link)
 

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
+from functools import lru_cache
 from ipaddress import IPv6Address
 from pathlib import Path
 
@@ -22,7 +24,7 @@ from overlay.surroundings import Surrounding, read_links_ipv6, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.gateways import ports_without_address
-from swarmlet.agent.listeners import Memory
+from swarmlet.agent.listeners import RELEASE, Memory
 from swarmlet.agent.protocols import missing_protocols
 from swarmlet.agent.vendordevices import read_registry
 from swarmlet.numerals import SHORT_ID
@@ -38,6 +40,8 @@ PROC = Path("/proc")
 NAMING = Naming()
 #: What is told to the leader, at most.
 PORTS_MAX, SURROUNDINGS_MAX = 500, 200
+#: A subnet of no more addresses is a line to one peer, of which a VPN server has hundreds.
+LINE_ADDRESSES = 4
 #: The first port that the kernel gives to clients: most UDP sockets from there on are no servers.
 EPHEMERAL = 32_768
 ALL_OF_IPV6 = IPv6Address("::")
@@ -89,10 +93,14 @@ class Surroundings:
             self._devices = (await trio.to_thread.run_sync(read_registry)).names
             took = trio.current_time() - began
             # A router may have a million routes: at most a hundredth of the time goes into them.
-            for _ in range(max(LOOKS, min(round(100 * took / LOOK), LOOKS_MAX))):
+            until = trio.current_time() + min(max(LOOKS * LOOK, 100 * took), LOOKS_MAX * LOOK)
+            while trio.current_time() < until:
+                began = time.thread_time()
                 self.look_at_ports()
+                took = time.thread_time() - began
                 await self._tell()
-                await trio.sleep(LOOK)
+                # A media server has thousands of ports. One look without a port must not free it.
+                await trio.sleep(min(max(LOOK, 100 * took), RELEASE - LOOK))
 
     async def look(self) -> HostView:
         """Look at all of it now, before ports or addresses are given out."""
@@ -201,19 +209,9 @@ class Surroundings:
             )
             for port in self.containers[:PORTS_MAX]
         ]
-        own = Surrounding(self._gateway, NAMING.gateway_link)
-        networks = sorted(
-            {own, *self.networks, *self._links_ipv6},
-            key=lambda one: (one.subnet.prefixlen, str(one.subnet)),
-        )
         view = HostView(
             ports=tuple(ports[:PORTS_MAX]),
-            surroundings=tuple(
-                SurroundingView(
-                    subnet=str(one.subnet), interface=one.interface, is_link=one.is_link
-                )
-                for one in networks[:SURROUNDINGS_MAX]
-            ),
+            surroundings=_to_tell(self._gateway, self.networks, self._links_ipv6),
             disk_fault=self._disk_fault,
             devices=self._devices,
             lacks=self._lacks,
@@ -222,6 +220,22 @@ class Surroundings:
         if view != self.view:
             self.view = view
             self.changed.ring()
+
+
+@lru_cache(maxsize=1)
+def _to_tell(gateway: IPNetwork, *networks: frozenset[Surrounding]) -> tuple[SurroundingView, ...]:
+    """Return those that a network of the swarm would most likely overlap: private and large."""
+
+    def rank(one: Surrounding) -> tuple[bool, bool, int, str]:
+        is_lan = one.is_link and one.subnet.num_addresses > LINE_ADDRESSES
+        is_public = one.subnet.version == 4 and one.subnet.network_address.is_global
+        return is_public, not is_lan, one.subnet.prefixlen, str(one)
+
+    ranked = sorted({Surrounding(gateway, NAMING.gateway_link)}.union(*networks), key=rank)
+    return tuple(
+        SurroundingView(subnet=str(one.subnet), interface=one.interface, is_link=one.is_link)
+        for one in ranked[:SURROUNDINGS_MAX]
+    )
 
 
 def serves(one: Listener) -> bool:

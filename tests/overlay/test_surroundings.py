@@ -6,12 +6,15 @@ import subprocess
 from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
+from typing import Any
 
 import pytest
+import trio
 
 from overlay import netns
 from overlay.naming import Naming
-from overlay.surroundings import Surrounding, read_surroundings
+from overlay.surroundings import PUBLIC_ROUTES_MAX, Surrounding, read_surroundings
+from swarmlet.agent.surroundings import Surroundings
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.daemon.gateway import settle_gateway
 
@@ -20,13 +23,12 @@ pytestmark = pytest.mark.level4
 SETTINGS = Settings(state_dir=Path("/s"), run_dir=Path("/r"))
 
 
-def in_new_host(*commands: str, look: object) -> object:
+def in_new_host(*commands: str, look: object) -> Any:
     """Return what *look* sees in a namespace of its own, after `ip` has done *commands*."""
 
     def work() -> object:
         netns.enter_new()
-        for command in commands:
-            subprocess.run(["ip", *command.split()], check=True)
+        subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
         assert callable(look)
         return look()
 
@@ -76,3 +78,19 @@ def test_the_gateway_subnet_is_one_that_the_host_does_not_use() -> None:
     # Containers live with what is there, whatever came later.
     ours = (*card("swl-gw", "192.168.240.1/20"), "link set swl-gw alias swl:x")
     assert subnet_with(*ours, *lan) == "192.168.240.0/20"
+
+
+def test_the_leader_hears_of_lan_and_vpn_among_a_thousand_routes(tmp_path, monkeypatch) -> None:
+    far = ["10.50.0.0/24", "100.127.0.0/24", "172.31.0.0/24", "192.168.9.0/24"]
+    found = in_new_host(
+        "link set lo up",
+        *card("lan0", "192.168.1.5/24"),
+        *(f"route add blackhole {1 + n // 256}.{n % 256}.0.0/16" for n in range(1000)),
+        *(f"route add 10.8.0.{n} dev lan0" for n in range(250)),
+        *(f"route add {subnet} via 192.168.1.1" for subnet in far),
+        look=lambda: read_surroundings(Naming()),
+    )
+    assert sum(one.subnet.is_global for one in found) == PUBLIC_ROUTES_MAX
+    monkeypatch.setattr("swarmlet.agent.surroundings.read_surroundings", lambda _: found)
+    view = trio.run(Surroundings(ip_network(GATEWAY_SUBNET), tmp_path).look)
+    assert {one.subnet for one in view.surroundings} > {"192.168.1.0/24", GATEWAY_SUBNET, *far}
