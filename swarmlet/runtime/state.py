@@ -140,7 +140,7 @@ def write_state(folder: str, state: ContainerState) -> None:
     except FileExistsError:
         fresh = f"{path}.new"
         fd = os.open(fresh, flags | os.O_TRUNC, 0o600)
-    with open(fd, "wb", buffering=0) as file:
+    with open(fd, "wb") as file:  # buffered: a raw write may take only a part, and not raise
         file.write(json.dumps(value).encode())
     if fresh != path:
         os.replace(fresh, path)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import resource
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -61,4 +62,18 @@ def test_a_state_with_more_words_than_a_request_may_have_is_read(tmp_path: Path)
     spec = ContainerSpec(process=process, root=Root(layers=("/",)))
     state = ContainerState(id="c", spec=spec, status=Status.RUNNING, created_at=0.0)
     write_state(str(tmp_path), state)
+    assert read_state(str(tmp_path)) == state
+
+
+def test_a_state_that_fits_only_in_part_does_not_replace_the_last(tmp_path: Path) -> None:
+    spec = ContainerSpec(process=Process(args=("a",)), root=Root(layers=("/",)))
+    state = ContainerState(id="c", spec=spec, status=Status.RUNNING, created_at=0.0)
+    write_state(str(tmp_path), state)
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (100, before[1]))  # cuts a write as a full disk does
+    try:
+        with pytest.raises(OSError, match="too large"):
+            write_state(str(tmp_path), state.changed(status=Status.PAUSED))
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
     assert read_state(str(tmp_path)) == state
