@@ -348,7 +348,7 @@ def _be_born(
     try:
         # A collection would touch, and so copy, every page that is shared with the zygote.
         gc.disable()
-        _close_all_but([theirs.fileno(), plan_fd, pidfd, *streams, *trees.values(), *kept])
+        close_all_but([theirs.fileno(), plan_fd, pidfd, *streams, *trees.values(), *kept])
         size = min(os.fstat(plan_fd).st_size, PLAN_BYTES_MAX)
         plan = marshal.loads(os.pread(plan_fd, size, 0))
         os.close(plan_fd)
@@ -358,7 +358,7 @@ def _be_born(
         os._exit(EXIT_FAILED)
 
 
-def _close_all_but(kept: list[int]) -> None:
+def close_all_but(kept: list[int]) -> None:
     """Close every descriptor above 2 that is not in *kept*: a child sees nothing of the others."""
     first = 3
     for fd in sorted(fd for fd in kept if fd >= first):

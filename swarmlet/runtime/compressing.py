@@ -13,6 +13,7 @@ import zlib
 from contextlib import suppress
 
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.cloning import close_all_but
 from swarmlet.runtime.logfile import JsonFileLog
 
 CHUNK_BYTES = 256 * 1024
@@ -87,7 +88,10 @@ def _place(log: JsonFileLog, inode: int) -> str:
 def _compress(source: int, target: str) -> None:
     """Be the child: write *target*, and end. Never returns."""
     try:
+        close_all_but([source])  # or no stream of any container would end before this child
         os.nice(NICENESS)
+        with suppress(FileNotFoundError):
+            os.unlink(target)  # the child of an earlier zygote may still write to that one
         out = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o640)
         write_member(source, out)
         os._exit(0)

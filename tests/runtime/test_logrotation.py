@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.runtime import logreader
+from swarmlet.runtime import compressing, logreader
 from swarmlet.runtime.answering import MESSAGE_BYTES_MAX
 from swarmlet.runtime.logentries import parse_entries
 from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog
@@ -197,3 +197,22 @@ def test_rotations_take_nothing_from_a_reader_that_has_room_for_its_files(
             assert read_on(early) == writer.written[:18][-(tail or 18) :]
             read_on(late)
             assert (early.is_cut, late.is_cut) == (False, True)
+
+
+@pytest.mark.level4  # it forks, so the process must have no other threads
+def test_a_child_that_compresses_has_no_stream_of_another_container(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def count_descriptors(source: int, out: int) -> None:
+        os.write(out, b"%d" % len(os.listdir("/proc/self/fd")))
+
+    monkeypatch.setattr(compressing, "write_member", count_descriptors)
+    earlier = (tmp_path / "log.new").open("w")  # of a child whose zygote is gone
+    compressions = compressing.Compressions()
+    with contextlib.closing(JsonFileLog(str(tmp_path / "log"), 1, 2, compressions.start)) as log:
+        log.append("stdout", [b"a\n", b"b\n"], 0)
+        (pid,) = compressions._running
+        compressions.finish(*os.waitpid(pid, 0))
+    with earlier:
+        earlier.write("late")
+    assert (tmp_path / "log.1.gz").read_text() == "6", "standard streams, two files, the listing"
