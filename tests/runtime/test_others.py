@@ -361,3 +361,18 @@ async def test_adopted_after_daemon_and_zygote_were_killed(lab: Lab, program: st
         assert (await second.wait("c")).code == 9
         await second.remove("c")
     assert host_picture(lab)["cgroups"] == []
+
+
+@level4
+async def test_a_paused_container_is_stopped_and_removed(lab: Lab, program: str) -> None:
+    script = "trap 'exit 7' TERM; echo up; sleep 1000 & wait"
+    async with lab.supervisor() as supervisor:
+        for name in "cd":
+            await supervisor.create(name, lab.spec("sh", "-c", script, runtime=program), start=True)
+            await wait_for_output(supervisor, name, "up")
+            await supervisor.pause(name)
+        with trio.fail_after(maker.CALL_TIMEOUT / 2):
+            assert (await supervisor.stop("c")).code == 7
+            await supervisor.remove("d", force=True)
+            await trio.lowlevel.checkpoint()
+        await supervisor.remove("c")

@@ -169,7 +169,7 @@ class Other:
                     place.id,
                     [plan_fd, *descriptors],
                     steps=all_steps,
-                    cgroup=self._group(place),
+                    cgroup=self._group(place, call),
                     call=asdict(call),
                     **fields,
                 )
@@ -184,14 +184,15 @@ class Other:
         finally:
             os.close(plan_fd)
 
-    def _group(self, place: Place) -> str:
+    def _group(self, place: Place, call: Call) -> str:
         """Return the cgroup2 for the call to be born in.
 
         Beside cgroup v1 the runtime moves no process in cgroup2, so what it makes stays there. A
         runtime that knows cgroup v2 wants the container's group empty, and enters it by itself.
+        `kill` and `delete` make nothing, and in a paused container's group they would be frozen.
         """
         host = self._zygote.host
-        if host.hybrid:
+        if host.hybrid and call.then:
             return self._zygote.driver.unified(place.id)
         own = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
         return f"{host.unified}{own}"
