@@ -354,6 +354,8 @@ class Supervisor(TableMembers):
             if record.state.status is not before:
                 text = f"the container is {record.state.status.value}, not {before.value}"
                 raise RuntimeFailure(container_id, text)
+            if after is Status.PAUSED:
+                await record.wait_for_births()
             freeze = partial(self.driver.freeze, container_id, frozen=after is Status.PAUSED)
             failure = None
             try:
@@ -407,7 +409,7 @@ class Supervisor(TableMembers):
         record = self.table.find(container_id)
         async with record.lock:
             state = record.state
-            if state.exit is None:
+            if state.status is not Status.EXITED:
                 raise RuntimeFailure(container_id, f"the container is {state.status.value}")
             # Its volumes and its range of ids are free for other containers.
             spec = changed(state.spec, mounts=(), uid_mappings=(), gid_mappings=(), runtime="")
@@ -500,13 +502,13 @@ class Supervisor(TableMembers):
         it reads /dev/null, and not the session's input.
         """
         record = self.table.find(container_id)
-        if record.state.status is not Status.RUNNING:
-            text = f"the container is {record.state.status.value}, not running"
-            raise RuntimeFailure(container_id, text)
-        spec = record.state.spec
-        exec_id = exec_id or secrets.token_hex(8)
-        end = self.table.execs[container_id, exec_id] = ExecEnd()
+        async with record.entering():
+            return await self._enter(record, process, exec_id or secrets.token_hex(8))
+
+    async def _enter(self, record: Record, process: Process, exec_id: str) -> Session:
+        container_id, spec = record.state.id, record.state.spec
         pipes = None if process.terminal else Pipes(open_to_all=spec.own_users)
+        end = self.table.execs[container_id, exec_id] = ExecEnd()
         try:
             answer = await self._maker(spec).exec(
                 self.table.place_of(container_id),

@@ -58,6 +58,8 @@ BACKOFF_MIN, BACKOFF_MAX = 0.1, 5.0
 FIRST_TRIES_MAX = 3
 #: Seconds between two looks at what could not be removed.
 LOOK_AGAIN = 60.0
+#: Seconds that a pause waits for execs that are being made: one that hangs must not keep it out.
+BIRTH_PATIENCE = 5.0
 
 
 class Subscription:
@@ -95,6 +97,7 @@ class Record:
         self.state = state
         self.lock = trio.Lock()
         self.stillness = Stillness()
+        self._births: set[trio.Event] = set()  # of execs; each is set when it is over
         self.exited = trio.Event()  # also when it is removed
         self.at_end: set[Callable[[], None]] = set()  # called then, before a next run can begin
         self.early_exit: dict[str, Any] | None = None  # it died before "created" was noted
@@ -103,6 +106,31 @@ class Record:
         self.held: list[int] | None = None
         if state.exit is not None:
             self.exited.set()
+
+    @asynccontextmanager
+    async def entering(self) -> AsyncIterator[None]:
+        """Within the block an exec is made, and a pause waits. Raises RuntimeFailure.
+
+        A child that is born frozen would keep all that the zygote has open, of every container.
+        """
+        if self.state.status is Status.RUNNING and self.lock.locked():
+            async with self.lock:  # a pause may be under way
+                pass
+        if self.state.status is not Status.RUNNING:
+            text = f"the container is {self.state.status.value}, not running"
+            raise RuntimeFailure(self.state.id, text)
+        self._births.add(birth := trio.Event())
+        try:
+            yield
+        finally:
+            self._births.remove(birth)
+            birth.set()
+
+    async def wait_for_births(self) -> None:
+        """Wait for the execs that are being made. With *lock* held no further ones begin."""
+        with trio.move_on_after(BIRTH_PATIENCE):
+            for birth in list(self._births):
+                await birth.wait()
 
     def end(self) -> None:
         """It has exited, or is gone altogether."""
