@@ -180,7 +180,7 @@ async def start_exec(call: Call) -> Answer:
             stdin=exec_.with_stdin, stdout=stdout, stderr=stderr, keys=keys, framed=framed
         )
         try:
-            end = await carry(raw, session, wanted)
+            end = await carry(raw, session, wanted, ended=partial(_note_end, call, exec_))
         except ClientLeft:
             # As with Docker: a migration must not end in the middle because ssh did.
             call.start_soon(_drain, call, exec_, session, UNHEARD_BYTES_MAX)
@@ -193,9 +193,8 @@ async def start_exec(call: Call) -> Answer:
             exec_.is_detached = True
             _tell(call, exec_, "exec_detach")
             return
-        exec_.exit = end
+        _note_end(call, exec_, end)
         await _let_go(exec_, session)
-        _tell(call, exec_, "exec_die")
 
     async def close() -> None:
         exec_.is_starting = False  # its client may have left before the head of the answer
@@ -251,15 +250,18 @@ async def _drain(call: Call, exec_: Exec, session: Session, bytes_max: float = m
             await session.close_stdin()
         if bytes_max == math.inf:
             await call.node.supervisor.table.drain(exec_.container, exec_.id, session.output_fds)
-        exec_.exit = await session.wait()
-        exec_.session = None
+        _note_end(call, exec_, await session.wait())
         nursery.cancel_scope.cancel()
-    _tell(call, exec_, "exec_die")
+
+
+def _note_end(call: Call, exec_: Exec, end: ExitStatus) -> None:
+    if exec_.exit is None:
+        exec_.exit, exec_.session = end, None
+        call.execs.note_end(exec_)
+        _tell(call, exec_, "exec_die")
 
 
 def _tell(call: Call, exec_: Exec, action: str) -> None:
-    if action == "exec_die":
-        call.execs.note_end(exec_)
     if action == "exec_start":
         action = f"exec_start: {' '.join(exec_.process.args)}"
     more = {"exitCode": str(exec_.exit.code)} if exec_.exit is not None else {}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -13,6 +14,7 @@ from swarmlet.docker.multiplexing import STDERR, STDOUT, encode_frame
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
+from swarmlet.waiting import Bell
 
 #: How long the pipes are waited for after the process has ended, and how much is taken from them
 #: then: a child of it may hold them open, and write on. It is far more than pipes hold.
@@ -20,6 +22,9 @@ OUTPUT_SECONDS, LATE_BYTES_MAX = 1.0, 8 << 20
 #: From one look whether that time is over to the next.
 LOOK_SECONDS = 0.1
 CHUNK_BYTES = 32 * 1024
+#: Output that waits here for a client, as in Docker: many read only once the process has ended.
+#: Each piece of it counts for PIECE_BYTES more, the memory around it.
+UNSENT_BYTES_MAX, PIECE_BYTES = 1 << 20, 128
 #: For which a container waits for a client that only watches; less than pump.STALL_SECONDS.
 WATCHER_SECONDS = 10.0
 LEFT_OUT = "swarmlet: {} bytes are left out here, which this client did not read in time"
@@ -58,16 +63,18 @@ async def carry(
     session: Session,
     wanted: Wanted,
     first: Callable[[], Awaitable[None]] | None = None,
+    ended: Callable[[ExitStatus], None] = lambda _: None,
 ) -> ExitStatus | None:
     """Carry the streams until the process has ended; None: the client let go of it.
 
     *first* sends what comes before them. Meanwhile the client counts as one that is slow to read.
+    *ended* is called if output is still being carried OUTPUT_SECONDS after the end.
 
     Raises:
         ClientLeft: before the process has ended.
     """
     carrier = _Carrier(raw, session, wanted)
-    return await carrier.run(first)
+    return await carrier.run(first, ended)
 
 
 class _Carrier:
@@ -78,13 +85,21 @@ class _Carrier:
         self._session = session
         self._wanted = wanted
         self._framed = not session.terminal if wanted.framed is None else wanted.framed
-        self._sending = trio.Lock()  # one frame after the other
+        self._unsent: deque[tuple[int, bytearray]] = deque()  # the first is being sent
+        self._unsent_bytes = 0
+        self._queued, self._sent = Bell(), Bell()
         self._all_read = trio.Event()
-        self._open_outputs = self._sent_bytes = 0
+        self._open_outputs = self._read_bytes = 0
         self._detached = self._has_ended = False
         self._scope = trio.CancelScope()  # cancelled when the client is not there any more
 
-    async def run(self, first: Callable[[], Awaitable[None]] | None) -> ExitStatus | None:
+    async def run(
+        self, first: Callable[[], Awaitable[None]] | None, ended: Callable[[ExitStatus], None]
+    ) -> ExitStatus | None:
+        async def tell_late(end: ExitStatus) -> None:
+            await trio.sleep(OUTPUT_SECONDS)
+            ended(end)
+
         outputs = [(STDOUT, self._session.stdout, self._wanted.stdout)]
         if self._session.stderr is not None:
             outputs.append((STDERR, self._session.stderr, self._wanted.stderr))
@@ -92,18 +107,22 @@ class _Carrier:
         end: ExitStatus | None = None
         with self._scope:
             async with trio.open_nursery() as nursery:
-                async with self._sending:
+                async with trio.open_nursery() as readers:
                     for number, stream, is_wanted in outputs:
-                        nursery.start_soon(self._carry_output, number, stream, is_wanted)
+                        readers.start_soon(self._read_output, number, stream, is_wanted)
                     if first is not None:
                         with suppress(trio.BrokenResourceError):  # _follow_client notices
                             await first()
-                if self._wanted.ends_input and not self._wanted.stdin:
-                    await self._session.close_stdin()
-                nursery.start_soon(self._follow_client)
-                end = await self._session.wait()
-                self._has_ended = True
-                await self._wait_for_output()
+                    nursery.start_soon(self._send_output)
+                    if self._wanted.ends_input and not self._wanted.stdin:
+                        await self._session.close_stdin()
+                    nursery.start_soon(self._follow_client)
+                    end = await self._session.wait()
+                    self._has_ended = True
+                    nursery.start_soon(tell_late, end)
+                    await self._wait_for_output()
+                    readers.cancel_scope.cancel()
+                await self._wait_sent()
                 nursery.cancel_scope.cancel()
         if end is None and not self._detached:
             # Its connection may have broken before the end of its input was read.
@@ -114,36 +133,58 @@ class _Carrier:
 
     async def _wait_for_output(self) -> None:
         """The time that a slow client takes does not count: it would lose the end of a backup."""
-        bytes_max, seconds = self._sent_bytes + LATE_BYTES_MAX, OUTPUT_SECONDS
-        while seconds > 0 and self._sent_bytes < bytes_max:
+        bytes_max, seconds = self._read_bytes + LATE_BYTES_MAX, OUTPUT_SECONDS
+        while seconds > 0 and self._read_bytes < bytes_max:
             with trio.move_on_after(LOOK_SECONDS):
                 await self._all_read.wait()
                 return
-            if not self._sending.locked():
+            if not self._unsent:
                 seconds -= LOOK_SECONDS
 
-    async def _carry_output(
+    async def _read_output(
         self, number: int, stream: trio.abc.ReceiveStream, is_wanted: bool
     ) -> None:
-        while data := bytes(await stream.receive_some(CHUNK_BYTES)):
-            if is_wanted and self._wanted.only_watches:
-                await self._send_or_skip(number, data, stream)
-            elif is_wanted:
-                await self._send(number, data)
-            self._sent_bytes += len(data)
+        while data := await stream.receive_some(CHUNK_BYTES):
+            self._read_bytes += len(data)
+            if is_wanted:
+                self._queue(number, data)
+                if self._wanted.only_watches and self._unsent_bytes > UNSENT_BYTES_MAX:
+                    await self._wait_or_skip(stream)
+                else:
+                    await self._wait_sent(but=UNSENT_BYTES_MAX)
         self._open_outputs -= 1
         if not self._open_outputs:
             self._all_read.set()
 
-    async def _send(self, number: int, data: bytes) -> None:
-        async with self._sending:
-            try:
-                await self._raw.send_all(encode_frame(number, data) if self._framed else data)
-            except trio.BrokenResourceError:
-                self._scope.cancel()
+    def _queue(self, number: int, data: bytes | bytearray) -> None:
+        last = self._unsent[-1] if len(self._unsent) > 1 else None
+        if last and last[0] == number and len(last[1]) + len(data) <= CHUNK_BYTES:
+            last[1].extend(data)
+        else:
+            self._unsent.append((number, bytearray(data)))
+            self._unsent_bytes += PIECE_BYTES
+        self._unsent_bytes += len(data)
+        self._queued.ring()
 
-    async def _send_or_skip(self, number: int, data: bytes, stream: trio.abc.ReceiveStream) -> None:
-        """If sending takes too long, drop what comes from *stream* meanwhile, and say so."""
+    async def _send_output(self) -> None:
+        with suppress(trio.BrokenResourceError):
+            while True:
+                while not self._unsent:
+                    await self._queued.wait()
+                number, piece = self._unsent[0]
+                data = bytes(piece)
+                await self._raw.send_all(encode_frame(number, data) if self._framed else data)
+                self._unsent.popleft()
+                self._unsent_bytes -= len(data) + PIECE_BYTES
+                self._sent.ring()
+        self._scope.cancel()
+
+    async def _wait_sent(self, *, but: int = 0) -> None:
+        while self._unsent_bytes > but:
+            await self._sent.wait()
+
+    async def _wait_or_skip(self, stream: trio.abc.ReceiveStream) -> None:
+        """Wait for room. If that takes too long, drop what comes from *stream*, and say so."""
         skipped = 0
 
         async def skip() -> None:
@@ -152,14 +193,13 @@ class _Carrier:
             while not self._has_ended and (more := await stream.receive_some()):
                 skipped += len(more)
 
-        while data:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(skip)
-                await self._send(number, data)
-                nursery.cancel_scope.cancel()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(skip)
+            await self._wait_sent(but=UNSENT_BYTES_MAX)
+            nursery.cancel_scope.cancel()
+        if skipped:
             end = "\r\n" if self._session.terminal else "\n"
-            data = f"{end}{LEFT_OUT.format(skipped)}{end}".encode() if skipped else b""
-            number, skipped = STDERR, 0
+            self._queue(STDERR, f"{end}{LEFT_OUT.format(skipped)}{end}".encode())
 
     async def _follow_client(self) -> None:
         """Else one that has gone would keep its place as long as the process is quiet."""
