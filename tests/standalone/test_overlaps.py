@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -13,6 +14,7 @@ from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.mounting import at_rest
 from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
+from swarmlet.api.containers.lifecycle import update_container
 from tests.standalone.test_engine import engine as engine  # the fixture
 from tests.standalone.test_meetings import commit
 
@@ -115,3 +117,20 @@ async def test_leaving_a_network_is_an_event_though_the_process_ends_meanwhile(e
     monkeypatch.setattr(engine.networks, "tell", lambda action, *_: told.append(action))
     await engine.disconnect(container, "none")
     assert told == ["disconnect"]
+
+
+def call_about(engine: Engine, container: Container, body: object = None) -> Mock:
+    """A call of the API in whose query every flag is set."""
+    request = Mock(version=(1, 50), query=Mock(text=lambda _: ""))
+    request.body.json = AsyncMock(return_value=body)
+    node = Mock(standalone=engine, supervisor=engine.supervisor)
+    return Mock(node=node, request=request, params={"id": container.id})
+
+
+async def test_updates_that_overlap_all_count(engine):
+    container = await run(engine)
+    async with trio.open_nursery() as nursery:
+        for body in ({"PidsLimit": 50}, {"CpuShares": 300}):
+            nursery.start_soon(update_container, call_about(engine, container, body))
+    limits = container.record.config.limits
+    assert (limits.pids, limits.cpu_shares) == (50, 300)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from signal import SIGKILL
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -48,6 +49,9 @@ from swarmlet.runtime.spec import signal_number
 #: Longest that `stop` may wait for a container: more is for ever.
 GRACE_MAX = 100_000_000
 CONDITIONS = ("not-running", "next-exit", "removed")
+
+#: By container: an update begins with the limits that the one before has left.
+_updating = WeakValueDictionary[str, trio.Lock]()
 
 
 async def _read_config(call: Call, body: object) -> ContainerConfig:
@@ -288,8 +292,13 @@ async def _rename_task(call: Call, found: Found, name: str) -> None:
 
 
 async def update_container(call: Call) -> Answer:
-    found = find_container(call.node, call.params["id"])
+    id_ = find_container(call.node, call.params["id"]).id
     body = await call.request.body.json()
+    async with _updating.setdefault(id_, trio.Lock()):
+        return await _update(call, find_container(call.node, id_), body)
+
+
+async def _update(call: Call, found: Found, body: object) -> Answer:
     fields, sent = Fields(body), Fields(body)  # each gives a field once
     # An update of limits comes with a restart policy whose name is empty.
     policy = sent.child("RestartPolicy")
