@@ -13,10 +13,11 @@ from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.api.containers.attach import attach_container
 from swarmlet.runtime.failures import RuntimeFailure
 from tests.standalone.test_engine import create
 from tests.standalone.test_engine import engine as engine  # the fixture
-from tests.standalone.test_overlaps import run
+from tests.standalone.test_overlaps import call_about, run
 
 pytestmark = pytest.mark.level4
 
@@ -126,3 +127,14 @@ async def test_a_start_that_the_daemons_end_has_cut_off_keeps_the_log(engine, mo
         container.stage = Stage.FOUND  # as the next daemon has it
         await engine.loops.settle(container)
     assert await hellos(await engine.logs(container)) == 1
+
+
+async def test_the_client_of_a_start_that_failed_does_not_feed_the_next_run(engine, monkeypatch):
+    container = await cat(engine)
+    attached = await attach_container(call_about(engine, container))
+    monkeypatch.setattr(engine.sandboxes, "connect", AsyncMock(side_effect=LocalError("taken")))
+    with pytest.raises(LocalError):
+        await engine.start(container)
+    assert not container.attachers
+    with trio.fail_after(10):
+        await attached.run(AsyncMock())

@@ -38,21 +38,25 @@ class Phase(enum.StrEnum):
 
 
 class Attacher:
-    """A client that wants the streams of the next run; from now on, also before it waits."""
+    """A client that wants the streams of the next run; from now on, also before it waits.
 
-    def __init__(self, container: Container) -> None:
+    One that is *for_one_start* gets none if that start fails: its input is for no later run.
+    """
+
+    def __init__(self, container: Container, *, for_one_start: bool = False) -> None:
+        self.for_one_start = for_one_start
         self._container = container
         self._session: Session | None = None
         self._ready = trio.Event()
         container.attachers.append(self)
 
     def give(self, session: Session | None) -> None:
-        """None: the container is gone."""
+        """None: no run will come."""
         self._session = session
         self._ready.set()
 
     async def wait(self) -> Session:
-        """Raises NoSuch when the container is removed before it runs."""
+        """Raises NoSuch when the container is removed before it runs, or its one start fails."""
         await self._ready.wait()
         if self._session is None:
             raise NoSuch("container", self._container.name)
@@ -205,6 +209,12 @@ class Container:
         self.exits += 1
         self.next_exit.code = code
         self.next_exit = Exit()
+
+    def dismiss_attachers(self) -> None:
+        """Its start has failed, or it is gone: tell those who would wait in vain."""
+        for attacher in [one for one in self.attachers if one.for_one_start or self.is_gone]:
+            self.attachers.remove(attacher)
+            attacher.give(None)
 
     async def wait_until(self, holds: Callable[[], bool]) -> None:
         """Return when *holds*, or when it is gone."""

@@ -255,6 +255,7 @@ class Loops:
             finally:
                 container.move(Stage.RESTING)
                 self._own.sandboxes.tell_partners(container)
+                container.dismiss_attachers()
             if failure is exc or failure is None:
                 raise
             raise failure from exc
@@ -568,10 +569,8 @@ class Loops:
         self._own.table.pop(record.id, None)
         if container.is_up:  # another one is in its network still
             self._own.sandboxes.show()
-        for attacher in container.attachers:
-            attacher.give(None)
-        container.attachers.clear()
         container.move(Stage.GONE)
+        container.dismiss_attachers()
         logger.info("local container removed id=%s name=%s", record.id, record.name)
         self._own.tell(container, "destroy")
 

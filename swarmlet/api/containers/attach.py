@@ -68,7 +68,7 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
         session = await _attach(call, found, after_log=wants_logs)
     elif wants_stream and found.standalone is not None:
         # Before the head of the answer is out: the client starts the container when it has that.
-        attacher = Attacher(found.standalone)
+        attacher = Attacher(found.standalone, for_one_start=True)
     if session is not None:
         end = session.log_end
     elif wants_logs and wants_stream:
@@ -81,7 +81,7 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
 
     async def wait_for_start(attacher: Attacher) -> None:
         nonlocal session
-        with suppress(NoSuch):  # it was removed before it ever ran
+        with suppress(NoSuch):  # it was removed, or its start has failed
             session = await attacher.wait()
 
     async def run(raw: RawStream) -> None:
