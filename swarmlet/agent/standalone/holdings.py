@@ -84,7 +84,13 @@ class Holdings:
         self.volumes = Volumes(state_dir / "volumes", self.left.ring)
         self.volume_users = VolumeUsers(self.table, supervisor, self.volumes)
         self.networks = NetworkTable(
-            state_dir / "local" / "networks", network, self._records, publish, rng, pools
+            state_dir / "local" / "networks",
+            network,
+            self._records,
+            publish,
+            rng,
+            pools,
+            lambda store: self.starter.unstored.add("networks", store),
         )
         self.overlays = Overlays(
             network, self.table, swarm or NoSwarm(), lambda: self.amendments.records()
@@ -100,7 +106,7 @@ class Holdings:
         self.sandboxes: Sandboxes = Sandboxes(
             self.table, self.networks, self.overlays, network, supervisor, self.amendments.records
         )
-        self.starter = Starter(
+        self.starter: Starter = Starter(
             images=images,
             volumes=self.volumes,
             folder=self.folder,

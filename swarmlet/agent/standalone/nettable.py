@@ -56,6 +56,8 @@ from swarmlet.agent.standalone.records import (
     Pool,
 )
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.agent.standalone.unstored import Store
+from swarmlet.files.durable import is_disk_full
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, card_of
 from swarmlet.model.subnets import hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
@@ -83,7 +85,9 @@ class NetworkTable:
         publish: Publish,
         rng: random.Random,
         pools: Sequence[nets.SubnetPool] = nets.POOLS,
+        store_later: Callable[[Store], None] | None = None,
     ) -> None:
+        self._store_later = store_later
         self._path = path
         self.pools = pools
         self._host = host
@@ -125,6 +129,10 @@ class NetworkTable:
         await trio.to_thread.run_sync(write_record, self._path, record)
         self.table, self.configs = table, configs
         self._show_configs()
+
+    async def _store(self) -> None:
+        async with self._changing:
+            await self._keep(self.table)
 
     def find(self, reference: str) -> LocalNetwork:
         """Raises NoSuch, Invalid."""
@@ -355,9 +363,13 @@ class NetworkTable:
             self.table = {id_: n for id_, n in before.items() if id_ != network.id}
             try:
                 await self._keep(self.table)
-            except BaseException:
-                self.table = before
-                raise
+            except BaseException as exc:
+                if not (self._store_later and is_disk_full(exc)):
+                    self.table = before
+                    raise
+                # `system prune` must go on to what takes the room.
+                logger.warning("removal of a network not stored id=%s reason=%s", network.id, exc)
+                self._store_later(self._store)
         attributes = {"name": network.name, "type": network.driver}
         self._publish("network", "destroy", network.id, attributes)
 

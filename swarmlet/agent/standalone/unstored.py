@@ -9,6 +9,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
+from typing import TypeAlias
 
 import trio
 
@@ -21,6 +23,9 @@ logger = logging.getLogger(__name__)
 #: Seconds between two tries. Few: a user who has made room may restart the host next.
 RETRY = 2.0
 
+#: Writes something as it is at that moment. Raises OSError, or WouldBlock while that is busy.
+Store: TypeAlias = Callable[[], Awaitable[None]]
+
 
 class Unstored:
     """*write* raises OSError."""
@@ -28,24 +33,25 @@ class Unstored:
     def __init__(self, table: Table, write: Callable[[ContainerRecord], Awaitable[None]]) -> None:
         self._table = table
         self._write = write
-        self._ids: set[str] = set()
+        self._waiting: dict[str, Store] = {}
         self._added = Bell()
 
-    def add(self, id_: str) -> None:
-        self._ids.add(id_)
+    def add(self, id_: str, store: Store | None = None) -> None:
+        """Note the container *id_*, or by that name something else, which *store* writes."""
+        self._waiting[id_] = store or partial(self._store, id_)
         self._added.ring()
 
     async def run(self) -> None:
         """Until cancelled."""
         while True:
-            if not self._ids:
+            if not self._waiting:
                 await self._added.wait()
             await trio.sleep(RETRY)
-            for id_ in list(self._ids):
+            for id_, store in list(self._waiting.items()):
                 # One that is busy, as with a start that hangs, must not hold up the others.
                 with suppress(OSError, trio.WouldBlock):
-                    await self._store(id_)
-                    self._ids.remove(id_)
+                    await store()
+                    del self._waiting[id_]
 
     async def _store(self, id_: str) -> None:
         if (container := self._table.get(id_)) is None:
