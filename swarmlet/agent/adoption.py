@@ -57,7 +57,7 @@ class Adoption:
             for state in states:
                 await self.remains.remove(state.id)
             if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
-                await filling.clear_volumes(self.volumes, self.supervisor, task_id)
+                await filling.clear_volumes(self.volumes, task_id)
 
     async def _find_again(
         self, entry: Entry, task: TaskAssignment, states: list[ContainerState]

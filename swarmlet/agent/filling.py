@@ -14,7 +14,6 @@ from swarmlet.agent.entry import task_of
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.mounting import (
-    all_in_use,
     mount_volumes,
     remove_volume,
     sharing_refused,
@@ -42,7 +41,6 @@ from swarmlet.runtime.host import Host
 from swarmlet.runtime.idranges import mount_refusal
 from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.runtime.subpath import make_part
-from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import run_stoppable
 
 #: An empty folder beside the volumes, to look at an image in. No volume's name begins with a dot.
@@ -54,25 +52,20 @@ async def wait_for_binds(asked: Iterable[Mount]) -> None:
     await wait_for_servers([mount.source for mount in asked if mount.type is MountType.BIND])
 
 
-async def clear_volumes(volumes: Volumes, supervisor: Supervisor, task: str) -> None:
+async def clear_volumes(volumes: Volumes, task: str) -> None:
     """Leave the volumes of a task that is gone, and remove those that were its alone."""
     volumes.leave(task)
     names = [name for name, one in volumes.all(prefix=f"{task}-").items() if one.anonymous]
-    await remove_unused(volumes, supervisor, names)
+    await remove_unused(volumes, names)
 
 
-async def remove_unused(volumes: Volumes, supervisor: Supervisor, names: Iterable[str]) -> None:
-    """Not from under a container that has them by `--volumes-from`, and may be saving them."""
-
-    def users(name: str) -> list[str]:
-        """Each time: one may have started while the volume before was being removed."""
-        return ["another container"] if name in all_in_use(supervisor, volumes) else []
-
+async def remove_unused(volumes: Volumes, names: Iterable[str]) -> None:
+    """Not from under a container that has them by `--volumes-from`, whether it runs or not."""
     for name in names:
         with suppress(OSError, LocalError):  # `volume prune` takes what is left
             # Most are asked for twice: with their container's files, and with its log.
             if volumes.find(name) is not None:
-                await remove_volume(volumes, name, partial(users, name))
+                await remove_volume(volumes, name, partial(volumes.keepers, name))
 
 
 async def fill_volumes(

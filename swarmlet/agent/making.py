@@ -183,7 +183,7 @@ class Making:
         except Exception:
             # Without a manager the task is tried again and again, each time with new volumes.
             self._volumes.leave(id_)
-            await filling.remove_unused(self._volumes, self._supervisor, (p.source for p in more))
+            await filling.remove_unused(self._volumes, (p.source for p in more))
             raise
         finally:
             self._chosen.pop(id_, None)

@@ -141,7 +141,7 @@ class Remains:
 
     async def _remove_volumes(self, state: ContainerState) -> None:
         names = (point.source for point in imagevolumes.of_container(state))
-        await filling.remove_unused(self._volumes, self._supervisor, names)
+        await filling.remove_unused(self._volumes, names)
 
     async def tail(self, container: str) -> tuple[str, ...]:
         """The last lines that a container wrote."""

@@ -550,7 +550,7 @@ class Worker:
         for end in entry.ends:
             await self._remains.remove(end.container)
         self._network.detach(entry.id)
-        await filling.clear_volumes(self._volumes, self._supervisor, entry.id)
+        await filling.clear_volumes(self._volumes, entry.id)
         self._entries.pop(entry.id, None)
         self._cleared.ring()
 

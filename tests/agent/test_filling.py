@@ -129,11 +129,10 @@ def test_a_power_cut_leaves_no_volume_half_filled(tmp_path: Path, cut_at: str) -
 
 async def test_a_tasks_own_volume_is_not_removed_under_a_backup(tmp_path: Path) -> None:
     volumes = Volumes(tmp_path)
-    supervisor: Any = SimpleNamespace(containers={})
     for name in ("t1-0", "t1-1"):
         volumes.create(name, labels={}, options={}, anonymous=True)
     async with volume_in_place(volumes, "t1-0", "backup"):
-        await clear_volumes(volumes, supervisor, "t1")
+        await clear_volumes(volumes, "t1")
     assert list(volumes.all()) == ["t1-0"]
 
 

@@ -14,7 +14,6 @@ from swarmlet.agent.imagevolumes import free_places, plan
 from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.model import ContainerTemplate
-from tests.doubles import Runtime
 
 LINKS = {"/link": "/var/db", "/var/run": "/run"}
 
@@ -39,14 +38,15 @@ def test_where_volumes_are_made(declared: str, taken: str, free: str) -> None:
 async def test_volumes_whose_container_is_gone_go_with_the_task(tmp_path: Path) -> None:
     volumes = Volumes(tmp_path / "volumes")
     image: Any = Folder(str(tmp_path))
-    supervisor: Any = Runtime()
     for container in "t1.0", companion_id("t1.0", "proxy", 0), companion_id("t1.0", "proxy", 1):
         (point,) = plan(container, ContainerTemplate(image="db"), ["/data"], image)
         volumes.create(point.source, labels={}, options={}, anonymous=True)
     assert len(volumes.all()) == 3
-    await clear_volumes(volumes, supervisor, "t1")
+    await clear_volumes(volumes, "t1")
     assert not volumes.all()
 
 
 async def test_no_container_is_looked_at_for_a_volume_that_is_gone(tmp_path: Path) -> None:
-    await remove_unused(Volumes(tmp_path), Mock(spec=[]), ["gone"])
+    volumes = Volumes(tmp_path)
+    volumes.keepers = Mock(side_effect=AssertionError)
+    await remove_unused(volumes, ["gone"])

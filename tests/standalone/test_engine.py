@@ -14,6 +14,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from swarmlet.agent.filling import clear_volumes
 from swarmlet.agent.network import ATTACH_AT_ONCE, HostNetwork
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Attacher, Container
@@ -444,3 +445,20 @@ async def test_a_log_that_is_being_removed_is_not_shown_as_empty(engine: Engine)
         container.part(visitor)
         with pytest.raises(Conflict, match="marked for removal"):
             await engine.logs(container)
+
+
+async def test_a_volume_of_a_task_stays_for_a_container_at_rest_and_goes_with_it(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number in range(4):
+        engine.volumes.create(f"t1-{number}", labels={}, options={}, anonymous=True)
+    lent = MountPoint(kind=MountKind.VOLUME, source="t1-0", target="/data", anonymous=True)
+    config = ContainerConfig(image="busybox", command=("true",), network="none", mounts=(lent,))
+    container = await engine.create(config)
+    looks = Mock(side_effect=vars(Supervisor)["containers"].fget)
+    monkeypatch.setattr(Supervisor, "containers", property(looks))
+    await clear_volumes(engine.volumes, "t1")
+    assert (list(engine.volumes.all()), looks.call_count) == (["t1-0"], 1)
+    monkeypatch.setattr(engine, "publish", told := Mock())
+    await engine.remove(container, volumes=True)
+    told.assert_any_call("volume", "destroy", "t1-0", {"driver": "local"})

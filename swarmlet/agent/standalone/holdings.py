@@ -83,6 +83,7 @@ class Holdings:
         self.left = Bell()  # a user has left a volume
         self.volumes = Volumes(state_dir / "volumes", self.left.ring)
         self.volume_users = VolumeUsers(self.table, supervisor, self.volumes)
+        self.volumes.keepers = self.volume_users.keepers
         self.networks = NetworkTable(
             state_dir / "local" / "networks",
             network,
@@ -252,7 +253,8 @@ class Holdings:
     async def remove_files(self, record: ContainerRecord, *, volumes: bool) -> None:
         if volumes:
             others = partial(self.volume_users.of, besides=record.id)
-            await remove_anonymous(self.volumes, record, others)
+            for name in await remove_anonymous(self.volumes, record, others):
+                self.publish("volume", "destroy", name, {"driver": "local"})
         await run_long(partial(self.starter.remove, record))
 
     async def remove_from_runtime(self, id_: str) -> None:

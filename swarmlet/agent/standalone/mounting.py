@@ -101,12 +101,15 @@ async def remove_volume(
 
 async def remove_anonymous(
     volumes: Volumes, record: ContainerRecord, others: Callable[[str], Collection[str]]
-) -> None:
-    """Remove the volumes that a container has without a name, but for those that *others* have."""
+) -> list[str]:
+    """Remove and return a container's volumes without a name, but for those that *others* have."""
+    removed = []
     for point in record.config.mounts:
         if point.anonymous:
             with suppress(Conflict, NoSuch):
                 await remove_volume(volumes, point.source, partial(others, point.source))
+                removed.append(point.source)
+    return removed
 
 
 async def _unmount(volumes: Volumes, name: str) -> None:

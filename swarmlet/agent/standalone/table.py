@@ -89,6 +89,15 @@ class VolumeUsers:
         users = self._with_claims(name, claims)
         return [id_ for id_ in users if id_ != besides or id_ not in self._table]
 
+    def keepers(self, name: str) -> list[str]:
+        """Those of one volume that may still read it: the container of a task runs only once."""
+        state_of = self._supervisor.state_of
+        return [
+            id_
+            for id_ in self._containers().get(name, ())
+            if id_ in self._table or ((state := state_of(id_)) and state.status.alive)
+        ]
+
     def _with_claims(self, name: str, claims: Iterable[str]) -> list[str]:
         ids = [
             id_

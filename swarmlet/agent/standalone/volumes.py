@@ -57,6 +57,8 @@ class Volumes:
         #: By task: the volumes that it will use again, though it may have no container just now.
         #: That keeps them from being removed, not from being unmounted.
         self.claims: dict[str, set[str]] = {}
+        #: Gives the containers that keep a task's own volume beyond that task. The engine sets it.
+        self.keepers: Callable[[str], Collection[str]] = lambda _: ()
         self._uses: dict[str, int] = defaultdict(int)  # how often it was asked for
         self._mounted: set[str] = set()
         self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
