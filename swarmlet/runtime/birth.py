@@ -92,7 +92,14 @@ class Container:
             else:
                 compressed, server = parameters.pop("compress"), parameters.pop("server", None)
                 file = JsonFileLog(**parameters, compress=compress if compressed else None)
-                self.log = RemoteLog(file, **server, poller=poller) if server else file
+                self.log = file  # first, so that `close` finds it
+                try:
+                    if server:
+                        self.log = RemoteLog(file, **server, poller=poller)
+                except OSError as failure:  # the files for TLS, say
+                    if not self.adopted:
+                        raise
+                    poller.tell(f"container {self.id} runs on without its log's server: {failure}")
         if not request["terminal"]:
             for stream in ("stdout", "stderr"):
                 fd = os.open(request[stream], os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)

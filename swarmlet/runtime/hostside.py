@@ -15,6 +15,7 @@ import time
 
 from swarmlet.files.trees import remove_tree
 from swarmlet.runtime import controls, syscalls
+from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.light import suppress
 from swarmlet.runtime.steps import (
     AllowDevices,
@@ -58,6 +59,13 @@ class StepFailure(Exception):
         super().__init__(step, failure)
         self.step = step
         self.failure = failure
+
+    def explained(self, container_id: str) -> RuntimeFailure:
+        """Return it with what to do about it."""
+        failure = self.failure
+        path = failure.filename if isinstance(failure.filename, str) else ""
+        text = failure.strerror or str(failure)
+        return of_step(container_id, self.step, failure.errno or 0, text, path)
 
 
 def execute(steps: Sequence[HostStep]) -> list[int]:

@@ -33,18 +33,19 @@ from typing import Unpack
 import trio
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.runtime import apparmor, cgroups, controls, idranges, latejoins
-from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
+from swarmlet.runtime import apparmor, cgroups, idranges
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost
 from swarmlet.runtime.firstrelease import LogLine, TableMembers, by_line
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
+from swarmlet.runtime.limiting import change_limits
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logreader import LogEnd
 from swarmlet.runtime.logrequest import found_address, require_file
 from swarmlet.runtime.logs import Choice, read_pieces
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
-from swarmlet.runtime.plan import Plan, controllers, map_text, reduction
+from swarmlet.runtime.plan import Plan, map_text, reduction
 from swarmlet.runtime.sessions import Pipes, Session, TerminalStream, close_all
 from swarmlet.runtime.spec import (
     ContainerSpec,
@@ -56,7 +57,6 @@ from swarmlet.runtime.spec import (
 )
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status, write_state
 from swarmlet.runtime.statistics import ContainerStats
-from swarmlet.runtime.steps import SetLimit
 from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
 from swarmlet.runtime.usage import read_stats
 from swarmlet.runtime.validation import is_container_id
@@ -371,11 +371,17 @@ class Supervisor(TableMembers):
             self.table.change(record, status=after)
             record.stillness.tell = None  # an earlier pause for copies is over
             if noted:
-                write = partial(write_state, self.table.place_of(container_id).state, record.state)
-                try:
-                    await trio.to_thread.run_sync(write)
-                except OSError as exc:  # a full disk: the next daemon undoes a pause
-                    logger.warning("pause not noted id=%s reason=%s", container_id, exc)
+                await self._note(record, "pause")
+
+    async def _note(self, record: Record, what: str) -> None:
+        """Tell the next daemon of a change that is made. It holds on a full disk, too."""
+        state = record.state
+        folder = self.table.place_of(state.id).state
+        try:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(write_state, folder, state)
+        except OSError as exc:  # the next daemon undoes such a pause
+            logger.warning("%s not noted id=%s reason=%s", what, state.id, exc)
 
     # Removal.
 
@@ -456,34 +462,16 @@ class Supervisor(TableMembers):
         return await trio.to_thread.run_sync(read_stats, self.driver, running)
 
     async def update(self, container_id: str, resources: Resources) -> None:
-        """Change the limits of the container, which goes on running."""
+        """Change the limits of the container, which goes on running; a failure changes none."""
         validate_resources(resources)
         record = self.table.find(container_id)
         async with record.lock:
             state = record.state
             if not state.status.alive:
                 raise RuntimeFailure(container_id, f"the container is {state.status.value}")
-            old, more = state.spec.resources, controllers(state.spec)
-            joined = set(filter(os.path.isdir, self.driver.joins(container_id, old, more=more)))
-            await self.table.execute(container_id, self.driver.groups(container_id, resources))
-            joins = [p for p in self.driver.joins(container_id, resources) if p not in joined]
-            limits = [
-                *self.driver.resets(container_id, old, resources),
-                *self.driver.limits(container_id, resources),
-            ]
-            unified = self.driver.unified(container_id)
-            try:
-                await trio.to_thread.run_sync(latejoins.join, self.host, state.pid, unified, joins)
-                await trio.to_thread.run_sync(controls.apply_limits, limits)
-            except OSError as failure:
-                path = str(failure.filename or "")
-                step = next((s for s in limits if s.path == path), SetLimit(path, ""))
-                text = failure.strerror or str(failure)
-                raise of_step(container_id, step, failure.errno or 0, text, path) from failure
-            spec = state.spec.with_resources(resources)
-            self.table.change(record, spec=spec)
-            place = self.table.place_of(container_id)
-            await trio.to_thread.run_sync(write_state, place.state, record.state)
+            await trio.to_thread.run_sync(change_limits, self.driver, state, resources)
+            self.table.change(record, spec=state.spec.with_resources(resources))
+            await self._note(record, "limits")
         logger.info("container updated id=%s", container_id)
 
     async def exec(

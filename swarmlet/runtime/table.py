@@ -426,8 +426,10 @@ class ContainerTable:
     async def _raise_failed(
         self, container_id: str, failed: Mapping[str, Any], steps: Sequence[ChildStep]
     ) -> NoReturn:
+        state = self.state_of(container_id)
         kills = await trio.to_thread.run_sync(self.driver.oom_kills, container_id)
-        if kills:
+        # In one that has started, any process may have been killed, and long ago.
+        if kills and state is not None and not state.started_at:
             text = "the memory limit killed the container before it could start"
             raise RuntimeFailure(container_id, text, advice="raise resources.memory_bytes")
         if 0 <= failed["step"] < len(steps):
@@ -536,7 +538,4 @@ class ContainerTable:
         try:
             return await (run_long if removes else trio.to_thread.run_sync)(work)
         except hostside.StepFailure as failed:
-            failure = failed.failure
-            path = failure.filename if isinstance(failure.filename, str) else ""
-            text = failure.strerror or str(failure)
-            raise of_step(container_id, failed.step, failure.errno or 0, text, path) from failure
+            raise failed.explained(container_id) from failed.failure

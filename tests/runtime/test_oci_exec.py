@@ -145,3 +145,11 @@ def test_a_terminal_takes_much_input_while_its_output_waits(bench: Bench) -> Non
     typed = (b"x" * 99 + b"\n") * 5000
     done = bench.call("run", "-b", str(folder), "c", stdin=None, input=typed)
     assert done.stdout.count("x") >= typed.count(b"x")
+
+
+def test_an_earlier_kill_for_memory_is_not_why_an_exec_fails(bench: Bench) -> None:
+    made = document("sleep", "1000")
+    made["linux"]["resources"] |= {"memory": {"limit": 32 << 20, "swap": 32 << 20}}
+    bench.call("run", "--detach", "-b", str(bench.bundle(made)), "c")
+    bench.call("exec", "c", "dd", "if=/dev/zero", "of=/dev/null", "bs=64M", "count=1", code=137)
+    assert "no such file or directory" in bench.call("exec", "c", "nope", code=255).stderr

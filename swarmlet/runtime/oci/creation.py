@@ -263,7 +263,7 @@ class Maker(Runtime):
                     case int() as master:
                         give_master(master, wishes)
                     case dict() as failed:
-                        raise self._failure(record, failed, [*first, *launch])
+                        raise failure_of(container_id, failed, [*first, *launch])
                     case None:
                         break
             write_pid(wishes.pid_file, child.pid)

@@ -15,7 +15,7 @@ from swarmlet.files.trees import remove_tree
 from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import Channel
-from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, of_step
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.light import contextmanager, signal, suppress
 from swarmlet.runtime.oci.records import DEFAULT_PARENT, GO, START, Record, Store, state_of
 from swarmlet.runtime.steps import KillCgroup, RemoveCgroup, RemoveTree
@@ -53,10 +53,7 @@ class Runtime:
         try:
             return hostside.execute(list(steps))
         except hostside.StepFailure as failed:
-            failure = failed.failure
-            path = failure.filename if isinstance(failure.filename, str) else ""
-            text = failure.strerror or str(failure)
-            raise of_step(record.id, failed.step, failure.errno or 0, text, path) from failure
+            raise failed.explained(record.id) from failed.failure
 
     def _config_with(self, kind: str, record: Record) -> Config | None:
         """Return the config if it has hooks of that *kind*, which few have: it is slow to read."""
