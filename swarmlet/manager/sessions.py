@@ -37,7 +37,7 @@ class Session:
         self.poked.set()
 
     async def send_probes(self) -> None:
-        """A job of the session's own: who asks soon gives up, and half a send ends the stream."""
+        """In a job of its own: the asker may be cancelled, and half a send ends the stream."""
         while True:
             while not self.probes:
                 await self.has_probes.wait()
