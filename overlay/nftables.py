@@ -18,8 +18,9 @@ import os
 import re
 import subprocess
 import threading
+import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -55,6 +56,8 @@ NEVER = -1
 #: libnftables leaves this much garbage behind only after a large table; then the C library is
 #: asked to give it back (30 MB after 400 KB of text, measured).
 TRIM_BYTES_MIN = 64_000
+#: And after a call that took this long: to list one chain, it reads the block lists of its table.
+TRIM_SECONDS_MIN = 0.1
 COMMAND_SECONDS_MAX = 30
 #: nft repeats the whole line that it refuses, which may be a map of a thousand elements.
 REASON_LENGTH_MAX = 300
@@ -275,13 +278,17 @@ class _Library:
         context = self._library.nft_ctx_new(0)
         if not context:
             raise NftError(errno.ENOMEM, "libnftables gave no context")
+        at_last = own.later.enter_context(ExitStack())
         own.later.callback(self._library.nft_ctx_free, context)
         self._library.nft_ctx_buffer_output(context)
         self._library.nft_ctx_buffer_error(context)
         flags = NFT_CTX_OUTPUT_STATELESS | (NFT_CTX_OUTPUT_HANDLE if handles else 0)
         self._library.nft_ctx_output_set_flags(context, flags)
+        began = time.thread_time()
         with self._lock:
             failed = self._library.nft_run_cmd_from_buffer(context, commands.encode())
+        if time.thread_time() - began >= TRIM_SECONDS_MIN:
+            at_last.callback(_trim)
         if failed:
             raise _refusal(self._library.nft_ctx_get_error_buffer(context).decode())
         output: bytes = self._library.nft_ctx_get_output_buffer(context)
