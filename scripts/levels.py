@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import xml.etree.ElementTree as ElementTree
 from collections import Counter
@@ -78,6 +79,7 @@ REASON_CHARACTERS = 600
 NO_TESTS = 5
 
 _sessions: set[int] = set()  # of the commands that run
+_interrupted = threading.Event()
 
 
 @dataclass
@@ -111,11 +113,14 @@ def run(
     ) as process:
         _sessions.add(process.pid)
         try:
+            if _interrupted.is_set():  # a thread beside has gone on to its next command
+                raise KeyboardInterrupt
             return process.wait(seconds)
         except subprocess.TimeoutExpired:
             _kill(process.pid)
             return None
         except BaseException:
+            _interrupted.set()
             for session in list(_sessions):  # an interrupt does not reach the threads beside
                 _kill(session)
             raise
