@@ -149,8 +149,9 @@ def _ask_nodes(app: App, what: str, **query: Any) -> Any:
     from swarmlet.api.client import Refused
 
     nodes = app.client.get("/nodes")
-    ready = (node["ID"] for node in nodes if node["Status"]["State"] == "ready")
-    answers = _ask_each(app, what, dict.fromkeys(ready, query))
+    # To a new leader all are unknown, and one that has lost the leader may have most to tell.
+    up = (node["ID"] for node in nodes if node["Status"]["State"] != "down")
+    answers = _ask_each(app, what, dict.fromkeys(up, query))
     for node in nodes:
         name = node["Description"]["Hostname"]
         if node["ID"] not in answers:
@@ -160,3 +161,5 @@ def _ask_nodes(app: App, what: str, **query: Any) -> Any:
             yield name, answers[node["ID"]].result()
         except Refused as exc:
             progress(f"{name}: not asked: {exc}")
+    if all(answer.exception() for answer in answers.values()):
+        raise Failure("no node could be asked")

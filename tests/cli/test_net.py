@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from swarmlet.api.client import Client, Refused
-from swarmlet.cli.app import App
+from swarmlet.cli.app import App, Failure
 from swarmlet.cli.net import _ask_nodes
 
-STATES = {"h1": "ready", "h2": "down", "h3": "ready", "h4": "ready"}
+STATES = {"h1": "unknown", "h2": "down", "h3": "ready", "h4": "disconnected"}
 
 
 def test_no_node_waits_for_the_answer_of_another(
@@ -38,3 +38,7 @@ def test_no_node_waits_for_the_answer_of_another(
         "h2: left out, it is down",
         "h3: not asked: it cannot be reached",
     ]
+    for name in STATES:
+        monkeypatch.setitem(STATES, name, "down")
+    with pytest.raises(Failure, match="no node could be asked"):
+        list(_ask_nodes(App(), "check"))
