@@ -193,6 +193,8 @@ class Calls:
                 calls[""] += 1
                 if not isinstance(exc, ClientError):
                     raise
+                if isinstance(exc, Refused) and exc.status == 429:
+                    raise CallFailed(429, str(exc)) from None
                 if place.runs or function.looked_at == looked_at:  # else another call has looked
                     function.looked_at = -FRESH_SECONDS
                 if place.task in refused:  # so were all others

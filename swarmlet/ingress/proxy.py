@@ -15,7 +15,6 @@ from typing import TypeAlias
 import trio
 
 from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.clients import CLIENTS_MAX
 from swarmlet.api.calls.exchange import (
     ApiError,
     Begin,
@@ -42,8 +41,8 @@ from swarmlet.waiting import run_program
 
 #: Until a task has begun its answer, from when it has last read.
 ANSWER_SECONDS = 300.0
-#: Under way at a time. Each has a connection to the daemon, which must have room for its operator.
-REQUESTS_MAX = CLIENTS_MAX - 256
+#: Under way at a time. Each takes one of the daemon's TUNNELS_MAX, which a gateway needs, too.
+REQUESTS_MAX = 1024
 #: Connections that wait for a next request.
 IDLE_MAX = 128
 #: What may be sent a second time (RFC 9110, 9.2.1).

@@ -2,14 +2,28 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+import pytest
+import trio
+
+from swarmlet.api.asking import Daemon
+from swarmlet.api.calls import clients
 from swarmlet.api.calls.clients import (
     CLIENTS_MAX,
     CLIENTS_PER_USER_MAX,
     ROOM_FOR_ROOT,
     ROOT,
+    TUNNELS_MAX,
     Client,
     Clients,
 )
+from swarmlet.api.calls.exchange import Answer, Request, Upgraded, json_response
+from swarmlet.api.calls.listening import serve_unix
+from swarmlet.api.client import Refused
+from swarmlet.api.connector import Connector
+from swarmlet.identity.certificates import Role
+from swarmlet.transport.protocols import CALLS_PER_NODE_MAX
 
 
 class Socket:
@@ -62,3 +76,39 @@ def test_who_leaves_makes_room() -> None:
     assert not socket.connect("uid 1000")
     socket.clients.leave(taken[0])
     assert socket.connect("uid 1000")
+
+
+async def test_connections_to_containers_do_not_keep_commands_out(
+    tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def respond(request: Request) -> Answer:
+        if request.wants_upgrade:
+            return Upgraded(lambda raw: raw.wait_hung_up())
+        return json_response("well")
+
+    for name, most in (("CLIENTS_MAX", 2), ("ROOM_FOR_ROOT", 0), ("TUNNELS_MAX", 3)):
+        monkeypatch.setattr(clients, name, most)
+    daemon = Daemon(str(await nursery.start(serve_unix, tmp_path / "s.sock", respond)))
+    connector = Connector(daemon)
+    held = [await connector.connect("task", "node", 80) for _ in range(3)]
+    with pytest.raises(Refused, match="too many connections to containers"):
+        await connector.connect("task", "node", 80)
+    assert not connector.avoids("node")
+    assert await daemon.ask("GET", "/info") == "well"
+    for stream in held:
+        await stream.aclose()
+
+
+def test_a_tunnel_that_ended_or_never_began_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(clients, "TUNNELS_MAX", 1)
+    socket = Socket()
+    (idle,), (first, second) = socket.connect(ROOT), socket.connect(ROOT, 2, idle=False)
+    assert all(map(socket.clients.make_tunnel, (idle, first, first)))
+    assert socket.closed == [idle]
+    assert not socket.clients.make_tunnel(second)
+    socket.clients.leave(first)
+    assert socket.clients.make_tunnel(second)
+
+
+def test_tunnels_to_the_leader_leave_room_for_commands() -> None:
+    assert CALLS_PER_NODE_MAX[Role.MANAGER] >= TUNNELS_MAX + ROOM_FOR_ROOT

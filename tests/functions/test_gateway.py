@@ -6,7 +6,7 @@ import json
 import time
 from dataclasses import replace
 from typing import Any, cast
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 
 import pytest
 import trio
@@ -308,3 +308,13 @@ async def test_functions_that_hang_leave_room_for_others(autojump_clock: MockClo
         assert len(nursery.child_tasks) < CLIENTS_PER_USER_MAX
         assert [await call("hangs"), await call("web")] == [429, 200]
     assert await call("hangs") == 504
+
+
+async def test_a_daemon_that_is_full_is_asked_once(autojump_clock: MockClock) -> None:
+    gateway = Gateway()
+    with (
+        patch.object(gateway, "upgrade", side_effect=Refused(429, "too many")) as upgrade,
+        pytest.raises(CallFailed) as failed,
+    ):
+        await gateway.call()
+    assert (failed.value.status, upgrade.call_count) == (429, 1)

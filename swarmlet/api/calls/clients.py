@@ -17,6 +17,9 @@ CLIENTS_MAX: Final = 1280
 CLIENTS_PER_USER_MAX: Final = 640
 #: How many more only root may have.
 ROOM_FOR_ROOT: Final = 32
+#: Connections to containers' ports, besides those: the public decides how many of them ingress and
+#: gateway want. Fewer than a leader takes of one manager, since commands go there as well.
+TUNNELS_MAX: Final = 1408
 #: Root's name as a user of the Unix socket; clients over TCP are named by address.
 ROOT: Final = "uid 0"
 
@@ -33,6 +36,7 @@ class Client:
 class Clients:
     def __init__(self) -> None:
         self._clients: set[Client] = set()
+        self._tunnels: set[Client] = set()
 
     def __len__(self) -> int:
         return len(self._clients)
@@ -55,8 +59,18 @@ class Clients:
         self._clients.add(client)
         return True
 
+    def make_tunnel(self, client: Client) -> bool:
+        """Count *client* among the tunnels until it leaves, if there is room for it."""
+        is_full = len(self._tunnels) >= TUNNELS_MAX and client not in self._tunnels
+        if is_full and not self._close_one(self._tunnels):
+            return False
+        self._clients.discard(client)
+        self._tunnels.add(client)
+        return True
+
     def leave(self, client: Client) -> None:
         self._clients.discard(client)
+        self._tunnels.discard(client)
 
     def _close_one(self, clients: Iterable[Client]) -> bool:
         """Close the one of *clients* that has been idle for longest, if one is."""
@@ -64,6 +78,6 @@ class Clients:
         if not idle:
             return False
         _, oldest = min(idle, key=lambda pair: pair[0])
-        self._clients.discard(oldest)
+        self.leave(oldest)
         oldest.close()
         return True

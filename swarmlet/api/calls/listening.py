@@ -11,6 +11,7 @@ import grp
 import ipaddress
 import logging
 import os
+import re
 import socket
 import ssl
 import stat
@@ -59,6 +60,8 @@ PLAIN_HTTP = (
 HANDSHAKE_SECONDS = 10.0
 #: The value of SO_PEERCRED (unix(7)): pid, uid, gid.
 CREDENTIALS: Final = struct.Struct("3i")
+#: Where ingress and gateway ask for a connection to a container's port.
+TUNNEL: Final = re.compile("/swarmlet/containers/[^/]+/connect")
 
 
 async def serve_unix(
@@ -76,7 +79,7 @@ async def serve_unix(
             socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size
         )
         _, uid, _ = CREDENTIALS.unpack(credentials)
-        await _serve_client(clients, f"uid {uid}", stream, respond)
+        await _serve_client(clients, f"uid {uid}", stream, respond, has_tunnels=True)
 
     try:
         task_status.started(path)
@@ -195,7 +198,12 @@ async def _accept_forever(
 
 
 async def _serve_client(
-    clients: Clients, user: str, stream: trio.SocketStream | TlsStream, respond: RespondOrRelay
+    clients: Clients,
+    user: str,
+    stream: trio.SocketStream | TlsStream,
+    respond: RespondOrRelay,
+    *,
+    has_tunnels: bool = False,
 ) -> None:
     """Serve one connection of *user*, as long as it does not have to make room."""
     scope = trio.CancelScope()
@@ -204,13 +212,20 @@ async def _serve_client(
     def on_idle(idle: bool) -> None:
         client.idle_since = trio.current_time() if idle else None
 
+    async def answer(request: Request) -> Answer | Relayed:
+        if has_tunnels and TUNNEL.fullmatch(request.path) and not clients.make_tunnel(client):
+            # Not 503, which would mean that the container's node is lost.
+            text = "this node has too many connections to containers; try again later"
+            return error_response(429, text)
+        return await respond(request)
+
     is_welcome = clients.enter(client)
     try:
         with scope:
             if isinstance(stream, TlsStream) and not (is_welcome and await _agree(stream, user)):
                 return
             if is_welcome:
-                await serve_stream(stream, respond, on_idle=on_idle)
+                await serve_stream(stream, answer, on_idle=on_idle)
             else:
                 await _turn_away(stream)
     finally:
