@@ -123,6 +123,7 @@ class Ingress:
                     # The server may close it just as this goes out; and it may serve no other one.
                     await kept[1].aclose()
                 elif kept:
+                    service = kept[0].service
                     try:
                         await ask(kept[1])
                         return None
@@ -131,6 +132,7 @@ class Ingress:
                     finally:
                         await self._idle.give_back(*kept)
                 place, upstream = await self._reach(places, routes)
+                service = place.service  # a route may have moved, or have several
                 held.push_async_callback(self._idle.give_back, place, upstream)
                 head = await ask(upstream)
             except ClientError as exc:

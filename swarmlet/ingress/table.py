@@ -34,6 +34,7 @@ class Place(NamedTuple):
     task: str
     node: str
     port: int
+    service: str
 
 
 class Table:
@@ -53,7 +54,7 @@ class Table:
     def places(self, routes: Iterable[Route]) -> list[Place]:
         """Where tasks run for *routes*, in any order."""
         places = [
-            Place(task, node, route.port)
+            Place(task, node, route.port, route.service)
             for route in routes
             for task, node in self._tasks.get(route.service, ())
         ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -10,6 +11,7 @@ from trio.testing import MockClock
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import Body, Headers, Query, Relayed, Request, Send
+from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.client import Refused
 from swarmlet.api.connector import AVOID_SECONDS, Connector
 from swarmlet.ingress import proxy
@@ -22,6 +24,7 @@ from tests.ingress.daemons import LOSS_SECONDS, Pretended
 class Site(Pretended):
     def __init__(self) -> None:
         super().__init__()
+        self.refusal = b""  # of the last request
         self.ingress = Ingress(cast(Daemon, self), Handshakes())
 
     async def post(self) -> tuple[int, float]:
@@ -47,6 +50,7 @@ class Site(Pretended):
         answer: Any = await self.ingress.respond(request, scheme="http")
         if isinstance(answer, Relayed):
             answer = await answer.run(begin)
+        self.refusal = answer.body if answer else b""
         return answer.status if answer else statuses[0], trio.current_time() - began
 
     async def post_at_once(self, count: int) -> list[tuple[int, float]]:
@@ -170,3 +174,14 @@ async def test_a_request_follows_its_route_to_another_service(
     site.name, site.labels["swarmlet.routes"] = "green", route
     site.tasks, site.listening = {"new": "running"}, {"new"}
     assert (await site.post())[0] == status
+
+
+@pytest.mark.parametrize(("failure", "status"), [(Broken, 502), (trio.TooSlowError, 504)])
+async def test_a_failure_names_the_service_that_was_asked(
+    site: Site, autojump_clock: MockClock, failure: type[Exception], status: int
+) -> None:
+    await site.post()
+    site.name, site.tasks, site.listening = "green", {"new": "running"}, {"new"}
+    with patch.object(proxy, "relay", side_effect=failure):
+        assert (await site.post())[0] == status
+    assert site.refusal.startswith(b"service green did not answer")
