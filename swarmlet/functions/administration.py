@@ -6,6 +6,7 @@ import base64
 import json
 import time
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
@@ -19,11 +20,10 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     json_response,
 )
-from swarmlet.api.client import Refused
 from swarmlet.docker.loglines import split_details
 from swarmlet.docker.multiplexing import FrameReader
 from swarmlet.fields.reader import Fields
-from swarmlet.functions.calls import TRIES, Calls
+from swarmlet.functions.calls import Calls
 from swarmlet.functions.errors import CallFailed
 from swarmlet.functions.scaling import REPLICAS_MAX, USED, Scaling, Used
 from swarmlet.functions.spec import (
@@ -87,15 +87,6 @@ class Administration:
         """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""
         secrets, networks = await self._ids("secrets"), await self._ids("networks")
         wanted = read_function(document, secrets, networks, self._calls.seconds)
-        for _ in range(TRIES - 1):
-            try:
-                return await self._store(wanted, is_update=is_update)
-            except Refused as exc:
-                if "out of sequence" not in str(exc):  # else it was scaled meanwhile
-                    raise
-        return await self._store(wanted, is_update=is_update)
-
-    async def _store(self, wanted: dict[str, Any], *, is_update: bool) -> Answer:
         name = wanted["Name"]
         current = await self._calls.find_service(name)
         if not current:
@@ -103,18 +94,7 @@ class Administration:
                 raise CallFailed(404, f"there is no function {name}; deploy it first")
             await self._daemon.ask("POST", "/services/create", wanted)
             return Response(202)
-        labels = current["Spec"].get("Labels") or {}
-        if FUNCTION not in labels:
-            text = f"{name} is a service of the swarm that is not a function; take another name"
-            raise CallFailed(409, text)
-        if USED in labels:
-            wanted["Labels"][USED] = labels[USED]
-        scaling = Scaling.read(wanted["Labels"])
-        replicas = min(max(replicas_of(current), scaling.least), scaling.most)
-        wanted["Mode"] = {"Replicated": {"Replicas": replicas}}
-        version = current["Version"]["Index"]
-        path = f"/services/{current['ID']}/update"
-        await self._daemon.ask("POST", path, wanted, version=version)
+        await self._calls.update(current, partial(_with_size, wanted))
         return Response(200 if is_update else 202)
 
     async def _ids(self, kind: str) -> dict[str, str]:
@@ -200,6 +180,18 @@ class Administration:
             await opened.__aexit__(None, None, None)
 
         return Streamed(200, produce, (("Content-Type", "application/x-ndjson"),), close)
+
+
+def _with_size(wanted: dict[str, Any], current: dict[str, Any]) -> dict[str, Any]:
+    """The spec *wanted*, with the size and the use of the service *current*. Raises CallFailed."""
+    name, labels = wanted["Name"], current["Spec"].get("Labels") or {}
+    if FUNCTION not in labels:
+        text = f"{name} is a service of the swarm that is not a function; take another name"
+        raise CallFailed(409, text)
+    used = {USED: labels[USED]} if USED in labels else {}
+    scaling = Scaling.read(wanted["Labels"])
+    mode = {"Replicated": {"Replicas": min(max(replicas_of(current), scaling.least), scaling.most)}}
+    return wanted | {"Labels": wanted["Labels"] | used, "Mode": mode}
 
 
 def _log_entry(name: str, line: bytes) -> dict[str, str]:

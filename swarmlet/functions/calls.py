@@ -24,7 +24,7 @@ from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.api.connector import Connector
 from swarmlet.fields.errors import SpecError
-from swarmlet.functions.errors import CallFailed, why_failed
+from swarmlet.functions.errors import CallFailed, is_overtaken, why_failed
 from swarmlet.functions.scaling import USED, Scaling, Used
 from swarmlet.functions.spec import FUNCTION, replicas_of
 from swarmlet.quickclass import dataclass
@@ -325,24 +325,37 @@ class Calls:
 
         *size* is asked again if another one has changed the service meanwhile.
         """
+
+        def resized(current: dict[str, Any]) -> Any:
+            self._learn(function, current)
+            spec = copy.deepcopy(current["Spec"])
+            spec["Mode"] = {"Replicated": {"Replicas": size()}}
+            spec["Labels"][USED] = function.used.write()
+            return spec
+
+        service = await self.update(function.service, resized, queryRegistry=False, autoscaled=True)
+        self._learn(function, service)
+        function.looked_at = -FRESH_SECONDS  # it has another version now
+        logger.info("function scaled name=%s replicas=%d", function.name, replicas_of(service))
+
+    async def update(
+        self, service: dict[str, Any], spec_for: Callable[[dict[str, Any]], Any], **query: Any
+    ) -> dict[str, Any]:
+        """Give *service* a new spec, and return it with that. Raises ClientError.
+
+        If another one has changed the service meanwhile, *spec_for* is asked again with that.
+        """
+        path = f"/services/{service['ID']}"
         for tries_left in reversed(range(TRIES)):
-            service, replicas = copy.deepcopy(function.service), size()
-            spec, labels = service["Spec"], service["Spec"]["Labels"]
-            spec["Mode"] = {"Replicated": {"Replicas": replicas}}
-            labels[USED] = function.used.write()
-            query = {"version": service["Version"]["Index"], "autoscaled": True}
-            path = f"/services/{service['ID']}/update"
+            spec, version = spec_for(service), service["Version"]["Index"]
             try:
-                await self._daemon.ask("POST", path, spec, queryRegistry=False, **query)
+                await self._daemon.ask("POST", f"{path}/update", spec, version=version, **query)
+                break
             except Refused as exc:
-                if not tries_left or "out of sequence" not in str(exc):
+                if not (tries_left and is_overtaken(exc)):
                     raise
-                self._learn(function, await self._daemon.ask("GET", f"/services/{service['ID']}"))
-                continue
-            self._learn(function, service)
-            function.looked_at = -FRESH_SECONDS  # it has another version now
-            logger.info("function scaled name=%s replicas=%d", function.name, replicas)
-            return
+            service = await self._daemon.ask("GET", path)
+        return service | {"Spec": spec}
 
     async def keep_sizes(self) -> None:
         """Give every function the tasks that it needs, until cancelled."""
