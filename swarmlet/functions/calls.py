@@ -12,7 +12,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 
@@ -80,14 +80,14 @@ class Function:
         self.used = Used()
         self.looked_at = -FRESH_SECONDS
         self.is_unanswered = False  # the last look: calls leave the next one to keep_sizes()
-        self.looking, self.changing = trio.Lock(), trio.Lock()
+        self._looking, self.changing = trio.Lock(), trio.Lock()
         self._shared_looks = 0
         self._failure: tuple[int, str] | None = None  # of the last of them
 
     async def share(self, look: Callable[[Function], Awaitable[object]]) -> None:
         """Look, or wait for the look of another call and fail if that does."""
         before = self._shared_looks
-        async with self.looking:
+        async with self._looking:
             if self._shared_looks == before:
                 try:
                     await look(self)
@@ -213,11 +213,13 @@ class Calls:
         if not any(place.runs and place.task not in refused for place in function.tasks.values()):
             await function.share(self.look)
         elif not function.is_unanswered:
-            with trio.move_on_after(PATIENCE_SECONDS), suppress(ClientError):
-                async with function.looking:
-                    if function.is_stale:
-                        await self.look(function)
-                return
+            try:
+                with trio.move_on_after(PATIENCE_SECONDS):
+                    await function.share(self.look)
+                    return
+            except CallFailed as exc:
+                if exc.status == 404:
+                    raise
             function.is_unanswered = True
 
     def _choose(self, function: Function, refused: Container[str]) -> Place:

@@ -318,3 +318,15 @@ async def test_a_daemon_that_is_full_is_asked_once(autojump_clock: MockClock) ->
     ):
         await gateway.call()
     assert (failed.value.status, upgrade.call_count) == (429, 1)
+
+
+async def test_a_known_task_will_do_unless_its_function_is_gone(autojump_clock: MockClock) -> None:
+    refused, removed = Shared(), Shared()
+    await refused.call()
+    await removed.call()
+    await trio.sleep(2 * FRESH_SECONDS)
+    with patch.object(refused, "ask", side_effect=Refused(503, "no leader")):
+        await refused.call()
+    removed.is_removed = True
+    with pytest.raises(CallFailed, match="there is no function web"):
+        await removed.call()
