@@ -11,7 +11,9 @@ import warnings
 from collections.abc import Collection
 
 from cryptography import x509
-from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     PublicFormat,
@@ -49,7 +51,10 @@ def read_hosts_and_end(pem: bytes) -> tuple[tuple[str, ...], float]:
         raise ValueError("has no certificate that can be read") from None
     try:
         found = _KEY.search(data)
-        key = load_pem_private_key(found[0] if found is not None else b"", None)
+        # Checking the primes of RSA takes 0.1 s and more. One signature shows whether it works.
+        key = load_pem_private_key(
+            found[0] if found is not None else b"", None, unsafe_skip_rsa_key_validation=True
+        )
     except _UNREADABLE:
         raise ValueError("has no private key that can be read without a password") from None
     own, known = (
@@ -58,6 +63,8 @@ def read_hosts_and_end(pem: bytes) -> tuple[tuple[str, ...], float]:
     )
     if own != known:
         raise ValueError("has a private key that is not the one of its first certificate")
+    if isinstance(key, rsa.RSAPrivateKey) and not _can_sign(key):
+        raise ValueError("has a private key that is damaged")
     if not hosts:
         raise ValueError("is for no host: its certificate has no DNS names")
     return tuple(host.lower() for host in hosts), end
@@ -66,6 +73,15 @@ def read_hosts_and_end(pem: bytes) -> tuple[tuple[str, ...], float]:
 def fits(names: Collection[str], host: str) -> bool:
     """Whether one of *names* is *host*, or `*.` and what is behind its first dot."""
     return host in names or f"*.{host.partition('.')[2]}" in names
+
+
+def _can_sign(key: rsa.RSAPrivateKey) -> bool:
+    how = b"", padding.PKCS1v15(), SHA256()
+    try:
+        key.public_key().verify(key.sign(*how), *how)
+    except (ValueError, InvalidSignature, InternalError):
+        return False
+    return True
 
 
 def _names_of(certificate: x509.Certificate) -> list[str]:

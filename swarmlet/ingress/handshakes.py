@@ -41,7 +41,7 @@ class Handshakes:
         self.context.sni_callback = self._choose
         self.has_default = False
         self._known: dict[str, _Certificate] = {}  # by host, or *.example.com
-        self._loaded: dict[bytes, _Certificate] = {}  # by content: RSA keys are slow to check
+        self._loaded: dict[bytes, _Certificate] = {}  # by content: requests wait while one is read
         self._seen: set[str] = set()
 
     def has_certificate(self, host: str) -> bool:

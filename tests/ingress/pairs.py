@@ -7,7 +7,7 @@ from functools import cache
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 
@@ -17,7 +17,12 @@ def pair(*hosts: str, number: int = 0, days: int = 1) -> tuple[bytes, bytes]:
 
     It ends in so many *days*.
     """
-    key = ec.generate_private_key(ec.SECP256R1())
+    return pair_of(ec.generate_private_key(ec.SECP256R1()), *hosts, number=number, days=days)
+
+
+def pair_of(
+    key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey, *hosts: str, number: int = 0, days: int = 1
+) -> tuple[bytes, bytes]:
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "test")])
     now = datetime.datetime.now(datetime.UTC)
     certificate = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -10,13 +11,14 @@ from unittest.mock import patch
 import pytest
 import trio
 from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from swarmlet.api.calls.exchange import Request, Response
 from swarmlet.api.calls.listening import serve_http
 from swarmlet.ingress.certificates import read_hosts
 from swarmlet.ingress.handshakes import Handshakes
 from tests.identity.damage import each_damaged
-from tests.ingress.pairs import pair
+from tests.ingress.pairs import pair, pair_of
 
 
 @pytest.fixture
@@ -142,3 +144,14 @@ def test_a_new_certificate_is_the_only_one_that_is_read() -> None:
         handshakes.take([new, kept])
     assert load.call_count == 1
     assert list(filter(handshakes.has_certificate, ("old", "kept", "new"))) == ["kept", "new"]
+
+
+def test_an_rsa_key_is_judged_by_a_signature_and_not_by_its_primes() -> None:
+    key = rsa.generate_private_key(65537, 2048)
+    certificate, secret = pair_of(key, "a.example")
+    assert read_hosts(certificate + secret) == ("a.example",)
+    first, *lines, last = secret.splitlines(keepends=True)
+    der, prime = base64.b64decode(b"".join(lines)), key.private_numbers().p
+    der = der.replace(prime.to_bytes(128), (prime - 1).to_bytes(128))
+    with pytest.raises(ValueError, match="private key that is damaged"):
+        read_hosts(certificate + first + base64.encodebytes(der) + last)
