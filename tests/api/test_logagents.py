@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -78,10 +79,25 @@ async def test_no_read_of_rsyslog_ends_inside_of_a_line(api: Api, path: str) -> 
     async with mine, theirs, trio.open_nursery() as nursery:
         nursery.start_soon(serve_stream, theirs, api.fake.router(H1).respond)
         query = "stdout=1&follow=1&timestamps=1"
-        await mine.send_all(f"GET {path}?{query} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        await mine.send_all(
+            f"GET {path}?{query} HTTP/1.1\r\nHost: a\r\nAccept: */*\r\n\r\n".encode()
+        )
         read = b""
         while b" %d\n" % (COUNT - 1) not in read:
             await wait_all_tasks_blocked()
             read = await mine.receive_some(16_384)
             assert read.endswith(b"\n\r\n")
+        nursery.cancel_scope.cancel()
+
+
+async def test_other_clients_without_a_name_are_not_paced(api: Api, path: str) -> None:
+    mine, theirs = map(trio.SocketStream, trio.socket.socketpair())
+    async with mine, theirs, trio.open_nursery() as nursery:
+        nursery.start_soon(serve_stream, theirs, api.fake.router(H1).respond)
+        head, read = f"GET {path}?stdout=1&follow=1 HTTP/1.1\r\nHost: a\r\n\r\n", b""
+        with patch.object(theirs, "wait_send_all_might_not_block") as wait:
+            await mine.send_all(head.encode())
+            while b"%d\n" % (COUNT - 1) not in read:
+                read += await mine.receive_some()
+        wait.assert_not_called()
         nursery.cancel_scope.cancel()

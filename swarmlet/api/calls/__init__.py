@@ -3,6 +3,7 @@
 The way of a call
     listening.py  lets clients in, over the Unix socket or TCP; clients.py limits them by user
     http.py       reads a request off a stream, within limits         (h11, Trio)
+    chunks.py     sends the lines of a followed log, each as a chunk
     router.py     finds its route; the one boundary of errors
     rights.py     decides: answer here, hand to the leader, or refuse (pure, one table)
     proxy.py      hands it on as it is, streams and upgrades too, over upstream.py

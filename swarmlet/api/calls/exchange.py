@@ -237,6 +237,11 @@ class Request:
         return "user-agent" not in self.headers and self.version == (1, 50)
 
     @property
+    def may_be_of_rsyslog(self) -> bool:
+        """It gives no name, and sends only what libcurl does by default."""
+        return self.headers.keys() == {"host", "accept"} and self.headers["accept"] == "*/*"
+
+    @property
     def wants_upgrade(self) -> bool:
         return "upgrade" in self.headers
 

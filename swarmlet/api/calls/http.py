@@ -16,16 +16,15 @@ import logging
 import socket
 import sys
 import termios
-from bisect import bisect_right
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
-from itertools import accumulate
 from typing import TypeAlias
 
 import h11
 import trio
 
+from swarmlet.api.calls.chunks import send_chunks
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -72,8 +71,6 @@ RECEIVE_BYTES = 64 * 1024
 LOCAL_BODY_BYTES = 256 * 1024
 #: Chunks of a body that are given on as one piece. Docker's client sends 32 KiB in each.
 CHUNKS_AT_ONCE = 64
-#: Half of what libcurl reads at once.
-PACED_BYTES = 8192
 #: For the client to read the head of an answer that becomes a bare stream.
 HEAD_READ_SECONDS = 1.0
 #: For a client to see the end of a raw stream, and to stop sending.
@@ -308,8 +305,6 @@ class _Connection:
         """Return False when the client is gone, or the body broke off."""
         complete, has_head = False, False
         refusal: ApiError | None = None
-        # rsyslog sends no name, and garbles a line if a read ends in the head of its frame.
-        is_nameless = "user-agent" not in request.headers
 
         async def send(chunk: bytes) -> None:
             nonlocal has_head
@@ -317,7 +312,8 @@ class _Connection:
                 has_head = True
                 await self._send_head(answer.status, answer.headers)
             if chunk and answer.split and self._wire.their_http_version == b"1.1":
-                await self._send_chunks(answer.split(chunk), paced=is_nameless)
+                with trio.fail_after(SEND_SECONDS):
+                    await send_chunks(self._stream, request, answer.split(chunk))
             elif chunk:
                 await self._send(h11.Data(data=chunk))
 
@@ -442,17 +438,6 @@ class _Connection:
         if data:
             await self._send_bytes(data)
 
-    async def _send_chunks(self, parts: Iterable[bytes], *, paced: bool) -> None:
-        """Send a chunk for each part. h11 keeps no count of chunks, and is far slower at it."""
-        chunks = [b"%x\r\n%b\r\n" % (len(part), part) for part in parts if part]
-        if paced and isinstance(self._stream, trio.SocketStream):
-            with trio.fail_after(SEND_SECONDS):
-                await _send_paced(self._stream, chunks)
-        else:
-            data = b"".join(chunks)
-            chunks.clear()  # the client may keep us waiting
-            await self._send_bytes(data)
-
     async def _send_bytes(self, data: bytes) -> None:
         with trio.fail_after(SEND_SECONDS):
             await self._stream.send_all(data)
@@ -498,20 +483,6 @@ def split_version(path: str) -> tuple[tuple[int, int], str]:
     if not (numbers and major.isdigit() and minor.isdigit() and len(head) <= 8):
         return (0, 0), path
     return (int(major), int(minor)), f"/{rest}"
-
-
-async def _send_paced(stream: trio.SocketStream, chunks: list[bytes]) -> None:
-    """Leave at most twice PACED_BYTES unread, so that no read ends inside of a short chunk."""
-    before = stream.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-    # The kernel doubles this, and calls a Unix socket writable when at most a quarter is in use.
-    stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * PACED_BYTES)
-    offsets, start = [0, *accumulate(map(len, chunks))], 0
-    while start < len(chunks):
-        stop = max(bisect_right(offsets, offsets[start] + PACED_BYTES) - 1, start + 1)
-        await stream.wait_send_all_might_not_block()
-        await stream.send_all(b"".join(chunks[start:stop]))
-        start = stop
-    stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, before // 2)
 
 
 def _head(status: int, headers: Headers, reason: str = "") -> h11.Event:
