@@ -235,7 +235,6 @@ class Calls:
         """Have a first task made. Raises CallFailed with the reason when none can be."""
         async with function.changing:
             if not replicas_of(function.service):
-                function.count(1)
                 await self.scale(function, function.first_size)
                 await trio.sleep(STARTING_PAUSE)  # the leader has to place it first
         reason = await self._look_at_tasks(function)
@@ -294,6 +293,8 @@ class Calls:
         except SpecError as exc:  # by `service update`
             logger.warning("label ignored function=%s: %s", function.name, exc)
         function.used = function.used.and_told(Used.read(labels), function.scaling.keep_seconds)
+        if function.in_flight:  # they count, whatever another gateway has said
+            function.count(function.in_flight)
 
     async def _look_at_tasks(self, function: Function) -> str:
         """Learn where the tasks are. Return why there is none, if that is known."""
@@ -392,8 +393,6 @@ class Calls:
         told = Used.read(function.service["Spec"]["Labels"])
         if not function.used.called:
             function.used = Used(0, now, now)  # never called: it is idle from now on
-        if function.in_flight:
-            function.count(function.in_flight)
         if function.wanted_size() != replicas or function.scaling.is_news(function.used, told):
             async with function.changing:
                 await self.scale(function, function.wanted_size)

@@ -330,3 +330,16 @@ async def test_a_known_task_will_do_unless_its_function_is_gone(autojump_clock: 
     removed.is_removed = True
     with pytest.raises(CallFailed, match="there is no function web"):
         await removed.call()
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+async def test_a_busy_gateway_tells_its_need_whatever_another_has_just_said(
+    autojump_clock: MockClock, is_overtaken: bool
+) -> None:
+    gateway, ahead = Shared(), time.time() + 60
+    gateway.labels[USED] = Used(1, ahead, ahead).write()
+    gateway.calls.function("web").calls["old"] = 300
+    gateway.is_overtaken = is_overtaken
+    with patch.object(gateway, "scale_elsewhere"):
+        await gateway.keep_sizes()
+    assert gateway.replicas == Used.read(gateway.changes[0][1]["Labels"]).tasks == 6
