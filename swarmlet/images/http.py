@@ -32,6 +32,8 @@ from swarmlet.waiting import leaf_of
 #: Seconds for a connection with its TLS handshake, and for each next piece of an answer.
 CONNECT_TIMEOUT = 10.0
 READ_TIMEOUT = 30.0
+#: Bytes of an upload that have to leave in that time. Several uploads may share a thin line.
+UPLOAD_BYTES = 64 << 10
 #: Seconds that a server has for its answer to an upload: some copy it elsewhere before they say so.
 STORE_TIMEOUT = 300.0
 #: Seconds in which a server that broke off an upload may still be heard to say why.
@@ -322,7 +324,8 @@ async def _exchange(
     if isinstance(body, bytes):
         events += [h11.Data(body)] if body else []
         events.append(h11.EndOfMessage())
-    with trio.fail_after(READ_TIMEOUT):
+    ends_upload = method == "PUT" and not body
+    with trio.fail_after(STORE_TIMEOUT if ends_upload else READ_TIMEOUT):
         await connection.send(*events)
         if isinstance(body, bytes):
             event = await connection.receive_head()
@@ -403,7 +406,8 @@ async def _send_upload(
         try:
             async with body.opened() as chunks:
                 async for chunk in chunks:
-                    await send(h11.Data(chunk))
+                    for at in range(0, len(chunk), UPLOAD_BYTES):
+                        await send(h11.Data(chunk[at : at + UPLOAD_BYTES]))
             await send(h11.EndOfMessage())
             with trio.fail_after(STORE_TIMEOUT):
                 await trio.sleep_forever()

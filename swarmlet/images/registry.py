@@ -61,7 +61,7 @@ from swarmlet.images.reference import (
     is_digest,
 )
 from swarmlet.images.store import ImageStore
-from swarmlet.images.transfer import BlobStream
+from swarmlet.images.transfer import STALL, BlobStream
 from swarmlet.images.trust import Trust
 from swarmlet.quickclass import dataclass
 
@@ -75,7 +75,7 @@ ACCEPT = ", ".join(sorted(INDEXES | MANIFESTS))
 ATTEMPTS_MAX = 4
 #: Seconds that a mirror has to say what a tag means, before the next one is asked.
 MIRROR_PATIENCE = 4.0
-#: A blob that breaks off is gone on with so often; then the beginning is kept for another time.
+#: A blob that breaks off is asked for so often without getting further; its beginning is kept.
 RESUMES_MAX = 8
 PAUSE = 0.5
 PAUSE_MAX = 30.0
@@ -152,6 +152,8 @@ class Registry:
         self._host = HUB if name == DEFAULT_REGISTRY else name
         self._rng = rng or random.Random()
         self._connects = connects
+        # _going_on() mends a silent connection. A silent mirror makes way for the next source.
+        self._patience = STALL if host else math.inf
         self._scopes = tuple(scopes)
         self._insecure = self._policy.is_insecure(self._host) or _is_loopback(self._host)
         self._scheme = "https"
@@ -238,7 +240,7 @@ class Registry:
             left = read_count(length)
             size = None if left is None else start + left
             async with aclosing(self._going_on(response, path, start, size)) as chunks:
-                yield BlobStream(size, start, chunks, response.pour)
+                yield BlobStream(size, start, chunks, response.pour, self._patience)
 
     def _elsewhere(self, url: str) -> str:
         """Return *url*, which an image names for a layer of its own."""
@@ -257,7 +259,7 @@ class Registry:
             while True:
                 try:
                     async for chunk in response.chunks:
-                        at += len(chunk)
+                        at, failures = at + len(chunk), 0
                         yield chunk
                     if size is None or at >= size:
                         return
@@ -376,6 +378,7 @@ class Registry:
                     if attempt >= min(attempts, self._connects) or isinstance(error, WithoutTls):
                         raise
                 await self.pause(attempt, wait)
+                is_authorized &= trio.current_time() < self._authorized_until
             if response.status in BUSY:
                 when = f"in {math.ceil(wait)} s" if wait else "later"
                 raise RegistryUnavailable(

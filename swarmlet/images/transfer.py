@@ -87,12 +87,14 @@ class BlobStream:
 
     They come as *chunks*, or if there is a *pour* from that: called in a worker thread, it gives
     them to a function, in a buffer that is used again. If it returns early, the chunks go on there.
+    The source is given up when no chunk comes for *patience* seconds.
     """
 
     size: int | None
     offset: int
     chunks: AsyncIterator[bytes]
     pour: Callable[[Take], None] | None = None
+    patience: float = STALL
 
 
 def wait_for_file(file: int, event: int) -> None:
@@ -379,7 +381,7 @@ class Fetcher:
         if stream.pour is not None and self._workers.can_pour:
             await self._workers.pour(partial(self._take_in, writer, digest, stream.pour))
         if writer.offset < size:
-            async with aclosing(in_blocks(stream.chunks)) as blocks:
+            async with aclosing(in_blocks(stream.chunks, stream.patience)) as blocks:
                 await self._write_down(writer, digest, blocks)
 
     async def _write_down(self, writer: Sink, digest: Digest, blocks: AsyncIterator[bytes]) -> None:
@@ -462,7 +464,9 @@ class Fetcher:
         raise BlobNotFound(f"{digest} could not be had: {why}") from last
 
 
-async def in_blocks(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]:
+async def in_blocks(
+    chunks: AsyncIterator[bytes], patience: float = STALL
+) -> AsyncGenerator[bytes, None]:
     """Join chunks to blocks that are worth a thread; give up on a stream that stalls.
 
     What came before a failure comes out before the failure does.
@@ -471,7 +475,7 @@ async def in_blocks(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes, None]
     failure = None
     while True:
         try:
-            with trio.fail_after(STALL):
+            with trio.fail_after(patience):
                 chunk = await anext(chunks, None)
         except Exception as error:
             failure = error
