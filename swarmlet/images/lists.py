@@ -123,14 +123,20 @@ async def push_list(
     index = Index(targets, index_type(target.media_type for target in targets))
     data = encode_index(index)
     documents = [Document(one.data, one.target.media_type) for one in images]
+    layers = (layer for manifest in manifests for layer in manifest.layers)
     parcel = Parcel(
         documents=(*documents, Document(data, index.media_type)),
         configs=_pieces([manifest.config for manifest in manifests]),
-        layers=_pieces([layer for manifest in manifests for layer in manifest.layers]),
+        # A repository need not have a layer that is fetched from its maker, as Windows' base is.
+        layers=_pieces([layer for layer in layers if layer.digest in mounts or not layer.urls]),
     )
 
     async def bring(blob: Descriptor) -> None:
         """Take a blob over this node if the registry does not take it from another repository."""
+        if blob.digest not in mounts:
+            raise RegistryError(
+                f"{name.familiar_name} no longer has {blob.digest}; push its image again"
+            )
         source = replace(name, repository=mounts[blob.digest][0])
         async with Registry(source, credentials=credentials, policy=policy) as registry:
             await store.fetch_blob(blob, [registry])

@@ -22,7 +22,14 @@ from swarmlet.images.errors import (
 )
 from swarmlet.images.http import Response
 from swarmlet.images.lists import push_list, read_images
-from swarmlet.images.manifest import OCI_INDEX, Platform
+from swarmlet.images.manifest import (
+    FOREIGN_LAYER,
+    OCI_INDEX,
+    OCI_LAYER,
+    Descriptor,
+    Platform,
+    encode_manifest,
+)
 from swarmlet.images.pushing import Departures, Pushed, find_address, find_names, push
 from swarmlet.images.reference import Reference, parse_reference
 from swarmlet.images.registry import Credentials, pull
@@ -232,6 +239,28 @@ async def test_images_at_a_registry_become_one_list(
         await push_list(other, both, [unsaid], policy, None)
     with pytest.raises(RegistryError, match="is at another registry"):
         await push_list(other, parse_reference("127.0.0.1:1/x"), images, policy, None)
+
+
+async def test_a_list_of_images_whose_blobs_the_registry_lacks(
+    tmp_path: Path, store: ImageStore
+) -> None:
+    foreign = {"manifests": {"urls": {"allow": ["^https://localhost/"]}}}
+    with running_registry(tmp_path / "registry", validation=foreign) as registry:
+        name, policy = named(registry, "shop:1"), store.registries
+        await load(store, name, oci_archive(ARM))
+        await push(store, name)
+        _, (one,) = await read_images(name, policy, None, each=True)
+
+        async def push_with(layer: Descriptor) -> None:
+            data = encode_manifest(replace(store.resolve(str(name)).manifest, layers=(layer,)))
+            target = replace(one.target, digest=digest_of(data), size=len(data))
+            await push_list(store, name, [replace(one, target=target, data=data)], policy, None)
+
+        layer = Descriptor(digest_of(b"gone"), 4, OCI_LAYER)
+        with pytest.raises(RegistryError, match="push its image again"):
+            await push_with(layer)
+        # As the base of an image for Windows, which is fetched from its maker.
+        await push_with(replace(layer, media_type=FOREIGN_LAYER, urls=("https://localhost/a",)))
 
 
 async def test_names_that_are_not_here(store: ImageStore, registry: RunningRegistry) -> None:
