@@ -206,15 +206,17 @@ async def _write_cache(
                 hold(blob.digest)
             await images.ingest(described.digest, described.size, _whole(config))
             if place.folder:
-                store = request.open_store(place.folder)
-                for blob in (*layers, described):
-                    if not await store.has(blob.digest):
-                        await _need(offers, blob)
-                        async with images.open_blob(blob.digest) as stream:
-                            await store.put(blob, stream.chunks)
-                target = Descriptor(digest_of(manifest), len(manifest), OCI_MANIFEST)
-                await store.put(target, _whole(manifest))
-                await store.name(target, place.tag or LATEST)
+                # Two writers would share the files of unfinished blobs, and lose each other's tags.
+                async with images.sending.take(place.folder):
+                    store = request.open_store(place.folder)
+                    for blob in (*layers, described):
+                        if not await store.has(blob.digest):
+                            await _need(offers, blob)
+                            async with images.open_blob(blob.digest) as stream:
+                                await store.put(blob, stream.chunks)
+                    target = Descriptor(digest_of(manifest), len(manifest), OCI_MANIFEST)
+                    await store.put(target, _whole(manifest))
+                    await store.name(target, place.tag or LATEST)
             else:
                 await _push(images, request, place, described, manifest, layers, offers)
     except (ImageError, OSError) as error:

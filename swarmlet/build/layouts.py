@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -83,15 +83,20 @@ class FolderStore:
         path = self._path(blob.digest)
         await trio.to_thread.run_sync(self._make_folders, path.parent)
         new = path.with_name(f".{path.name}.new")
-        async with await trio.open_file(new, "wb") as file:
-            async for piece in chunks:
-                await file.write(piece)
-        await trio.to_thread.run_sync(self._finish, new, path)
+        try:
+            async with await trio.open_file(new, "wb") as file:
+                async for piece in chunks:
+                    await file.write(piece)
+            await trio.to_thread.run_sync(self._finish, new, path)
+        except BaseException:
+            with trio.CancelScope(shield=True), suppress(OSError):
+                await trio.to_thread.run_sync(new.unlink)
+            raise
 
     def _make_folders(self, folder: Path) -> None:
         if not folder.is_dir():
             self._make_folders(folder.parent)
-            folder.mkdir()
+            folder.mkdir(exist_ok=True)  # another build may write a cache beside this one
             self._give(folder)
 
     def _give(self, path: Path) -> None:

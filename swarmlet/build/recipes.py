@@ -50,6 +50,8 @@ class Recipes:
         self._anew: set[int] = set()  # stages that are done again, or need such a one
         #: What the first steps did of those stages that are needed.
         self.known: dict[int, tuple[Done | None, ...]] = {}
+        #: What this build has used, by recipe: the store may forget it before a cache is written.
+        self.used: dict[str, Done] = {}
 
     def of(self, stage: Stage, place: int) -> str:
         """Return the recipe of a step, "" if it has none."""

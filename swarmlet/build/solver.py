@@ -321,7 +321,7 @@ class Solver:
         return str(snapshot_of(self._bases.image(name, stage.platform)).chain)
 
     def recall(self, recipe: str, before: Snapshot) -> Done | None:
-        done = self._images.builds.find(recipe)
+        done = self.recipes.used.get(recipe) or self._images.builds.find(recipe)
         if done is not None and before.fits(done):
             return done
         done = self._offers.find(recipe, before) if self._offers is not None else None
@@ -362,6 +362,7 @@ class Solver:
                 raise placed(error, step) from error
             if done is not None and (recipe := self.recipes.of(stage, place - 1)):
                 self._images.builds.remember(recipe, done)
+                self.recipes.used[recipe] = done
             snapshot = snapshot.after(step, done)
             if done is not None and isinstance(step.work, Run):
                 ran = done.created

@@ -93,7 +93,7 @@ class ImageStore:
         self.tags = Tags(self.registries)
         #: What plain layers are when they are compressed for a registry (parcel.py).
         self.packed: dict[Digest, Descriptor] = {}
-        #: By repository and digest: what a push sends just now (pushing.py).
+        #: What is sent just now: by repository and digest (pushing.py), or by a cache's folder.
         self.sending = Turns()
         self.platform = platform or host_platform(os.uname().machine)
         self._root = root

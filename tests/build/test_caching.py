@@ -179,3 +179,17 @@ async def test_older_form_of_buildkits_cache_is_read(yard: Yard, tmp_path: Path)
     read = place(f"type=local,src={tmp_path / 'cache'},digest={named['digest']}")
     await yard.build(STAGES, FILES, cache_from=read)
     assert yard.done == ["FROM busybox AS kitchen", "FROM busybox"]
+
+
+async def test_a_prune_during_the_build_takes_nothing_from_its_cache(
+    yard: Yard, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def prune(*_: object) -> None:
+        await yard.builder.prune()
+
+    text, folder = "FROM busybox\nCOPY a /\n", tmp_path / "cache"
+    monkeypatch.setattr("swarmlet.build.site.Site.note", prune)  # "Writing the cache"
+    await yard.build(text, FILES, cache_to=place(f"type=local,dest={folder}", writes=True))
+    assert not len(yard.images.builds)
+    await yard.build(text, FILES, cache_from=place(f"type=local,src={folder}"))
+    assert yard.done == ["FROM busybox"]
