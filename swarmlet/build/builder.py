@@ -106,6 +106,8 @@ class Builder:
                 await tell(event)
 
         async with self._turn(request.staged, tell):
+            if request.ask_staged is not None:
+                request = replace(request, staged=await request.ask_staged())
             folder = await trio.to_thread.run_sync(self._make_folder)
             begun: list[Path] = []
             try:

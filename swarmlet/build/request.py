@@ -111,6 +111,7 @@ class BuildRequest:
         is_classic: For Docker's classic builder, an image that only changes the configuration of
             its base is new. For BuildKit it is as old as the base, and so the same on every node.
         staged: The token of a context of which the client sends what has changed (contexts.py).
+        ask_staged: Gives that token when it is the build's turn: files may be edited until then.
         remote: Where the context is that the client does not send: a Git repository, a tar, or a
             Dockerfile alone.
         platforms: For which the image is; without one for this host's.
@@ -136,6 +137,7 @@ class BuildRequest:
     claim: Claim = no_claim
     is_classic: bool = False
     staged: str = ""
+    ask_staged: Callable[[], Awaitable[str]] | None = None
     remote: str = ""
     question: str = ""
     target: str = ""

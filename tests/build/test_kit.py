@@ -43,6 +43,7 @@ class Client:
     def __init__(self, yard: Yard, folders: Mapping[str, Mapping[str, bytes]]) -> None:
         self.kit = yard.builder.kit
         self.folders = folders
+        self.name = ""  # of its folder, for the daemon to keep the files
         self.asked: list[dict[str, str]] = []
 
     async def serve(self, call: Call) -> None:
@@ -99,7 +100,7 @@ class Client:
         connection = Connection(ours, is_client=True)
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.kit.sessions.keep, "s", there)
+                nursery.start_soon(self.kit.sessions.keep, "s", there, self.name)
                 nursery.start_soon(Connection(here, is_client=False).serve, self.serve)
                 handle = partial(self.kit.handle, lambda _id, _names: None)
                 nursery.start_soon(Connection(theirs, is_client=False).serve, handle)
@@ -194,6 +195,25 @@ async def test_client_is_asked_for_files_and_secrets(yard: Yard) -> None:
     assert found["copy"] == "hush\n"
     assert found["srv/a"] == "x" * 200_000
     assert {name: found[f"srv/{name}"].encode() for name in many} == many
+
+
+@pytest.mark.level4
+async def test_files_that_are_edited_while_a_build_waits_come_whole(
+    yard: Yard, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @asynccontextmanager
+    async def turn(*_: object) -> AsyncIterator[None]:
+        files.update(a=b"longer now", b=b"short")
+        yield
+
+    files = {"a": b"short", "b": b"longer then"}
+    text = b"FROM busybox\nCOPY . /\n"
+    client = Client(yard, {"dockerfile": {"Dockerfile": text}, "context": files})
+    client.name = "shop"
+    monkeypatch.setattr(yard.builder, "_turn", turn)
+    async with client.connected() as connection:
+        await client.build(connection, "shop:1")
+    assert await yard.files(yard.images.resolve("shop:1")) == {"a": "longer now", "b": "short"}
 
 
 @pytest.mark.level4

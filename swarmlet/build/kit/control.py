@@ -443,9 +443,9 @@ class Control:
         with suppress(BuildError):  # the build tells of it
             if hints := find_hints(read_dockerfile(text, request.file)):
                 solving.tell(warn_of(hints))
-        return await self._open_context(client, request, read_patterns(left_out))
+        return self._open_context(client, request, read_patterns(left_out))
 
-    async def _open_context(
+    def _open_context(
         self, client: Client, request: BuildRequest, besides: Sequence[str]
     ) -> tuple[BuildRequest, Tar]:
         """Have the client send what has changed in its folder since the last build."""
@@ -459,9 +459,12 @@ class Control:
             token, needed = await trio.to_thread.run_sync(stage)
             return set(needed)
 
+        async def ask_staged() -> str:
+            await anext(context)  # the files are chosen now
+            return token
+
         context = send_folder(client.connection, "context", besides=besides, choose=choose)
-        await anext(context)  # the files are chosen now
-        return replace(request, staged=token), context
+        return replace(request, ask_staged=ask_staged), context
 
     async def _status(self, call: Call) -> None:
         request = control["StatusRequest"].FromString(await _message(call))
