@@ -418,6 +418,8 @@ class Deployment:
         try:
             self._app.client.delete(f"/{change.kind}s/{change.name}", **query)
         except Refused as exc:
+            if exc.status == 404:  # another deployment was faster
+                return
             if change.kind == "service":
                 raise
             progress(f"{change.kind} {change.name} stays for now: {exc}")
