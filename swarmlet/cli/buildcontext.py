@@ -121,10 +121,10 @@ def _entry(
                 entry.type, entry.linkname = tarfile.LNKTYPE, links[key]
             else:
                 links[key] = path
-                entry.size = found.st_size
                 with open(place, "rb", buffering=0) as file:
+                    entry.size = os.fstat(file.fileno()).st_size  # it may have been edited since
                     yield encode_head(entry)
-                    yield from _content(file, found.st_size)
+                    yield from _content(file, entry.size)
                 return
         else:
             return  # sockets, pipes and devices are no source

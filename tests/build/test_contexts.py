@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
+import tarfile
 import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -208,3 +210,15 @@ def test_after_a_reboot_all_is_sent_again(tmp_path: Path, monkeypatch: pytest.Mo
     seen(contexts, root)
     monkeypatch.setattr("swarmlet.build.contexts.boot_id", lambda: "another")
     assert contexts.stage("shop", listed(root)[1])[1] == [0, 1]
+
+
+@pytest.mark.parametrize("content", [b"", b"longer"])
+def test_a_file_that_was_edited_since_its_listing_comes_whole(
+    tmp_path: Path, content: bytes
+) -> None:
+    write(tmp_path, "a")
+    files = list(find_files(tmp_path, Ignored(()), ()))
+    (tmp_path / "a").write_bytes(content)
+    with tarfile.open(fileobj=io.BytesIO(b"".join(send_folder(tmp_path, files)))) as tar:
+        assert (file := tar.extractfile("a"))
+        assert file.read() == content
