@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.entry import task_of
-from swarmlet.agent.standalone.errors import NoSuch, not_connected
+from swarmlet.agent.standalone.errors import Forbidden, NoSuch, not_connected
 from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
@@ -428,8 +429,9 @@ async def prune_networks(call: Call) -> Answer:
     removed = []
     for network in list(local.table.values()):
         if not local.users(network.id) and may_prune(filters, network.labels, network.created_at):
-            await local.remove(network.id)
-            removed.append(network.name)
+            with suppress(NoSuch, Forbidden):  # another call has removed or joined it meanwhile
+                await local.remove(network.id)
+                removed.append(network.name)
     here = call.node.status
     if here.state is LocalState.ACTIVE and here.role is Role.MANAGER:
         from swarmlet.api.cluster import networks as swarm
