@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
 #: depends_on: conditions for which the other service has to be there and well first.
 WAITED = ("service_healthy", "service_completed_successfully")
+PAUSED = ("paused", "rollback_paused")
 IN_PART = "The deployment is not finished; deploy it again to go on."
 #: What the daemon says of a port that another service has.
 PORT_TAKEN = "is already published by service"
@@ -106,9 +107,14 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
         if others := _other_names(app, stack, present, kind):
             stack = renamed(stack, kind, others)
     try:
-        return stack, find_changes(stack, present, prune=prune)
+        changes = find_changes(stack, present, prune=prune)
     except SpecError as exc:
         raise Failure(str(exc)) from None
+    for name in (one.name for one in changes if (one.kind, one.verb) == ("service", KEEP)):
+        # Its spec is what the file says, but its tasks may not be.
+        if (present.service[name].get("UpdateStatus") or {}).get("State") in PAUSED:
+            progress(f"service {name}: its last update is paused; see `swarmlet service ps {name}`")
+    return stack, changes
 
 
 def _other_names(app: App, stack: Stack, present: Present, kind: str) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Two deployments of one stack at the same time."""
+"""Two deployments of one stack at the same time, or one after a failed one."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from swarmlet.api.client import Refused
-from swarmlet.cli.deploying import Deployment
-from swarmlet.cli.stackplan import KINDS, REMOVE, Change
+from swarmlet.cli.deploying import Deployment, survey
+from swarmlet.cli.stackplan import KEEP, KINDS, REMOVE, UPDATE, Change
 
 
 def test_what_another_has_pruned_counts_as_removed(capsys: pytest.CaptureFixture[str]) -> None:
@@ -18,3 +18,15 @@ def test_what_another_has_pruned_counts_as_removed(capsys: pytest.CaptureFixture
     Deployment(app, stack, changes, {"quiet": True, "no_build": True, "detach": True}).run()
     assert app.client.delete.call_count == len(KINDS)
     assert not capsys.readouterr().err
+
+
+def test_an_update_that_stays_paused_is_named(monkeypatch, capsys) -> None:
+    services = {"web": ("paused", KEEP), "db": ("completed", KEEP), "mended": ("paused", UPDATE)}
+    rows = [{"Spec": {"Name": n}, "UpdateStatus": {"State": s}} for n, (s, _) in services.items()]
+    changes = [Change("service", name, verb) for name, (_, verb) in services.items()]
+    monkeypatch.setattr("swarmlet.cli.deploying.find_changes", Mock(return_value=changes))
+    app = Mock()
+    app.client.get = lambda path, **_: rows if path == "/services" else []
+    survey(app, Mock(bound=(), services={}, external={}, secrets={}, configs={}), prune=False)
+    said = "service web: its last update is paused; see `swarmlet service ps web`\n"
+    assert capsys.readouterr().err == said
