@@ -278,6 +278,8 @@ class Link:
                 return None
             keep = False
             try:
+                if self.connected and stream.peer.node == self.leader:
+                    return None  # another address of the manager that has our session
                 hello = self._hello()
                 answer = await self._greet(stream, hello)
                 if isinstance(answer, Welcome):
@@ -412,7 +414,9 @@ class Link:
 
     async def _beat_forever(self, stream: FrameStream, period: float) -> None:
         while True:
-            await trio.sleep(period * self._rng.uniform(0.9, 1.1))
+            with trio.move_on_after(period * self._rng.uniform(0.9, 1.1)):
+                # A leader's host that has booted ends our old session only when it hears from it.
+                await self._dial_now.wait()
             await stream.send(Heartbeat(time.time()))
             self._news.ring()  # for changes that ring no bell, such as the host's facts
 

@@ -30,6 +30,7 @@ from swarmlet.session import (
     Ack,
     Assign,
     Farewell,
+    Heartbeat,
     HeldImage,
     Hello,
     HostView,
@@ -455,4 +456,41 @@ async def test_a_silent_leader_is_left_once_another_leads(autojump_clock: MockCl
             await answer(OTHER, Redirect(reason="no leader"))
             await answer(OTHER, WELCOME)
             assert (link.leader, managers.count) == (OTHER.node, 4)
+            nursery.cancel_scope.cancel()
+
+
+async def test_a_doubted_leader_gets_no_second_hello_at_another_address(
+    autojump_clock: MockClock,
+) -> None:
+    class OneManager(Managers):
+        async def connect(self, manager: ManagerView) -> FrameStream:
+            return await super().connect(replace(manager, node=LEADER.node))
+
+    managers = OneManager()
+    named_at_the_join = [replace(one, node=NodeId("")) for one in (LEADER, OTHER)]
+    link = make_link(managers, dict, named_at_the_join)
+    with trio.fail_after(5):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(link.run)
+            _, first = await managers.next()
+            await first.send(WELCOME)
+            link.doubt({LEADER.node})
+            _, second = await managers.next()
+            with pytest.raises(EndOfStream):
+                await second.receive()
+            nursery.cancel_scope.cancel()
+
+
+async def test_a_managers_return_brings_the_heartbeat_forward(autojump_clock: MockClock) -> None:
+    managers = Managers()
+    link = make_link(managers, dict)
+    with trio.fail_after(5):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(link.run)
+            _, stream = await managers.next()
+            assert isinstance(await stream.receive(), Hello)
+            await stream.send(replace(WELCOME, heartbeat=60.0))
+            await trio.sleep(1)
+            link.dial_now()
+            assert isinstance(await stream.receive(), Heartbeat)
             nursery.cancel_scope.cancel()
