@@ -25,6 +25,7 @@ from swarmlet.manager.draining import Draining
 from swarmlet.manager.hosts import usable_host
 from swarmlet.manager.leadership import Leadership, in_turns
 from swarmlet.manager.liveness import (
+    SILENCE_MIN,
     TICK_SECONDS,
     Action,
     Closed,
@@ -50,6 +51,7 @@ from swarmlet.model import (
     Node,
     NodeFacts,
     NodeId,
+    NodeState,
     Observation,
     Role,
     Table,
@@ -91,8 +93,8 @@ WITNESSES = 3
 ROUNDS = 2
 #: A round in times of one try to reach the node: the witnesses' word has its way to go, too.
 ROUND_TRIES = 1.25
-#: Ticks without a sign of life before a node may be DOWN.
-_DOWN_AFTER_TICKS = round(4 / TICK_SECONDS)
+#: Seconds for which a node counts as connected after its session was ended for a new heartbeat.
+REOPEN_PATIENCE = 5.0
 #: Sessions whose last word was longer ago than this many heartbeats are closed by the leader.
 HEARTBEATS_MISSED_MAX = 3
 
@@ -202,11 +204,14 @@ class Dispatcher:
         if self._over:
             await stream.send(Redirect(reason="this manager no longer leads"))
             return
-        session = Session(node, stream)
+        session = Session(node, stream, self._settings.heartbeat)
         self._replace(session)
         self._look_for_copy(session, hello.life)
         try:
             await self._serve(session, hello)
+            if session.is_outdated:
+                await stream.aclose()
+                await trio.sleep(REOPEN_PATIENCE)
         except* (NotLeader, OutcomeUnknown) as group:
             logger.info("session ended node=%s reason=%s", node, group.exceptions[0])
         finally:
@@ -247,7 +252,7 @@ class Dispatcher:
         welcome = Welcome(
             epoch=cluster.epoch,
             term=leadership.term,
-            heartbeat=self._settings.heartbeat,
+            heartbeat=session.heartbeat,
             now=leadership.now(),
             managers=managers_of(leadership.view),
             seen=session.stream.peer.address[0],
@@ -266,7 +271,7 @@ class Dispatcher:
 
     async def _listen(self, session: Session) -> None:
         node, observations = session.node, self._leadership.observations
-        session.stream.idle_timeout = self._settings.heartbeat * HEARTBEATS_MISSED_MAX
+        session.stream.idle_timeout = session.heartbeat * HEARTBEATS_MISSED_MAX
         while True:
             try:
                 message = await session.stream.receive()
@@ -295,7 +300,8 @@ class Dispatcher:
                 case Farewell(seconds):
                     if not seconds:
                         self._step(Parted(node))
-                    session.planned_ticks = round(min(seconds, 300.0) / TICK_SECONDS)
+                    away = min(seconds, 300.0, self._settings.daemon_grace)
+                    session.planned_ticks = round(away / TICK_SECONDS)
                     return
                 case _:
                     logger.warning(
@@ -305,7 +311,7 @@ class Dispatcher:
 
     async def _beat_forever(self, session: Session) -> None:
         while True:
-            await trio.sleep(self._settings.heartbeat)
+            await trio.sleep(session.heartbeat)
             await session.stream.send(Heartbeat(self._leadership.now()))
 
     async def _tell_forever(self, session: Session) -> None:
@@ -408,7 +414,7 @@ class Dispatcher:
             else:
                 leadership.observations.fail("assignments", attempts.failed)
                 self._index = index
-            self._liveness.config = _liveness_config(self._settings)
+            self._follow_settings()
             # Not those of the view: a node may have joined since, and have a session already.
             self._list(leadership.store.state.nodes.values())
             for number, session in enumerate(list(self._sessions.values()), 1):
@@ -426,6 +432,17 @@ class Dispatcher:
                 await wait_any(news)
             await lulls.wait(began, ended)
             await trio.sleep(min(PUSH_INTERVAL, PUSH_PAUSE * (ended - began)))
+
+    def _follow_settings(self) -> None:
+        """An agent learns the heartbeat from a Welcome: for a new one it needs a new session."""
+        settings, nodes = self._settings, self._leadership.store.state.nodes
+        self._liveness.config = _liveness_config(settings)
+        for node, session in self._sessions.items():
+            if session.heartbeat != settings.heartbeat and not session.is_outdated:
+                session.is_outdated = True
+                session.scope.cancel()
+                if node in nodes and nodes[node].state is not NodeState.DOWN:
+                    self._step(Heard(node))  # its silence so far was that of the old heartbeat
 
     # The watch over the nodes.
 
@@ -566,9 +583,10 @@ class Dispatcher:
 
 
 def _liveness_config(settings: ClusterSpec) -> LivenessConfig:
-    silent = round(1.25 * settings.heartbeat / TICK_SECONDS)
+    period = settings.heartbeat / TICK_SECONDS
+    silent = round(max(1.25 * period, period + 2))  # room for the jitter, and for a begun tick
     return LivenessConfig(
         silent_after=silent,
-        down_after=max(silent + 1, _DOWN_AFTER_TICKS),
+        down_after=max(silent + 1, SILENCE_MIN),
         daemon_grace=round(settings.daemon_grace / TICK_SECONDS),
     )

@@ -7,16 +7,19 @@ to reach it) failed and the node has been silent for long enough.
     session open, heartbeats come                     READY
     open, silent for *silent_after* ticks             Confirm is asked; READY if the host answers
     closed                                            DISCONNECTED, and Confirm is asked
-    host silent, last heard *down_after* ticks ago    DOWN
-    host refuses, last heard *daemon_grace* ago       DOWN
+    host silent, missing for *down_after* ticks       DOWN
+    host refuses, missing for *daemon_grace*          DOWN
     said that it leaves the cluster                   DOWN at once
     session opens again                               READY at once
 
 A host whose kernel refuses the connection has power, and no daemon: it restarts or is upgraded, and
 its containers go on meanwhile. Replacing them would run two copies of each.
 
-Guards: this leader's own node is never DOWN; ticks that this process slept through count for
-no node; if many nodes go away together the leader suspects itself and holds back.
+A node is missing from shortly before the first doubt, and not from its last heartbeat: those may be
+minutes apart, and how long a node is waited for would be a matter of luck.
+
+Guards: this leader's own node is never DOWN; after ticks that this process slept through, every
+node is asked again; if many nodes go away together the leader suspects itself and holds back.
 """
 
 from __future__ import annotations
@@ -33,6 +36,10 @@ TICK_SECONDS = 0.25
 
 #: Ticks between the end of one confirmation and the next of a node that stays away.
 CONFIRM_AGAIN = 4
+#: Ticks for which a node may have been missing when the first doubt comes, at most.
+UNNOTICED_MAX = round(2.5 / TICK_SECONDS)
+#: Ticks for which this leader has listened to a node's silence before it is DOWN, at least.
+SILENCE_MIN = round(4 / TICK_SECONDS)
 #: Mass disconnect: more than this part of the nodes, and at least so many, within the window.
 MASS_PART = 0.4
 MASS_NODES_MIN = 4
@@ -42,11 +49,11 @@ MASS_HOLD = round(60 / TICK_SECONDS)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LivenessConfig:
-    """In ticks, since the last sign of life: *silent_after* is 1.25 heartbeats; *down_after* holds
+    """In ticks: *silent_after* is a little more than a heartbeat; *down_after* holds
     for a host that does not answer, *daemon_grace* for one that does, but whose daemon is gone."""
 
     silent_after: int = round(2.5 / TICK_SECONDS)
-    down_after: int = round(4 / TICK_SECONDS)
+    down_after: int = SILENCE_MIN
     daemon_grace: int = round(30 / TICK_SECONDS)
 
 
@@ -149,6 +156,7 @@ class _Watch:
     known: bool = False  # a session or a confirmation has said something since we lead
     served: bool = False  # it had a session with this leader
     heard: int = 0  # tick of the last sign of life
+    missing: int | None = None  # tick from which it counts as missing, while it is in doubt
     left: int | None = None  # tick at which the session closed or the node fell silent
     confirming: bool = False
     next_confirm: int = 0
@@ -192,8 +200,7 @@ class Liveness:
             case Parted(node):
                 return self._parted(self._watch(node))
             case Heard(node):
-                watch = self._watch(node)
-                watch.heard, watch.found = self._now, Reach.ALIVE
+                self._hear(self._watch(node))
                 return []
             case Suspected(node):
                 return self._confirm(self._watch(node), node)
@@ -209,6 +216,13 @@ class Liveness:
         if watch is None:
             watch = self._nodes[node] = _Watch(NodeState.READY, heard=self._now)
         return watch
+
+    def _hear(self, watch: _Watch) -> None:
+        watch.heard, watch.found, watch.missing = self._now, Reach.ALIVE, None
+
+    def _miss(self, watch: _Watch) -> None:
+        if watch.missing is None:
+            watch.missing = max(watch.heard, self._now - UNNOTICED_MAX)
 
     def _connection(self, watch: _Watch) -> Connection:
         # A busy node's heartbeat is late at times. Tasks placed without it would stay ill spread.
@@ -227,15 +241,17 @@ class Liveness:
 
     def _opened(self, watch: _Watch, node: NodeId) -> list[Action]:
         watch.open = watch.known = watch.served = True
-        watch.heard, watch.left = self._now, None
-        watch.found, watch.planned_until, watch.parted = Reach.ALIVE, 0, False
+        watch.left, watch.planned_until, watch.parted = None, 0, False
+        self._hear(watch)
         if watch.state is NodeState.DOWN:
             return [SetNodeState(node, NodeState.READY)]
         return []
 
     def _closed(self, watch: _Watch, planned_ticks: int) -> list[Action]:
         watch.open, watch.known = False, True
-        watch.left = self._now
+        self._miss(watch)
+        if watch.left is None:
+            watch.left = self._now
         watch.next_confirm = self._now
         watch.planned_until = self._now + planned_ticks
         return []
@@ -249,6 +265,7 @@ class Liveness:
         if watch.confirming or node == self._own or watch.state is NodeState.DOWN:
             return []
         watch.confirming = True
+        self._miss(watch)
         return [Confirm(node)]
 
     def _confirmed(self, watch: _Watch, found: Reach) -> list[Action]:
@@ -256,9 +273,10 @@ class Liveness:
         watch.next_confirm = self._now + CONFIRM_AGAIN
         watch.found = found
         if found is Reach.ALIVE:
-            watch.heard = self._now
+            self._hear(watch)
         else:
             watch.known = True
+            self._miss(watch)
         return []
 
     def _tick(self, missed: int) -> list[Action]:
@@ -275,11 +293,13 @@ class Liveness:
 
     def _look_at(self, node: NodeId, watch: _Watch) -> list[Action]:
         silent = self._now - watch.heard
-        if silent >= self._config.silent_after and watch.left is None:
-            watch.left = watch.heard
-        elif watch.open and silent < self._config.silent_after:
+        is_late = silent >= self._silent_after(watch)
+        if is_late and watch.left is None:
+            self._miss(watch)
+            watch.left = watch.missing
+        elif watch.open and not is_late:
             watch.left = None
-        if watch.left is None and watch.found is Reach.ALIVE:
+        if watch.left is None and watch.missing is None:
             # Repeated in each tick: a node that joined is listed after its session opened,
             # and a state that was asked for may not have been written.
             is_back = watch.open and watch.state is NodeState.DOWN
@@ -288,7 +308,9 @@ class Liveness:
             return []
         if watch.parted:
             return [SetNodeState(node, NodeState.DOWN)]
-        if silent >= self._patience(watch.found):
+        missing_for = 0 if watch.missing is None else self._now - watch.missing
+        has_listened = silent >= min(SILENCE_MIN, self._config.down_after)
+        if has_listened and missing_for >= self._patience(watch.found):
             if self._now < self._hold_until:
                 return []
             return [SetNodeState(node, NodeState.DOWN)]
@@ -296,8 +318,14 @@ class Liveness:
             return self._confirm(watch, node)
         return []
 
+    def _silent_after(self, watch: _Watch) -> int:
+        """A long heartbeat explains a silence only in a session with a node that answers."""
+        if watch.open and watch.found is Reach.ALIVE:
+            return self._config.silent_after
+        return min(self._config.silent_after, UNNOTICED_MAX)
+
     def _patience(self, found: Reach) -> float:
-        """Return after how many ticks of silence a node is DOWN."""
+        """Return for how many ticks a node is missing until it is DOWN."""
         match found:
             case Reach.SILENT:
                 return self._config.down_after

@@ -21,11 +21,13 @@ TOLD_A_STEP = 25
 class Session:
     """One agent's stream, and what it was told over it. Owned by the task that serves it."""
 
-    def __init__(self, node: NodeId, stream: FrameStream) -> None:
+    def __init__(self, node: NodeId, stream: FrameStream, heartbeat: float = 2.0) -> None:
         self.node = node
         self.stream = stream
         self.scope = trio.CancelScope()
         self.poked = trio.Event()
+        self.heartbeat = heartbeat  # as its Welcome says
+        self.is_outdated = False  # the swarm has another heartbeat now
         self.planned_ticks = 0
         self.position = Position()
         self.probes: dict[int, Probe] = {}  # to be sent, by their numbers
