@@ -166,7 +166,7 @@ class Link:
         self._dial_now.ring()
 
     def doubt(self, silent: Collection[NodeId]) -> None:
-        """These nodes' hosts do not answer now. If the leader's is one, look for a new leader."""
+        """These nodes do not answer gossip now. If the leader is one, look for a new leader."""
         self._silent = silent
         self._fell_silent.ring()
 
@@ -425,9 +425,9 @@ class Link:
         raise OSError("this host has another address now")
 
     async def _end_when_replaced(self) -> None:
-        """Ask the other managers while the leader's host is silent.
+        """Ask the other managers while the leader is silent.
 
-        A leader that loses its power closes nothing, and heartbeats may be minutes apart. The
+        A leader that hangs or loses power closes nothing, and heartbeats may be minutes apart. The
         session stays until there is another: the line may only be full, or gone for a moment.
         """
         backoff = BACKOFF_MIN
@@ -437,7 +437,7 @@ class Link:
                 await self._fell_silent.wait()
             await self._find(self._dial_now.rung, backoff)
             if self._found is not None:
-                raise OSError("its host is silent, and another manager leads")
+                raise OSError("it is silent, and another manager leads")
             await trio.sleep(backoff)
             backoff = min(backoff * BACKOFF_FACTOR, BACKOFF_MAX)
 

@@ -285,6 +285,11 @@ class NodeGossip:
             return False
         return view.state is State.SUSPECT or (view.state is State.DEAD and node in self._known)
 
+    @property
+    def unheard(self) -> set[NodeId]:
+        """The nodes whose hosts are silent, and those in doubt whose daemons may hang."""
+        return self._silent | self._answering
+
     def _mask(self) -> None:
         """Take hosts that do not answer out of the load balancers."""
         self._answering = {node for node in self._answering if self._is_doubted(node)}

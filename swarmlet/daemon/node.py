@@ -530,7 +530,7 @@ class Node:
 
     def _serve_by(self, alive: Collection[NodeId], dead: Collection[NodeId]) -> None:
         self.agent.network.mask(alive=alive, dead=dead)
-        self.agent.link.doubt(dead)
+        self.agent.link.doubt(self.gossip.unheard)
 
     # Streams to and from other nodes.
 

@@ -180,3 +180,12 @@ async def test_a_fault_in_asking_or_in_the_news_ends_neither(
             await trio.sleep(1)
     await trio.sleep(30)
     assert a.masked
+
+
+@pytest.mark.parametrize("answer", [Reachability.SILENT, Reachability.REFUSED])
+async def test_a_daemon_is_unheard_whether_or_not_its_host_answers(autojump_clock, a, answer):
+    a.answer = answer
+    for state, unheard in (State.SUSPECT, {B.id}), (State.ALIVE, set()):
+        a.hold(state)
+        await trio.sleep(20)
+        assert a.node.unheard == unheard
