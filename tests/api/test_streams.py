@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from swarmlet.api.calls.exchange import RawStream
-from swarmlet.api.containers.streams import UNSENT_BYTES_MAX, ClientLeft, Wanted, carry
+from swarmlet.api.containers.streams import BEHIND_MAX, UNSENT_BYTES_MAX, ClientLeft, Wanted, carry
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
 
@@ -61,3 +61,39 @@ async def test_a_client_may_read_only_after_the_end_within_a_bound(
         await trio.sleep(5)
         assert [end.code for end in ends] == ([3] if size < UNSENT_BYTES_MAX else [])
         assert b"".join([data async for data in client]) == output
+
+
+async def test_clients_that_do_not_read_share_a_bound_and_hold_up_no_other(
+    autojump_clock: trio.abc.Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RawStream, "wait_hung_up", staticmethod(trio.sleep_forever))
+    output = random.Random(0).randbytes(UNSENT_BYTES_MAX // 4)
+    ends: list[ExitStatus] = []
+
+    async def serve(ours: trio.abc.HalfCloseableStream) -> None:
+        pipe, stdout = trio.testing.lockstep_stream_one_way_pair()
+
+        async def process() -> ExitStatus:
+            async with pipe:
+                await pipe.send_all(output)
+            return ExitStatus(0)
+
+        session = Session(stdin=None, stdout=stdout, stderr=None, wait=process)
+        async with RawStream(ours) as raw:
+            await carry(raw, session, Wanted(framed=False), ended=ends.append)
+
+    async with trio.open_nursery() as nursery:
+        clients = []
+        for _ in range(BEHIND_MAX + 3):
+            ours, client = trio.testing.lockstep_stream_pair()
+            clients.append(client)
+            nursery.start_soon(serve, ours)
+            await trio.sleep(5)
+        assert len(ends) == BEHIND_MAX
+        assert b"".join([data async for data in clients[-1]]) == output
+        # One that catches up makes room for the next, and so does one that leaves.
+        assert b"".join([data async for data in clients[0]]) == output
+        await clients[1].aclose()
+        await trio.sleep(5)
+        assert len(ends) == BEHIND_MAX + 2
+        nursery.cancel_scope.cancel()

@@ -25,9 +25,13 @@ CHUNK_BYTES = 32 * 1024
 #: Output that waits here for a client, as in Docker: many read only once the process has ended.
 #: Each piece of it counts for PIECE_BYTES more, the memory around it.
 UNSENT_BYTES_MAX, PIECE_BYTES = 1 << 20, 128
+#: So many clients may be that far behind at once. For each of the others so much waits.
+BEHIND_MAX, UNSENT_BYTES_MIN = 16, 64 * 1024
 #: For which a container waits for a client that only watches; less than pump.STALL_SECONDS.
 WATCHER_SECONDS = 10.0
 LEFT_OUT = "swarmlet: {} bytes are left out here, which this client did not read in time"
+
+_behind = trio.CapacityLimiter(BEHIND_MAX)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +91,9 @@ class _Carrier:
         self._framed = not session.terminal if wanted.framed is None else wanted.framed
         self._unsent: deque[tuple[int, bytearray]] = deque()  # the first is being sent
         self._unsent_bytes = 0
-        self._queued, self._sent = Bell(), Bell()
+        self._room_bytes = UNSENT_BYTES_MIN
+        self._queued, self._filled = Bell(), Bell()
+        self._eased = Bell()  # something was sent, or there is more room
         self._all_read = trio.Event()
         self._open_outputs = self._read_bytes = 0
         self._detached = self._has_ended = False
@@ -107,6 +113,7 @@ class _Carrier:
         end: ExitStatus | None = None
         with self._scope:
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._borrow_room)
                 async with trio.open_nursery() as readers:
                     for number, stream, is_wanted in outputs:
                         readers.start_soon(self._read_output, number, stream, is_wanted)
@@ -148,10 +155,10 @@ class _Carrier:
             self._read_bytes += len(data)
             if is_wanted:
                 self._queue(number, data)
-                if self._wanted.only_watches and self._unsent_bytes > UNSENT_BYTES_MAX:
+                if self._wanted.only_watches and self._is_full:
                     await self._wait_or_skip(stream)
                 else:
-                    await self._wait_sent(but=UNSENT_BYTES_MAX)
+                    await self._wait_for_room()
         self._open_outputs -= 1
         if not self._open_outputs:
             self._all_read.set()
@@ -165,6 +172,23 @@ class _Carrier:
             self._unsent_bytes += PIECE_BYTES
         self._unsent_bytes += len(data)
         self._queued.ring()
+        if self._is_full:
+            self._filled.ring()
+
+    @property
+    def _is_full(self) -> bool:
+        return self._unsent_bytes > self._room_bytes
+
+    async def _borrow_room(self) -> None:
+        """Whenever the client falls behind, until it has caught up."""
+        while True:
+            while not self._is_full:
+                await self._filled.wait()
+            async with _behind:
+                self._room_bytes = UNSENT_BYTES_MAX
+                self._eased.ring()
+                await self._wait_sent()
+                self._room_bytes = UNSENT_BYTES_MIN
 
     async def _send_output(self) -> None:
         with suppress(trio.BrokenResourceError):
@@ -176,12 +200,16 @@ class _Carrier:
                 await self._raw.send_all(encode_frame(number, data) if self._framed else data)
                 self._unsent.popleft()
                 self._unsent_bytes -= len(data) + PIECE_BYTES
-                self._sent.ring()
+                self._eased.ring()
         self._scope.cancel()
 
-    async def _wait_sent(self, *, but: int = 0) -> None:
-        while self._unsent_bytes > but:
-            await self._sent.wait()
+    async def _wait_sent(self) -> None:
+        while self._unsent:
+            await self._eased.wait()
+
+    async def _wait_for_room(self) -> None:
+        while self._is_full:
+            await self._eased.wait()
 
     async def _wait_or_skip(self, stream: trio.abc.ReceiveStream) -> None:
         """Wait for room. If that takes too long, drop what comes from *stream*, and say so."""
@@ -195,7 +223,7 @@ class _Carrier:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(skip)
-            await self._wait_sent(but=UNSENT_BYTES_MAX)
+            await self._wait_for_room()
             nursery.cancel_scope.cancel()
         if skipped:
             end = "\r\n" if self._session.terminal else "\n"
