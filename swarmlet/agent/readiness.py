@@ -34,8 +34,11 @@ from swarmlet.runtime.supervisor import Supervisor
 
 T = TypeVar("T")
 
-#: Seconds from one look at a task's sockets to the next: at first, and at most.
+#: Seconds from one look at a task's sockets to the next: at first, and later.
 LOOK_FIRST, LOOK_LAST = 0.01, 0.25
+#: With thousands of sockets the pause grows to so many times what a look takes, and so many seconds
+#: at most.
+LOOK_RARER, LOOK_SLOWEST = 20, 1.0
 #: Seconds until a task's ports are counted again, at least. Else the pause is as long as the task
 #: has run, and so many times that if it listens: a look takes 2 ms, and tasks may be a thousand.
 COUNT_FIRST, COUNT_RARER = 0.5, 3
@@ -49,6 +52,19 @@ _NONE: frozenset[_Port] = frozenset()
 @dataclass(frozen=True, slots=True)
 class MostPorts:
     count: int
+
+
+class _Pace:
+    """The pauses between looks at a task's sockets."""
+
+    def __init__(self) -> None:
+        self._pause, self._woke_at = LOOK_FIRST, trio.current_time()
+
+    async def rest(self) -> None:
+        took = trio.current_time() - self._woke_at
+        pause = min(self._pause, max(LOOK_LAST, LOOK_RARER * took), LOOK_SLOWEST)
+        await trio.sleep(pause)
+        self._pause, self._woke_at = 2 * pause, trio.current_time()
 
 
 def await_readiness(
@@ -146,7 +162,7 @@ async def _wait_open(
     entry: Entry, container: ContainerState, reach: Callable[[TaskState, str], None]
 ) -> None:
     """Open the task to connections once its program listens for them."""
-    pause = LOOK_FIRST
+    pace = _Pace()
     counts_at: dict[_Port, float] = {}
     while (doors := entry.awaits) is not None:
         ports, ipv6_only = await _look(container, _ports, (_NONE, _NONE))
@@ -161,8 +177,7 @@ async def _wait_open(
             missed = doors.missed(_numbers(ports, Protocol.TCP), _numbers(ipv6_only, Protocol.TCP))
             reach(TaskState.RUNNING, f"started; {missed}" if missed else "started")
             return
-        await trio.sleep(pause)
-        pause = min(2 * pause, LOOK_LAST)
+        await pace.rest()
 
 
 async def count_ports(
@@ -221,10 +236,9 @@ async def wait_delivered(namespace: Path) -> None:
 
 
 async def _wait_while(look: Callable[[], Awaitable[object]]) -> None:
-    pause = LOOK_FIRST
+    pace = _Pace()
     while await look():
-        await trio.sleep(pause)
-        pause = min(2 * pause, LOOK_LAST)
+        await pace.rest()
 
 
 async def _look(container: ContainerState, look: Callable[[], T], ended: T) -> T:

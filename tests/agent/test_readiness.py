@@ -161,3 +161,26 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
         await readiness._wait_open(entry, container, lambda *_: None)
     assert 2 <= trio.current_time() < PATIENCE_WITH_SOME
     assert not entry.observation().opening
+
+
+@pytest.mark.parametrize("drains", [False, True])
+async def test_a_task_with_many_sockets_is_looked_at_less_often(
+    drains: bool, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looks = 0
+
+    async def look(container: Aging, look: object, ended: object) -> object:
+        nonlocal looks
+        looks += 1
+        await trio.sleep(0.1)
+        return drains or ended
+
+    monkeypatch.setattr(readiness, "_look", look)
+    entry, container = Entry(TaskId("turn1"), None), cast("Any", SimpleNamespace(seconds_up=0))
+    entry.awaits = doors_of([], ["3478/udp"])
+    with trio.move_on_after(20):
+        if drains:
+            await wait_unused(container)
+        else:
+            await readiness._wait_open(entry, container, lambda *_: None)
+    assert 10 < looks < 30
