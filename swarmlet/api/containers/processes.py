@@ -48,7 +48,7 @@ def _row(pid: int, ticks: int, now: float, up: float, owner: Callable[[int], str
         _started(now - lived, now),
         _terminal(int(fields[4])),
         f"{int(used) // 3600:02d}:{int(used) % 3600 // 60:02d}:{int(used) % 60:02d}",
-        "".join(c if c.isprintable() else "?" for c in text),
+        text if text.isprintable() else "".join(c if c.isprintable() else "?" for c in text),
     ]
 
 

@@ -12,7 +12,15 @@ import trio
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Send, Streamed, as_json, json_response
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    Send,
+    Streamed,
+    as_json,
+    json_object_response,
+    json_response,
+)
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.processes import FULL, read_processes
@@ -116,7 +124,7 @@ async def container_top(call: Call) -> Answer:
     else:
         titles, rows = await _ask_ps(asked, set(pids))
     tell(call.node, found, "top")
-    return json_response({"Titles": titles, "Processes": rows})
+    return await json_object_response({"Titles": titles, "Processes": rows})
 
 
 async def _ask_ps(asked: str, pids: set[int]) -> tuple[list[str], list[list[str]]]:
