@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
+import trio
 
 from swarmlet.agent.standalone.loops import Loops
 from swarmlet.api.calls.exchange import ApiError
@@ -353,3 +354,19 @@ async def test_ids_and_names_of_secrets_and_configs_are_alternatives(api: Api, k
         ({"names": ["new", "o"], "name": ["m"]}, "mid new"),
         ({"id": [ids["old"]], "name": ["m"], "label": ["keep"]}, "mid"),
     )
+
+
+async def test_two_prunes_at_once_share_the_networks(api: Api) -> None:
+    names, removed = ["a", "b", "c"], []
+    for name in names:
+        await api.call("POST", "/networks/create", {"Name": name, "Driver": "bridge"})
+
+    async def prune():
+        reply = await api.call("POST", "/networks/prune")
+        assert reply.status == 200, reply.text
+        removed.extend(reply.json["NetworksDeleted"] or ())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(prune)
+        nursery.start_soon(prune)
+    assert sorted(removed) == names

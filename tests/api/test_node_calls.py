@@ -584,19 +584,3 @@ async def test_options_is_answered_and_allows_a_web_page_nothing(api: Api) -> No
         reply = await api.call("OPTIONS", target)
         assert reply.status == 200
         assert not any(name.startswith("access-control") for name in reply.headers)
-
-
-async def test_two_prunes_at_once_share_the_networks(api: Api) -> None:
-    names, removed = ["a", "b", "c"], []
-    for name in names:
-        await api.call("POST", "/networks/create", {"Name": name, "Driver": "bridge"})
-
-    async def prune():
-        reply = await api.call("POST", "/networks/prune")
-        assert reply.status == 200, reply.text
-        removed.extend(reply.json["NetworksDeleted"] or ())
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(prune)
-        nursery.start_soon(prune)
-    assert sorted(removed) == names
