@@ -115,8 +115,6 @@ def replace(
             unnoted = known.unnoted
     commands = commands or tables.whole(table, chains)
     nft(commands)
-    if len(commands) >= TRIM_BYTES_MIN:
-        _trim()
     after = generation()
     # Another number than the next one: another program changed rules as well, perhaps ours.
     alone = after == (before + 1) % GENERATIONS
@@ -287,8 +285,8 @@ class _Library:
         began = time.thread_time()
         with self._lock:
             failed = self._library.nft_run_cmd_from_buffer(context, commands.encode())
-        if time.thread_time() - began >= TRIM_SECONDS_MIN:
-            at_last.callback(_trim)
+        if len(commands) >= TRIM_BYTES_MIN or time.thread_time() - began >= TRIM_SECONDS_MIN:
+            at_last.callback(_trim)  # once the context is freed
         if failed:
             raise _refusal(self._library.nft_ctx_get_error_buffer(context).decode())
         output: bytes = self._library.nft_ctx_get_output_buffer(context)
