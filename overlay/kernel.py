@@ -447,7 +447,9 @@ class Pass:
             first = chains
             if known and gets_zones and conntrack.count():
                 first = before_zones(chains, known.listing or "")
-            refill = namespace == HOST and nftables.has_others(self._naming.prefix)
+            refill = namespace == HOST
+            with suppress(OSError):  # either way the table gets what it should have
+                refill = refill and nftables.has_others(self._naming.prefix)
             made = nftables.replace(nft, table, first, known, refill=refill)
             made = forgetting.from_the_start(made)
             forgetting.carry_over(self._visits, self._memory.rulesets, namespace, made.generation)
