@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mappin
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Generic, TypeVar
+from weakref import WeakValueDictionary
 
 import trio
 
@@ -197,6 +198,27 @@ class _Go(Generic[K, V]):
     def __init__(self) -> None:
         self.keys: set[K] = set()
         self.found: Mapping[K, V] | None = None
+
+
+class Turns:
+    """One at a time for each key. A lock that no task holds or waits for is dropped."""
+
+    def __init__(self) -> None:
+        self._locks = WeakValueDictionary[str, trio.Lock]()
+        #: How many turns have ended, of any key.
+        self.ended = 0
+
+    def is_taken(self, key: str) -> bool:
+        lock = self._locks.get(key)
+        return lock is not None and lock.locked()
+
+    @asynccontextmanager
+    async def take(self, key: str) -> AsyncIterator[None]:
+        async with self._locks.setdefault(key, trio.Lock()):
+            try:
+                yield
+            finally:
+                self.ended += 1
 
 
 class FairTurns:

@@ -13,6 +13,7 @@ from swarmlet.waiting import (
     LONG_PATIENCE,
     FairTurns,
     Together,
+    Turns,
     for_each,
     run_long,
     run_stoppable,
@@ -131,3 +132,23 @@ async def test_the_wait_for_a_thread_is_bounded_by_the_clock_though_turns_are_lo
             assert all(begun.acquire(timeout=10) for _ in range(20))
         finally:
             may_end.set()
+
+
+async def test_a_key_is_for_one_at_a_time_and_is_forgotten_afterwards(autojump_clock) -> None:
+    turns, entered = Turns(), []
+
+    async def use(key: str, patience: float = 10) -> None:
+        with trio.move_on_after(patience):
+            async with turns.take(key):
+                entered.append((key, trio.current_time()))
+                await trio.sleep(1)
+
+    async with trio.open_nursery() as nursery:
+        for key in "aab":
+            nursery.start_soon(use, key)
+        await trio.testing.wait_all_tasks_blocked()
+        await use("a", patience=0.5)
+        assert turns.is_taken("a")
+    assert sorted(entered) == [("a", 0), ("a", 1), ("b", 0)]
+    assert not turns.is_taken("a")
+    assert "b" not in turns._locks

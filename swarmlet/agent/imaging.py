@@ -32,13 +32,12 @@ from swarmlet.images.transfer import (
     BlobSource,
     BlobStream,
     Take,
-    Turns,
     wait_for_file,
 )
 from swarmlet.model import NodeId
 from swarmlet.quickclass import dataclass
 from swarmlet.session import BlobAnswer, BlobRequest, ImageView, Kind, NodeView
-from swarmlet.waiting import Bell
+from swarmlet.waiting import Bell, Turns
 
 if TYPE_CHECKING:
     from swarmlet.transport import FrameStream

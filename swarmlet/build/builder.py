@@ -46,8 +46,7 @@ from swarmlet.images.builds import AGE_MAX
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import NoSpace
 from swarmlet.images.store import ImageStore
-from swarmlet.images.transfer import Turns
-from swarmlet.waiting import leaf_of, run_long
+from swarmlet.waiting import Turns, leaf_of, run_long
 
 if TYPE_CHECKING:
     from swarmlet.build.kit.control import Control

@@ -50,8 +50,8 @@ from swarmlet.images.config import ImageConfig, encode_config
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor, Platform, plain_platform
 from swarmlet.images.results import no_claim
-from swarmlet.images.transfer import Turns
 from swarmlet.images.words import Budget
+from swarmlet.waiting import Turns
 
 if TYPE_CHECKING:
     from swarmlet.build.caching import Offers

@@ -8,10 +8,9 @@ import os
 import platform
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
-from weakref import WeakValueDictionary
 
 import trio
 
@@ -27,7 +26,7 @@ from swarmlet.cri.records import CONTAINER, KIND, POD, SANDBOX
 from swarmlet.cri.streaming import Streaming
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Code, Status
-from swarmlet.waiting import for_each
+from swarmlet.waiting import Turns, for_each
 
 #: The longest wait for a container that is to stop, beyond the time that it was given.
 STOP_SECONDS = 30.0
@@ -61,7 +60,8 @@ class Runtime:
         self._daemon = daemon
         self._logs = logs
         self._streaming = streaming
-        self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        # Held to add to a pod or to end it: an end would miss what is being made or started.
+        self._turns = Turns()
         self._making_image = trio.Lock()
         self._lowest_oom_score = find_lowest_oom_score()
         self._limits_huge_pages = _has_controller("hugetlb")
@@ -124,23 +124,16 @@ class Runtime:
 
     # Pods.
 
-    def _turn_at(self, pod: str) -> trio.Lock:
-        """Held to add to a pod or to end it: an end would miss what is being made or started."""
-        return self._turns.setdefault(pod, trio.Lock())
-
     @asynccontextmanager
     async def _last_turn_at(self, pod: str) -> AsyncIterator[None]:
         """The turn to end a pod. A start that keeps it for long is ended."""
-        turn = self._turn_at(pod)
-        while True:
-            with trio.move_on_after(START_SECONDS):
-                await turn.acquire()
-                break
-            await self._stop_containers(pod)
-        try:
+        async with AsyncExitStack() as held:
+            while True:
+                with trio.move_on_after(START_SECONDS):
+                    await held.enter_async_context(self._turns.take(pod))
+                    break
+                await self._stop_containers(pod)
             yield
-        finally:
-            turn.release()
 
     async def _post(self, path: str, document: Any = None, **query: Any) -> Any:
         """Wait for the answer even if the client gives up: the daemon goes on all the same."""
@@ -237,7 +230,7 @@ class Runtime:
         seccomp = "" if file is None else await trio.to_thread.run_sync(_read_profile, file)
         name, document = records.write_container(pod, config, sandbox, seccomp)
         self._fit(document["HostConfig"])
-        async with self._turn_at(pod):
+        async with self._turns.take(pod):
             await self._find_running(pod, SANDBOX)
             made = await self._post("/containers/create", document, name=name, strict=1)
         return MESSAGES["CreateContainerResponse"](container_id=made["Id"])
@@ -252,7 +245,7 @@ class Runtime:
 
     async def _start(self, request: Any) -> Any:
         found = await self._inspect(request.container_id, CONTAINER)
-        async with self._turn_at(found["Config"]["Labels"][POD]):
+        async with self._turns.take(found["Config"]["Labels"][POD]):
             await self._start_one(found["Id"])
         return MESSAGES["StartContainerResponse"]()
 

@@ -56,11 +56,11 @@ from swarmlet.images.shelf import Shelf
 from swarmlet.images.sizes import Sizes
 from swarmlet.images.summaries import DiskUsage, ImageSummary, Removal
 from swarmlet.images.tags import Tags
-from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Turns, Workers
+from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Workers
 from swarmlet.images.unpacking import Unpacking
 from swarmlet.images.uploads import Uploads
 from swarmlet.images.variants import choose_loaded, choose_saved, plan_partial_removal
-from swarmlet.waiting import Bell
+from swarmlet.waiting import Bell, Turns
 
 logger = logging.getLogger(__name__)
 

@@ -24,7 +24,6 @@ from collections.abc import (
 from contextlib import (
     AbstractAsyncContextManager,
     aclosing,
-    asynccontextmanager,
     closing,
     contextmanager,
 )
@@ -43,7 +42,7 @@ from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.unpack import Readable
 from swarmlet.quickclass import dataclass
-from swarmlet.waiting import for_each
+from swarmlet.waiting import Turns, for_each
 
 logger = logging.getLogger(__name__)
 
@@ -206,27 +205,6 @@ class Feed:
             if chunk:
                 return chunk
         return b""
-
-
-class Turns:
-    """One at a time for each key. A lock that no task waits for is dropped."""
-
-    def __init__(self) -> None:
-        self._locks: dict[str, trio.Lock] = {}
-        #: How many turns have ended, of any key.
-        self.ended = 0
-
-    @asynccontextmanager
-    async def take(self, key: str) -> AsyncIterator[None]:
-        lock = self._locks.setdefault(key, trio.Lock())
-        try:
-            async with lock:
-                yield
-        finally:
-            self.ended += 1
-            statistics = lock.statistics()
-            if not statistics.locked and statistics.tasks_waiting == 0:
-                self._locks.pop(key, None)
 
 
 class Arrivals:

@@ -21,8 +21,9 @@ from swarmlet.images.errors import BadLayer, BlobNotFound, DigestMismatch, Image
 from swarmlet.images.following import Following
 from swarmlet.images.layers import Layers
 from swarmlet.images.reference import Digest
-from swarmlet.images.transfer import BlobSource, Fetcher, Turns, Workers
+from swarmlet.images.transfer import BlobSource, Fetcher, Workers
 from swarmlet.images.unpack import Readable
+from swarmlet.waiting import Turns
 
 logger = logging.getLogger(__name__)
 

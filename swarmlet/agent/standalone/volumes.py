@@ -17,12 +17,9 @@ import re
 import threading
 import time
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from weakref import WeakValueDictionary
-
-import trio
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import volumemounts
@@ -37,6 +34,7 @@ from swarmlet.files.durable import sync_folder
 from swarmlet.files.trees import remove_all, size_of
 from swarmlet.runtime import quota
 from swarmlet.texts import shared_labels
+from swarmlet.waiting import Turns
 
 RECORD, DATA = "volume", "_data"
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}\Z")
@@ -61,17 +59,14 @@ class Volumes:
         self.keepers: Callable[[str], Collection[str]] = lambda _: ()
         self._uses: dict[str, int] = defaultdict(int)  # how often it was asked for
         self._mounted: set[str] = set()
-        self._turns: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        self._turns = Turns()
 
-    @contextlib.asynccontextmanager
-    async def turn(self, name: str) -> AsyncIterator[None]:
+    def turn(self, name: str) -> contextlib.AbstractAsyncContextManager[None]:
         """Within the block nobody else mounts, unmounts or removes the volume."""
-        lock = self._turns.setdefault(name, trio.Lock())
-        async with lock:
-            yield
+        return self._turns.take(name)
 
     def is_busy(self, name: str) -> bool:
-        return name in self._turns and self._turns[name].locked()
+        return self._turns.is_taken(name)
 
     def data(self, name: str) -> Path:
         return self.folder / name / DATA

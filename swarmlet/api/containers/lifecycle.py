@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from signal import SIGKILL
-from weakref import WeakValueDictionary
 
 import trio
 
@@ -45,13 +44,14 @@ from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.runtime.others.programs import notices
 from swarmlet.runtime.spec import signal_number
+from swarmlet.waiting import Turns
 
 #: Longest that `stop` may wait for a container: more is for ever.
 GRACE_MAX = 100_000_000
 CONDITIONS = ("not-running", "next-exit", "removed")
 
 #: By container: an update begins with the limits that the one before has left.
-_updating = WeakValueDictionary[str, trio.Lock]()
+_updating = Turns()
 
 
 async def _read_config(call: Call, body: object) -> ContainerConfig:
@@ -294,7 +294,7 @@ async def _rename_task(call: Call, found: Found, name: str) -> None:
 async def update_container(call: Call) -> Answer:
     id_ = find_container(call.node, call.params["id"]).id
     body = await call.request.body.json()
-    async with _updating.setdefault(id_, trio.Lock()):
+    async with _updating.take(id_):
         return await _update(call, find_container(call.node, id_), body)
 
 
