@@ -15,7 +15,7 @@ The life of a call
     client.py     the command line's end of the socket, over plainhttp.py
 
     server.py joins them: make_router(node), then serve_unix(path, router.respond) for clients
-    and serve_stream(stream, router.respond, peer=Peer(node, role)) for other nodes' streams.
+    and serve_peer(peers, stream, router.respond, Peer(node, role)) for other nodes' streams.
 
 What always holds
     - Unknown fields of a body are ignored, as by Docker; an invalid value is refused with its path

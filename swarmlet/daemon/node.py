@@ -24,8 +24,10 @@ from swarmlet.agent.imaging import serve_blobs
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.api.calls.clients import Clients
 from swarmlet.api.calls.exchange import Peer as ApiPeer
-from swarmlet.api.calls.http import Respond, serve_stream
+from swarmlet.api.calls.http import Respond
+from swarmlet.api.calls.listening import serve_peer
 from swarmlet.boundary import Boundary
 from swarmlet.codec import BadMessage
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
@@ -114,6 +116,7 @@ class Node:
         self._vault = vault
         self._credentials = credentials
         self._respond = respond
+        self._peers = Clients()
         self._rng = rng
         self.id = NodeId(credentials.node)
         self.cluster_id = credentials.cluster
@@ -569,7 +572,7 @@ class Node:
         assert peer.node is not None
         assert peer.role is not None
         api_peer = ApiPeer(NodeId(peer.node), Role(peer.role.value))
-        await serve_stream(stream, self._respond, peer=api_peer)
+        await serve_peer(self._peers, stream, self._respond, api_peer)
 
     async def _serve_sync(self, stream: FrameStream) -> None:
         """Gossip's exchanges, and blobs of images; a stream without a word only proves us."""

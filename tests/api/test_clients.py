@@ -18,12 +18,14 @@ from swarmlet.api.calls.clients import (
     Client,
     Clients,
 )
-from swarmlet.api.calls.exchange import Answer, Request, Upgraded, json_response
-from swarmlet.api.calls.listening import serve_unix
+from swarmlet.api.calls.exchange import Answer, Peer, Request, Upgraded, json_response
+from swarmlet.api.calls.listening import serve_peer, serve_unix
 from swarmlet.api.client import Refused
 from swarmlet.api.connector import Connector
 from swarmlet.identity.certificates import Role
-from swarmlet.transport.protocols import CALLS_PER_NODE_MAX
+from swarmlet.model import NodeId
+from swarmlet.model import Role as NodeRole
+from swarmlet.transport.protocols import CALLS_MAX, CALLS_PER_NODE_MAX
 
 
 class Socket:
@@ -78,8 +80,23 @@ def test_who_leaves_makes_room() -> None:
     assert socket.connect("uid 1000")
 
 
+async def serve_nodes(path: Path, respond, task_status) -> None:
+    """Each connection is another manager's."""
+    peers = Clients()
+
+    async def serve(stream: trio.SocketStream) -> None:
+        await serve_peer(peers, stream, respond, Peer(NodeId(str(id(stream))), NodeRole.MANAGER))
+
+    with trio.socket.socket(trio.socket.AF_UNIX) as sock:
+        await sock.bind(str(path))
+        sock.listen()
+        task_status.started(path)
+        await trio.serve_listeners(serve, [trio.SocketListener(sock)])
+
+
+@pytest.mark.parametrize("serve", [serve_unix, serve_nodes])
 async def test_connections_to_containers_do_not_keep_commands_out(
-    tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+    serve, tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def respond(request: Request) -> Answer:
         if request.wants_upgrade:
@@ -88,7 +105,7 @@ async def test_connections_to_containers_do_not_keep_commands_out(
 
     for name, most in (("CLIENTS_MAX", 2), ("ROOM_FOR_ROOT", 0), ("TUNNELS_MAX", 3)):
         monkeypatch.setattr(clients, name, most)
-    daemon = Daemon(str(await nursery.start(serve_unix, tmp_path / "s.sock", respond)))
+    daemon = Daemon(str(await nursery.start(serve, tmp_path / "s.sock", respond)))
     connector = Connector(daemon)
     held = [await connector.connect("task", "node", 80) for _ in range(3)]
     with pytest.raises(Refused, match="too many connections to containers"):
@@ -111,4 +128,4 @@ def test_a_tunnel_that_ended_or_never_began_makes_room(monkeypatch: pytest.Monke
 
 
 def test_tunnels_to_the_leader_leave_room_for_commands() -> None:
-    assert CALLS_PER_NODE_MAX[Role.MANAGER] >= TUNNELS_MAX + ROOM_FOR_ROOT
+    assert CALLS_MAX > CALLS_PER_NODE_MAX[Role.MANAGER] >= TUNNELS_MAX + ROOM_FOR_ROOT

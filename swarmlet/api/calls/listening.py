@@ -19,13 +19,14 @@ import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
 from swarmlet.api.calls.clients import CLIENTS_MAX, CLIENTS_PER_USER_MAX, Client, Clients
-from swarmlet.api.calls.exchange import Answer, Relayed, Request, error_response
+from swarmlet.api.calls.exchange import Answer, Peer, Relayed, Request, error_response
 from swarmlet.api.calls.http import (
     CLOSE_SECONDS,
     GONE,
@@ -208,29 +209,47 @@ async def _serve_client(
     """Serve one connection of *user*, as long as it does not have to make room."""
     scope = trio.CancelScope()
     client = Client(user, scope.cancel, trio.current_time())
-
-    def on_idle(idle: bool) -> None:
-        client.idle_since = trio.current_time() if idle else None
-
-    async def answer(request: Request) -> Answer | Relayed:
-        if has_tunnels and TUNNEL.fullmatch(request.path) and not clients.make_tunnel(client):
-            # Not 503, which would mean that the container's node is lost.
-            text = "this node has too many connections to containers; try again later"
-            return error_response(429, text)
-        return await respond(request)
-
+    if has_tunnels:
+        respond = partial(_count_tunnel, clients, client, respond)
     is_welcome = clients.enter(client)
     try:
         with scope:
             if isinstance(stream, TlsStream) and not (is_welcome and await _agree(stream, user)):
                 return
             if is_welcome:
-                await serve_stream(stream, answer, on_idle=on_idle)
+                await serve_stream(stream, respond, on_idle=partial(_note_idle, client))
             else:
                 await _turn_away(stream)
     finally:
         clients.leave(client)
         await trio.aclose_forcefully(stream)
+
+
+async def serve_peer(
+    peers: Clients, stream: trio.abc.Stream, respond: RespondOrRelay, peer: Peer
+) -> None:
+    """Serve a connection of another node. The transport bounds those, and *peers* their tunnels."""
+    with trio.CancelScope() as scope:
+        client = Client(peer.node, scope.cancel)
+        respond = partial(_count_tunnel, peers, client, respond)
+        try:
+            await serve_stream(stream, respond, peer=peer, on_idle=partial(_note_idle, client))
+        finally:
+            peers.leave(client)
+
+
+def _note_idle(client: Client, idle: bool) -> None:
+    client.idle_since = trio.current_time() if idle else None
+
+
+async def _count_tunnel(
+    clients: Clients, client: Client, respond: RespondOrRelay, request: Request
+) -> Answer | Relayed:
+    if TUNNEL.fullmatch(request.path) and not clients.make_tunnel(client):
+        # Not 503, which would mean that the container's node is lost.
+        text = "this node has too many connections to containers; try again later"
+        return error_response(429, text)
+    return await respond(request)
 
 
 async def _agree(stream: TlsStream, user: str) -> bool:
