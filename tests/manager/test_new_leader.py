@@ -146,6 +146,17 @@ async def test_exec_finds_a_container_whose_node_reports_a_moment_later(
         assert trio.current_time() == 1, "the other node is not waited for"
 
 
+async def test_exec_asks_a_node_that_never_reports(autojump_clock: MockClock) -> None:
+    world = World(2)
+    web = world.add_service(service_spec(replicas=1))
+    world.tick(5)
+    (task,) = world.running(web)
+    async with leading(world) as (leadership, _):
+        call = Call(Mock(headers={}), Mock(control=control_of(leadership)), {}, Mock())
+        assert await look_for(call, "web.1") == {"Node": task.node, "Container": f"web.1.{task.id}"}
+        assert await look_for(call, "web.2") is None
+
+
 async def test_the_nodes_are_awaited_also_while_the_first_assignments_are_worked_out(
     autojump_clock: MockClock,
 ) -> None:

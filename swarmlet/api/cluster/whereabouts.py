@@ -27,7 +27,19 @@ async def look_for(call: Call, reference: str) -> dict[str, str] | None:
     """A new leader knows the containers of a node only when that has reported."""
     if call.known is None:
         await call.control.hear_nodes(until=lambda: find_place(call.view, reference))
-    return find_place(call.view, reference)
+    return find_place(call.view, reference) or _find_unreported(call.view, reference)
+
+
+def _find_unreported(view: View, reference: str) -> dict[str, str] | None:
+    """Find a task whose node has not reported: "No such container" is for that node to say."""
+    for task in view.state.tasks.values():
+        if not task.node or task.outcome is not None or task.id in view.observations:
+            continue
+        if service := view.state.services.get(task.service):
+            name = task_name(task, service)
+            if reference.removeprefix("/") in (name, _place_name(view, service, task)):
+                return {"Node": task.node, "Container": name}
+    return None
 
 
 def find_place(view: View, reference: str) -> dict[str, str] | None:
