@@ -12,15 +12,32 @@ from itertools import islice
 from socket import IPPROTO_TCP, IPPROTO_UDP
 
 from overlay import clashes, conntrack, netlink, nftables
+from overlay.nftables import Known
 from overlay.resources import Neighbour, Route
+from overlay.tables import Chain, difference
 from overlay.visits import Visits
 
 #: Of each protocol. The rules remember 65,535, and need room for those that they notice themselves.
 FLOWS_MAX = 10_000
 
 
-def keep_out_of_zones(visits: Visits, namespace: str) -> None:
-    """Call it when no more can begin unnoticed (clashes.before_zones). Raises OSError."""
+def step_to_zones(known: Known | None, wanted: tuple[Chain, ...]) -> tuple[Chain, ...] | None:
+    """Return the rules to load first if *wanted* brings zones to this thread's namespace."""
+    if known is None or clashes.has_zones(known.chains) or not clashes.has_zones(wanted):
+        return None
+    return clashes.before_zones(wanted, known.listing or "") if conntrack.count() else wanted
+
+
+def finish_zones(
+    visits: Visits, namespace: str, first: tuple[Chain, ...], wanted: tuple[Chain, ...]
+) -> None:
+    """Go on from those *first* rules, with which no flow begins unnoticed. Raises OSError."""
+    _keep_out_of_zones(visits, namespace)
+    if rest := difference(visits.naming.table, first, wanted):
+        nftables.open_nft()(rest)
+
+
+def _keep_out_of_zones(visits: Visits, namespace: str) -> None:
     visits.enter(namespace)
     if not conntrack.count():
         return

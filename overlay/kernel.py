@@ -15,10 +15,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import assert_never
 
-from overlay import conntrack, forgetting, netlink, netlinkwrites, netns, nftables, passage, shaping
-from overlay.clashes import Care, before_zones, example, has_zones
+from overlay import forgetting, netlink, netlinkwrites, netns, nftables, passage, shaping
+from overlay.clashes import Care, example
 from overlay.faults import Faults
-from overlay.handshakes import keep_out_of_zones
+from overlay.handshakes import finish_zones, step_to_zones
 from overlay.indexes import index_in_order, new_index
 from overlay.linklocal import follow_mac
 from overlay.localroutes import mark_lost
@@ -55,7 +55,7 @@ from overlay.rtnetlink import Message
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
 from overlay.shortcuts import port_request
 from overlay.sublinks import alias_of, create_sublink, read_sublink
-from overlay.tables import Chain, difference
+from overlay.tables import Chain
 from overlay.topology import IPAddress, Topology
 from overlay.visits import Visits
 
@@ -441,27 +441,21 @@ class Pass:
         nft = nftables.open_nft()
         if chains is None:
             nftables.remove(nft, table)
-        else:
-            is_ipv4 = table == self._naming.table  # no client came by IPv6 before there were zones
-            gets_zones = is_ipv4 and known and not has_zones(known.chains) and has_zones(chains)
-            first = chains
-            if known and gets_zones and conntrack.count():
-                first = before_zones(chains, known.listing or "")
-            refill = namespace == HOST
-            with suppress(OSError):  # either way the table gets what it should have
-                refill = refill and nftables.has_others(self._naming.prefix)
-            made = nftables.replace(nft, table, first, known, refill=refill)
-            made = forgetting.from_the_start(made)
-            forgetting.carry_over(self._visits, self._memory.rulesets, namespace, made.generation)
-            self._memory.rulesets[key] = made
-            if made.generation == nftables.NEVER:
-                self.doubted.add(namespace)  # another program changed rules as well
-            if gets_zones:
-                self.doubted.add(namespace)  # for the generation after that
-                keep_out_of_zones(self._visits, namespace)
-                if rest := difference(table, first, chains):
-                    nft(rest)
-                    self._memory.rulesets[key] = replace(made, chains=chains)
+            return
+        refill = namespace == HOST
+        with suppress(OSError):  # either way the table gets what it should have
+            refill = refill and nftables.has_others(self._naming.prefix)
+        is_ipv4 = table == self._naming.table  # no client came by IPv6 before there were zones
+        first = step_to_zones(known, chains) if is_ipv4 else None
+        made = nftables.replace(nft, table, first or chains, known, refill=refill)
+        made = forgetting.from_the_start(made)
+        forgetting.carry_over(self._visits, self._memory.rulesets, namespace, made.generation)
+        self._memory.rulesets[key] = made
+        if first or made.generation == nftables.NEVER:
+            self.doubted.add(namespace)  # one more change follows, or another program made one
+        if first:
+            finish_zones(self._visits, namespace, first, chains)
+            self._memory.rulesets[key] = replace(made, chains=chains)
 
     def _request(self, operation: Operation) -> Message:
         create = isinstance(operation, Create)
