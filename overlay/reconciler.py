@@ -408,6 +408,7 @@ class Reconciler:
         return wish.gives_way()
 
     async def _try(self, topology: Topology, wish: _Wish) -> NotConverged | None:
+        had_firewall = self._designer.tracks_vxlan
         try:
             operations = await self._converge(topology, wish)
         except NotConverged as exc:
@@ -421,9 +422,11 @@ class Reconciler:
         wish.operations += operations
         if operations and wish.topology is None:
             self._counts["healed"] += len(operations)
-            logger.warning(
-                "network healed operations=%d first=%s", len(operations), describe(operations[0])
-            )
+            if len(operations) == 1 and self._designer.tracks_vxlan and not had_firewall:
+                logger.info("network rules adapted to a new firewall")
+            else:
+                first = describe(operations[0])
+                logger.warning("network healed operations=%d first=%s", len(operations), first)
         return None
 
     async def _hand_over(self, topology: Topology, differing: frozenset[str]) -> None:

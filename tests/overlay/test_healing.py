@@ -272,6 +272,25 @@ async def test_what_is_not_ours_is_not_touched(lab: Lab, host: Host) -> None:
         assert picture(host) == before
 
 
+async def test_a_new_firewall_is_not_damage_and_its_lists_stay_unread(
+    lab, host, monkeypatch, caplog
+):
+    monkeypatch.setattr(nftables, "replace", replace := Mock(wraps=nftables.replace))
+    async with reconciling(host):
+        await host.reconciler.converge(wanted(lab, host))
+        await rest(host)
+        caplog.clear()
+        run_in(host.namespace, "nft", "add table ip firewall")
+        try:
+            await rest(host)
+            assert "healed" not in caplog.text
+            assert replace.call_args.kwargs == {"refill": True}
+        finally:
+            run_in(host.namespace, "nft", "delete table ip firewall")
+        await rest(host)
+        assert replace.call_args.kwargs == {"refill": False}
+
+
 async def test_a_name_that_a_stranger_has_is_reported_and_not_taken(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=1) as lab:
         (host,) = lab.hosts
