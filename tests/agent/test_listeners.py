@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import socket
 from ipaddress import ip_network
+from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from overlay.topology import Listener, Protocol
+from swarmlet.agent import surroundings
 from swarmlet.agent.listeners import RELEASE, Memory
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.daemon.config import GATEWAY_SUBNET
@@ -63,3 +66,22 @@ async def test_programs_are_found_and_named(version_6_only: bool, tmp_path: Path
         assert len(around.disputed) == 1
         assert [held.address for held in found] == ["::" if version_6_only else ""]
         assert all("(pid " in held.program for held in found)
+
+
+@pytest.mark.parametrize(("cost", "pause"), [(0.001, 1.0), (0.015, 1.5), (1.0, RELEASE - 1)])
+async def test_many_ports_are_looked_at_less_often(
+    cost, pause, tmp_path, monkeypatch, autojump_clock
+) -> None:
+    looks = []
+
+    def look() -> None:
+        looks.append(trio.current_time())
+        if len(looks) == 2:
+            scope.cancel()
+
+    around = Surroundings(ip_network(GATEWAY_SUBNET), tmp_path)
+    monkeypatch.setattr(around, "look_at_ports", look)
+    monkeypatch.setattr(surroundings, "time", Mock(thread_time=count(0, cost).__next__))
+    with trio.CancelScope() as scope:
+        await around.run()
+    assert looks[1] - looks[0] == pytest.approx(pause)

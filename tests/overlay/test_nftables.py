@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace as replace_with
 from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
 from typing import TypeVar
 from unittest.mock import Mock
 
@@ -206,6 +207,16 @@ def test_nobody_waits_for_the_library_to_close_its_socket() -> None:
     nftables._Library(library)("list ruleset")
     answered.set()
     assert closed.wait(10)
+
+
+@pytest.mark.parametrize("bound", ["TRIM_BYTES_MIN", "TRIM_SECONDS_MIN"])
+def test_memory_is_given_back_after_a_large_or_long_call(bound: str, monkeypatch) -> None:
+    library = Mock(nft_run_cmd_from_buffer=Mock(return_value=0))
+    trims = SimpleQueue[bool]()
+    monkeypatch.setattr(nftables, bound, 0)
+    monkeypatch.setattr(nftables, "_trim", lambda: trims.put(library.nft_ctx_free.called))
+    nftables._Library(library)("list ruleset")
+    assert trims.get(timeout=10), "the context is freed first"
 
 
 def test_how_full_a_set_is_makes_no_other_table() -> None:

@@ -94,3 +94,14 @@ def test_the_leader_hears_of_lan_and_vpn_among_a_thousand_routes(tmp_path, monke
     monkeypatch.setattr("swarmlet.agent.surroundings.read_surroundings", lambda _: found)
     view = trio.run(Surroundings(ip_network(GATEWAY_SUBNET), tmp_path).look)
     assert {one.subnet for one in view.surroundings} > {"192.168.1.0/24", GATEWAY_SUBNET, *far}
+
+
+def test_private_routes_have_a_bound_that_spares_the_own_lan(monkeypatch) -> None:
+    monkeypatch.setattr("overlay.surroundings.PRIVATE_ROUTES_MAX", 5)
+    found = in_new_host(
+        *card("lan0", "192.168.1.5/24"),
+        *(f"route add 10.{n}.0.0/16 via 192.168.1.1" for n in range(20)),
+        look=lambda: read_surroundings(Naming()),
+    )
+    assert len(found) == 5 + 1
+    assert ip_network("192.168.1.0/24") in {one.subnet for one in found}
