@@ -62,7 +62,8 @@ class ManagerEnrolment:
     """swarmlet.transport.Enrolment on a manager; *leadership* is None while it does not lead.
 
     A joiner has one address and need not know which manager leads, so its request is handed on. A
-    renewal is not: it counts by the caller's certificate, and a node knows all managers.
+    renewal is not: it counts by the caller's certificate. The refusal names the managers, for a
+    node that was off for long may not know the one that leads.
     """
 
     def __init__(
@@ -196,8 +197,10 @@ class ManagerEnrolment:
     def _leading(self) -> Leadership:
         leadership = self._leadership()
         if leadership is None:
+            facts = (n.facts for n in self._store.state.nodes.values() if n.role is Role.MANAGER)
             raise EnrolmentUnavailable(
-                "this manager does not lead just now: ask another manager, or try again"
+                "this manager does not lead just now: ask another manager, or try again",
+                managers=tuple((one.address, one.port) for one in facts if one.address),
             )
         return leadership
 

@@ -100,3 +100,4 @@ class JoinFault(enum.StrEnum):
 class JoinRefused:
     fault: JoinFault
     text: str
+    managers: tuple[tuple[str, int], ...] = ()  # where else to ask for a renewal

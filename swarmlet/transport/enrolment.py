@@ -85,21 +85,37 @@ FACT_LENGTH_MAX = 256
 class EnrolmentRefused(Exception):
     """The cluster does not take us; the text is a manager's and says what to do."""
 
-    def __init__(self, fault: JoinFault, text: str) -> None:
+    def __init__(
+        self, fault: JoinFault, text: str, managers: tuple[tuple[str, int], ...] = ()
+    ) -> None:
         super().__init__(text)
         self.fault = fault
         self.text = text
+        self.managers = managers
+
+    @property
+    def may_pass(self) -> bool:
+        """Whether another manager, or the same one later, may say yes."""
+        return self.fault in (JoinFault.BUSY, JoinFault.UNAVAILABLE)
+
+
+class Unanswered(Unreachable):
+    """A manager was reached and gave no answer. It may have done what was asked."""
 
 
 class EnrolmentUnavailable(Exception):
-    """This manager cannot decide now (no leader, no quorum): ask again, or another one."""
+    """This manager cannot decide now (no leader, no quorum): ask again, or one of *managers*."""
+
+    def __init__(self, *args: object, managers: tuple[tuple[str, int], ...] = ()) -> None:
+        super().__init__(*args)
+        self.managers = managers
 
 
 class Enrolment(typing.Protocol):
     """What a manager decides about a host that wants to join or renew."""
 
     def trust(self) -> TrustAnswer:
-        """Return the cluster's id and its roots."""
+        """Return the cluster's id and its roots. Raises EnrolmentUnavailable."""
 
     async def join(
         self, token: Token, public_key: bytes, request: JoinRequest, address: str
@@ -228,8 +244,8 @@ async def renew(stream: FrameStream, key: KeyPair) -> Issued:
     match answer:
         case Issued():
             return answer
-        case JoinRefused(fault=fault, text=text):
-            raise EnrolmentRefused(fault, text)
+        case JoinRefused(fault=fault, text=text, managers=managers):
+            raise EnrolmentRefused(fault, text, managers)
         case _:
             raise _not_understood(stream.peer.address, answer)
 
@@ -251,7 +267,7 @@ async def _ask(stream: FrameStream, question: object, address: tuple[str, int]) 
     except BadMessage as exc:
         raise _not_understood(address, exc) from exc
     except (EndOfStream, StreamBroken) as exc:
-        raise Unreachable(
+        raise Unanswered(
             f"{format_address(address)} hung up before it answered ({exc}): try again, or ask "
             "another manager"
         ) from exc
@@ -301,10 +317,10 @@ class CertificateAuthorityService:
         """Answer the questions of one connection: the handler for Protocol.CA."""
         for _ in range(QUESTIONS_MAX):
             try:
-                question = await stream.receive()
-            except EndOfStream:
-                return
-            await stream.send(await self._answer(stream.peer, question))
+                answer = await self._answer(stream.peer, await stream.receive())
+            except (EndOfStream, EnrolmentUnavailable):
+                return  # without roots it hangs up: joiners know no refusal of a TrustRequest
+            await stream.send(answer)
 
     async def _answer(self, peer: Peer, question: object) -> object:
         match question:
@@ -379,7 +395,7 @@ class CertificateAuthorityService:
         except BadRequest as exc:
             return _refused(JoinFault.REQUEST, f"the certificate request is invalid: {exc}")
         except EnrolmentUnavailable as exc:
-            return _refused(JoinFault.UNAVAILABLE, str(exc))
+            return JoinRefused(fault=JoinFault.UNAVAILABLE, text=str(exc), managers=exc.managers)
         except EnrolmentRefused as exc:
             return _refused(exc.fault, exc.text)
         renewals.take(now)

@@ -18,7 +18,6 @@ from swarmlet.identity import (
     BadCertificate,
     Credentials,
     Issued,
-    JoinFault,
     KeyPair,
     NodeCertificate,
     Vault,
@@ -45,9 +44,6 @@ RETRY_MIN, RETRY_MAX = 60.0, 3600.0
 URGENT_MIN, URGENT_MAX = 1.0, 60.0
 #: Seconds after which the wall clock is looked at again: it may have been set meanwhile.
 LOOK_PERIOD = 600.0
-
-#: Refusals that another manager, or the same one later, may not give.
-_PASSING = frozenset({JoinFault.BUSY, JoinFault.UNAVAILABLE})
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +109,8 @@ class Renewer:
         self._now = now
         self._rng = rng
         self._hurry = trio.Event()
+        self._hurries = self._hurries_met = 0  # all, and those before the last issue was asked for
+        self._named: Sequence[tuple[str, int]] = ()  # by a manager that could not sign
         self._heed_ended_at = 0.0
         self._not_before = 0.0  # of renewals by date, as trio counts
         self._failures = 0
@@ -120,6 +118,7 @@ class Renewer:
 
     def hurry(self) -> None:
         """Renew now: the node was promoted or demoted, or the root is being rotated."""
+        self._hurries += 1
         self._hurry.set()
 
     def hear_ended(self) -> None:
@@ -154,6 +153,8 @@ class Renewer:
                     await self._hurry.wait()
                     self._hurry, urgent = trio.Event(), True
                 urgent = urgent or self._has_ended()
+            if self._hurries_met < self._hurries:
+                self._hurry.set()  # that one was issued earlier: for the role and root of then
             apart = APART * life_of(self._credentials().certificate)
             self._not_before = trio.current_time() + apart
 
@@ -176,7 +177,9 @@ class Renewer:
         try:
             pending = await trio.to_thread.run_sync(self._vault.load_pending)
             if pending is None or not await self._works(pending):
+                hurries = self._hurries
                 pending = await self._obtain()
+                self._hurries_met = hurries
                 if not await self._works(pending):
                     raise _Postponed("the new certificate was not admitted yet by any manager")
             current = await trio.to_thread.run_sync(self._vault.promote_pending)
@@ -195,9 +198,11 @@ class Renewer:
                 exc_info=is_news,
             )
             return False
-        self._failures, self._last_failure = 0, ""
+        self._failures, self._last_failure, self._named = 0, "", ()
         trust = self._credentials().trust
-        if trust.version > current.trust.version:  # it has changed since the manager answered
+        # It may have changed since the manager answered. Of the same version the disk may have only
+        # the roots that the join token vouched for.
+        if trust.version >= current.trust.version:
             current = current.with_trust(trust)
         self._adopt(current)
         logger.info(
@@ -208,11 +213,19 @@ class Renewer:
         )
         return True
 
+    def _whom_to_ask(self) -> list[ManagerAddress]:
+        """Each address once. If the lists differ on who is there, any manager will do."""
+        found: dict[tuple[str, int], ManagerAddress] = {}
+        for manager in (*self._managers(), *map(ManagerAddress, self._named)):
+            if found.setdefault(manager.address, manager) != manager:
+                found[manager.address] = ManagerAddress(manager.address)
+        return list(found.values())
+
     async def _obtain(self) -> Credentials:
         """Ask the managers one after another to sign the pending key; keep what one issued."""
         key = await trio.to_thread.run_sync(self._vault.pending_key)
         reasons = []
-        for manager in self._managers():
+        for manager in self._whom_to_ask():
             try:
                 issued = await self._ask(manager, key)
                 return await trio.to_thread.run_sync(
@@ -222,7 +235,8 @@ class Renewer:
                 reasons.append(f"{format_address(manager.address)}: {exc}")
             except EnrolmentRefused as exc:
                 reasons.append(f"{format_address(manager.address)}: {exc.text}")
-                if exc.fault not in _PASSING:
+                self._named = exc.managers or self._named
+                if not exc.may_pass:
                     break
         raise _Postponed("; ".join(reasons) or "no manager is known")
 
@@ -236,7 +250,7 @@ class Renewer:
 
     async def _works(self, credentials: Credentials) -> bool:
         """Whether some manager admits *credentials*. A manager that is behind says no at first."""
-        for manager in self._managers():
+        for manager in self._whom_to_ask():
             try:
                 stream = await self._transport.connect(
                     manager.address, Protocol.CA, node=manager.node, credentials=credentials

@@ -5,10 +5,13 @@ from __future__ import annotations
 import dataclasses
 from unittest.mock import Mock
 
+import pytest
 from cryptography import x509
 
 from swarmlet.daemon.enrolment import ManagerEnrolment
 from swarmlet.identity import CertificateAuthority, ClusterClock, KeyPair
+from swarmlet.model import Role
+from swarmlet.transport import EnrolmentUnavailable
 from tests.identity.makers import DAY, NOW
 from tests.manager.leading import lead
 from tests.manager.world import World
@@ -27,3 +30,14 @@ async def test_a_new_certificate_has_not_ended_after_a_clock_was_far_ahead() -> 
     )
     ends = x509.load_der_x509_certificate(issued.chain[0]).not_valid_after_utc.timestamp()
     assert ends > floor + 80 * DAY
+
+
+async def test_a_manager_that_does_not_lead_names_the_others_to_a_node_that_renews() -> None:
+    world = World(2)
+    for node, role in zip(list(world.state.nodes.values()), Role, strict=True):
+        facts = dataclasses.replace(node.facts, address=role.value, port=7)
+        world.write(dataclasses.replace(node, role=role, facts=facts))
+    enrolment = ManagerEnrolment(lead(world).store, lambda: None, Mock())
+    with pytest.raises(EnrolmentUnavailable) as refusal:
+        await enrolment.renew(Mock(), b"new")
+    assert refusal.value.managers == (("manager", 7),)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -379,3 +380,50 @@ async def test_an_answer_that_meets_a_bug_only_postpones(
     monkeypatch.setattr(machine.renewer, "_obtain", obtain)
     assert [await machine.renewer.renew_once() for _ in range(2)] == [False, False]
     assert [bool(record.exc_info) for record in caplog.records] == [True, False]
+
+
+async def test_roots_that_the_join_left_out_are_kept(registry: Registry, machine: Machine) -> None:
+    """A token vouches for no older root: the disk has the same version without those."""
+    whole = replace(registry.cluster.trust, retired=Cluster().trust.roots)
+    registry.cluster.trust = whole
+    machine.node.credentials = machine.current.with_trust(whole)
+    async with serving(manager_of(registry.cluster), door(registry)) as address:
+        machine.managers = [ManagerAddress(address)]
+        assert await machine.renewer.renew_once()
+    assert machine.current.trust == whole
+
+
+async def test_a_certificate_from_before_a_promotion_is_followed_by_another(
+    registry: Registry, machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes, own = registry.cluster.nodes, machine.current.node
+    manager = manager_of(registry.cluster)
+    async with serving(manager, door(registry)) as address, trio.open_nursery() as nursery:
+        machine.managers = [ManagerAddress(address)]
+        with crash_at(monkeypatch, Vault, "promote_pending"):
+            await machine.renewer.renew_once()
+        machine.managers = []  # it boots before its network is up
+        await nursery.start(machine.start().run)
+        await eventually(lambda: machine.renewer.status().failures > 0)
+        machine.managers = [ManagerAddress(address)]
+        nodes[own] = replace(nodes[own], role=Role.MANAGER)
+        machine.renewer.hurry()
+        await eventually(lambda: machine.current.role is Role.MANAGER)
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+async def test_a_leader_that_came_while_the_node_was_off_is_found(
+    registry: Registry, machine: Machine, replaces: bool
+) -> None:
+    cluster, follower = registry.cluster, Registry(registry.cluster)
+    async with (
+        serving(manager_of(cluster), door(registry)) as leader,
+        serving(manager_of(cluster), door(follower)) as known,
+    ):
+        refusal = EnrolmentUnavailable("does not lead", managers=(known, leader))
+        follower.renew = AsyncMock(side_effect=refusal)  # type: ignore[method-assign]
+        machine.managers = [ManagerAddress(known)]
+        if replaces:
+            machine.managers.append(ManagerAddress(leader, "the one before"))
+        assert await machine.renewer.renew_once() or await machine.renewer.renew_once()
