@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import random
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
@@ -28,6 +29,7 @@ from swarmlet.daemon.config import (
     data_address_of,
     parse_address,
 )
+from swarmlet.daemon.doors import open_doors
 from swarmlet.files.trees import remove_all
 from swarmlet.identity import (
     Credentials,
@@ -37,6 +39,7 @@ from swarmlet.identity import (
     MistypedToken,
     Role,
     Seal,
+    Token,
     TrustBundle,
     Vault,
     derive_key,
@@ -49,10 +52,13 @@ from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.state import SCHEMA
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import ConnectFailed, EnrolmentRefused, enrol
+from swarmlet.transport.enrolment import Unanswered
 
 logger = logging.getLogger(__name__)
 
 JOURNAL_KEY_PURPOSE = b"agent journal"
+#: Seconds for which managers that are busy or have no leader are asked again, and the least pause.
+JOIN_PATIENCE, JOIN_PAUSE = 40.0, 1.0
 
 
 def open_journal(state_dir: Path, vault: Vault) -> Journal:
@@ -76,6 +82,7 @@ async def join_cluster(
         raise BadRequest("name the address of a manager to join: HOST:PORT")
     reach = await find_reach(settings, request.listen, request.advertise, managers[0][0])
     data_address = await find_data_address(request.data_path, reach)
+    await _check_port(reach)
     vault.begin()
     key = await trio.to_thread.run_sync(vault.pending_key)
     facts = JoinFacts(
@@ -165,22 +172,45 @@ async def forget_cluster(settings: Settings, vault: Vault) -> None:
     await trio.to_thread.run_sync(forget)
 
 
+async def _check_port(reach: Reach) -> None:
+    """Before a manager is asked: it would list a node that never comes, and use up the token."""
+    try:
+        doors = await open_doors(*parse_address(reach.listen), ipv6=":" in reach.advertise)
+    except OSError as exc:
+        raise BadRequest(exc.strerror or str(exc)) from exc
+    doors.datagrams.close()
+    for listener in doors.listeners:
+        listener.socket.close()
+
+
 async def _enrol(
-    managers: Sequence[tuple[str, int]], token: object, key: KeyPair, facts: JoinFacts
+    managers: Sequence[tuple[str, int]], token: Token, key: KeyPair, facts: JoinFacts
 ) -> Issued:
-    failures: list[str] = []
-    for address in managers:
-        try:
-            answer = await enrol(address, token, key, facts)  # type: ignore[arg-type]
-        except ConnectFailed as exc:
-            failures.append(str(exc))
-            continue
-        except EnrolmentRefused as exc:
-            raise BadRequest(exc.text) from exc
-        if isinstance(answer, Issued):
-            return answer
-        failures.append(answer.text or "a person has to approve this node first")
-    raise Unavailable("; ".join(failures))
+    """Ask each manager, and again for a while if one is there and cannot decide just now.
+
+    With the same *key* it is the same node, also if an answer was lost. Another `join` is not.
+    """
+    deadline, may_pass = trio.current_time() + JOIN_PATIENCE, False
+    while True:
+        failures: list[str] = []
+        for address in managers:
+            try:
+                answer = await enrol(address, token, key, facts)
+            except ConnectFailed as exc:
+                may_pass = may_pass or isinstance(exc, Unanswered)
+                failures.append(str(exc))
+            except EnrolmentRefused as exc:
+                if not exc.may_pass:
+                    raise BadRequest(exc.text) from exc
+                may_pass = True
+                failures.append(exc.text)
+            else:
+                if isinstance(answer, Issued):
+                    return answer
+                failures.append(answer.text or "a person has to approve this node first")
+        if not may_pass or trio.current_time() >= deadline:
+            raise Unavailable("; ".join(dict.fromkeys(failures)))
+        await trio.sleep(JOIN_PAUSE * random.uniform(1, 3))
 
 
 async def find_reach(settings: Settings, listen: str, advertise: str, toward: str | None) -> Reach:
