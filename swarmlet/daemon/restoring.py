@@ -43,7 +43,9 @@ async def restore_cluster(
             now=time.time(),
             lifetime=cluster.spec.certificate_life,
         )
-        vault.store_pending((leaf,), trust_of(cluster))
+        trust = trust_of(cluster)
+        # With the crosses, for nodes that were off when the root changed.
+        vault.store_pending((leaf, *trust.crosses), trust)
         credentials = vault.promote_pending()
         with closing(open_journal(settings.state_dir, vault)) as journal:
             journal.set_number("boot", backup.boot + BOOTS_SINCE)

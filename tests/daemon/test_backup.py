@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
-from swarmlet.daemon.backup import index_after_restore, read_backup_untrusted, write_backup
-from swarmlet.identity import KeyPair
+from swarmlet import model
+from swarmlet.daemon.backup import Backup, index_after_restore, read_backup_untrusted, write_backup
+from swarmlet.daemon.config import Settings
+from swarmlet.daemon.restoring import restore_cluster
+from swarmlet.identity import CertificateAuthority, KeyPair, Vault
 from swarmlet.manager.errors import BadRequest
+from swarmlet.manager.rootrotation import begun
+from swarmlet.model import ClusterId, NodeId
 from swarmlet.session import RESTORE_GAP
-from swarmlet.state import SCHEMA
+from swarmlet.state import SCHEMA, ClusterState
+from swarmlet.transport import Protocol
+from tests.identity.makers import NOW, Cluster
 from tests.manager.world import World, service_spec
 from tests.seeds import fresh
+from tests.transport.makers import Node, serving, worker_of
 
 KEY = KeyPair.generate()
 
@@ -66,3 +76,24 @@ def test_the_later_restore_is_ahead_and_a_wrong_clock_does_no_harm() -> None:
     assert index_after_restore(7, now + 5) >= first + 100_000 + RESTORE_GAP
     for wrong in (0.0, 1e11):
         assert first + RESTORE_GAP < index_after_restore(first, wrong) < 2**53
+
+
+async def test_a_node_that_missed_a_new_root_trusts_the_restored_manager(tmp_path: Path) -> None:
+    old = Cluster()
+    root, new = old.authority, CertificateAuthority.create(old.id, now=NOW)
+    row = model.Cluster(id=ClusterId(old.id), ca_certificate=root.certificate, ca_key=root.key.pem)
+    world = World(nodes=0)
+    world.state = ClusterState()
+    world.write(
+        replace(begun(row, new, now=NOW), ca_certificate=new.certificate, ca_key=new.key.pem)
+    )
+    _, credentials, _ = await restore_cluster(
+        Backup(NodeId(KEY.node_id), KEY, 1, world.state),
+        listen="",
+        advertise="127.0.0.1",
+        settings=Settings(state_dir=tmp_path, run_dir=tmp_path),
+        vault=Vault(tmp_path / "identity"),
+    )
+    async with serving(Node(old, credentials)) as address:
+        stream = await worker_of(old).transport.connect(address, Protocol.CA)
+        await stream.aclose()
