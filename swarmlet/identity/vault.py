@@ -217,9 +217,9 @@ class Vault:
             for name, key in zip(names.values() or ["log-0.key"], before.keys, strict=True):
                 wrapped = self._wrapped(name) if names else WrappedKey(())
                 self._write(name, wrapped.added(key, node=node, unlock=unlock).to_text())
+            self._unlock = unlock  # now: if the next write fails, nothing else may open them
             newest = WrappedKey(()).added(new_key(), node=node, unlock=unlock)
             self._write(f"log-{number}.key", newest.to_text())
-            self._unlock = unlock
             return self.log_keys()
 
     def forget_older_log_keys(self) -> None:

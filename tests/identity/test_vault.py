@@ -437,3 +437,12 @@ def test_damaged_identity_is_named_with_what_to_do(vault: Vault, how: str) -> No
     damage(vault.folder / CURRENT, how)
     with pytest.raises(DamagedIdentity, match=f"{CURRENT} cannot be read.*put back a copy"):
         vault.load()
+
+
+def test_autolock_that_met_a_full_disk_is_finished_when_there_is_room(vault: Vault) -> None:
+    join(vault)
+    before, unlock = vault.log_keys().keys, new_key()
+    (vault.folder / ".log-1.key.new").symlink_to("/dev/full")
+    with pytest.raises(OSError, match="No space"):
+        vault.renew_log_key(1, unlock=unlock)
+    assert vault.renew_log_key(1, unlock=unlock).keys[1:] == before
