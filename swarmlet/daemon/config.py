@@ -7,6 +7,7 @@ import contextlib
 import fcntl
 import ipaddress
 import json
+import re
 import socket
 import struct
 from collections.abc import Iterable, Iterator
@@ -295,6 +296,8 @@ def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
     Raises:
         ValueError, OSError: others cannot reach this host so; the text says why.
     """
+    if every := re.fullmatch(r"::|\[::\]|(?:\[::\])?(:\d+)", listen):  # as Docker writes it
+        listen = ANY_ADDRESS + (every[1] or f":{DEFAULT_PORT}")
     host, port = parse_address(listen)
     if host != ANY_ADDRESS:
         host = _given(host)[0]

@@ -193,3 +193,8 @@ def test_a_dot_too_many_is_a_name_that_is_not_known() -> None:
     with pytest.raises(ValueError, match="nor a name that is known"):
         reach_of(ANYWHERE, "10.0..1", None)
     assert _source_toward("10.0..1") == ""
+
+
+@pytest.mark.parametrize("listen", ["[::]:7947", "[::]", "::", ":7947"])
+def test_the_settings_may_write_all_addresses_as_init_takes_them(listen: str) -> None:
+    assert reach_of(listen, "127.0.0.1", None).listen == "0.0.0.0:7947"
