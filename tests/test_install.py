@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import importlib
 import os
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -508,3 +511,35 @@ def test_a_mount_is_seen_though_a_link_leads_to_the_state(tmp_path: Path) -> Non
         assert (served / "precious").exists()
     finally:
         syscalls.umount(str(served), syscalls.MNT_DETACH)
+
+
+def test_more_processes_are_ended_than_files_may_be_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    opened: list[int] = []
+
+    def pretend(descriptors: list[int], _: object) -> list[int]:
+        opened.append(len(descriptors))
+        return []
+
+    monkeypatch.setattr(uninstall, "signal_and_wait", pretend)
+    uninstall.end([os.getpid()] * 1100, signal.SIGCONT)
+    assert sum(opened) == 1100
+    assert max(opened) < 1000, "a shell allows 1024"
+
+
+def test_blanks_around_a_key_of_the_unit_do_not_count(unit: Path) -> None:
+    text = "[Service]\n  ExecStart = /bin/swarmlet daemon --state-dir /data\n"
+    assert places_of(unit, text, "") == Places(state_dir=Path("/data"))
+
+
+def test_a_unit_that_cannot_be_read_or_written_is_named(
+    unit: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr(install, "BOOTED", unit.parent)
+    read_only = OSError(errno.EROFS, os.strerror(errno.EROFS))
+    monkeypatch.setattr(install, "write_atomically", Mock(side_effect=read_only))
+    assert run(["install"]) == 1
+    assert f"cannot write {unit}: Read-only" in capsys.readouterr().err
+    unit.write_bytes("# Küche\n".encode("latin-1"))
+    assert run(["install"]) == 1
+    assert "--force" in capsys.readouterr().err

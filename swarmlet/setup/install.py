@@ -60,7 +60,9 @@ class Places:
 def command_of(unit_text: str) -> list[str]:
     """What a unit starts: of several ExecStart the last, as a drop-in file replaces it. Pure."""
     # systemd.syntax(7): a line that ends in a backslash goes on in the next.
-    lines = re.findall(r"^ExecStart=(.*)$", unit_text.replace("\\\n", " "), re.MULTILINE)
+    lines = re.findall(
+        r"^[ \t]*ExecStart[ \t]*=(.*)$", unit_text.replace("\\\n", " "), re.MULTILINE
+    )
     try:
         return shlex.split(lines[-1].replace("%%", "%").replace("$$", "$")) if lines else []
     except ValueError:  # an unclosed quote: systemd does not start such a unit
@@ -208,7 +210,7 @@ def install(
             "It stays in the foreground, logs to standard error, and ends on SIGTERM."
         )
     text = unit(command)
-    if UNIT.exists() and UNIT.read_text() != text and not force:
+    if UNIT.exists() and text_of(UNIT) != text and not force:
         raise InstallError(
             f"{UNIT} is there with other options: look at it, then `swarmlet install --force`"
         )
@@ -230,8 +232,8 @@ def reserve_interfaces(report: Callable[[str], None]) -> None:
         if one.path.parent.is_dir() and is_free and text_of(one.path) != one.text:
             try:
                 _write(one.path, one.text, report)
-            except OSError as error:  # on most hosts all is well without it
-                report(f"warning: cannot write {one.path}: {error.strerror}")
+            except InstallError as error:  # on most hosts all is well without it
+                report(f"warning: {error}")
                 continue
             with contextlib.suppress(InstallError):  # it does not run
                 systemctl("reload", one.service)
@@ -246,7 +248,10 @@ def write(path: Path, text: str) -> None:
 
 
 def _write(file: Path, text: str, report: Callable[[str], None]) -> None:
-    write(file, text)
+    try:
+        write(file, text)
+    except OSError as error:
+        raise InstallError(f"cannot write {file}: {error.strerror}") from error
     report(f"wrote {file}")
 
 

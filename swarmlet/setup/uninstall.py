@@ -46,6 +46,8 @@ from swarmlet.setup.netmanagers import DROP_INS
 
 #: Seconds that the daemon gets to end by itself, and a killed process to be gone.
 STOP_SECONDS = 15.0
+#: Each process that is waited for takes a descriptor, of which a shell allows 1024.
+ENDED_AT_ONCE = 512
 #: Volumes that are named before they are removed, and files that are named because they stay.
 NAMES_MAX = 10
 #: What daemons of this and of earlier releases make in their folders. These may be a disk or /run,
@@ -304,6 +306,12 @@ def sockets_within(entries: tuple[str, ...]) -> set[str]:
 
 def end(targets: Iterable[int], number: signal.Signals) -> None:
     """Signal processes and wait until they are gone; those that do not go are killed."""
+    pids = list(targets)
+    for start in range(0, len(pids), ENDED_AT_ONCE):
+        _end(pids[start : start + ENDED_AT_ONCE], number)
+
+
+def _end(targets: Iterable[int], number: signal.Signals) -> None:
     # By descriptor: a pid may come back as somebody else's.
     descriptors = []
     for pid in targets:

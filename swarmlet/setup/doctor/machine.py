@@ -282,8 +282,8 @@ def size(number: int) -> str:
 
 
 def existing(folder: Path) -> Path:
-    """*folder*, or the nearest of its parents that is there."""
-    return next(path for path in (folder, *folder.parents) if path.exists())
+    """*folder*, or the nearest of its parents that is there and that this user may see."""
+    return next(path for path in (folder, *folder.parents) if os.path.exists(path))
 
 
 def flush_seconds(folder: Path) -> float:
