@@ -35,6 +35,7 @@ from swarmlet.runtime.cgroupvalues import (
     weights,
 )
 from swarmlet.runtime.controls import (
+    IO_UNLIMITED,
     read_all,
     read_flat,
     read_if_there,
@@ -307,10 +308,8 @@ class UnifiedDriver(Driver):
             if name != "memory.swap.max" or self.host.swap_accounting
         ]
         kept = {limit.device for limit in new.io}
-        for limit in old.io:
-            if limit.device not in kept:
-                everything = "rbps=max wbps=max riops=max wiops=max"
-                lifted.append(SetLimit(f"{group}/io.max", f"{limit.device} {everything}"))
+        freed = (limit.device for limit in old.io if limit.device not in kept)
+        lifted += [SetLimit(f"{group}/io.max", f"{device} {IO_UNLIMITED}") for device in freed]
         return lifted + limit_huge_pages(group, lifted_huge_pages(old, new))
 
     def all_paths(self, container_id: str) -> list[str]:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 #: Bytes of a control file in one read; longer ones (cgroup.procs) take more.
 CONTROL_READ_BYTES = 16 * 1024
 REALTIME = "cpu.rt_runtime_us"
+IO_UNLIMITED = "rbps=max wbps=max riops=max wiops=max"
 
 
 def write_control(path: str, value: str) -> None:
@@ -103,7 +104,35 @@ def read_flat(path: str, *, missing_ok: bool = False) -> dict[str, int]:
 
 
 def apply_limits(writes: Sequence[SetLimit]) -> None:
-    """Write limits of a running group. Sync.
+    """Write limits of a running group: all of them, or none. Sync."""
+    before = {write.path: read_if_there(write.path) for write in writes}
+    try:
+        _set_all(writes)
+    except OSError:
+        # Twice: one may be refused until another is undone, as memory and swap.
+        for write in [*reversed(writes)] * 2:
+            if read_if_there(write.path) != before[write.path]:
+                with suppress(OSError):
+                    write_control(write.path, _undoing(write, before[write.path]))
+        raise
+
+
+def _undoing(write: SetLimit, before: str) -> str:
+    """Return what takes *write* back, from the text that its file had *before*."""
+    name, lines = os.path.basename(write.path), before.strip().split("\n")
+    device = write.value.partition(" ")[0]
+    if ":" in device:  # these files have a line for each device that has a limit
+        none = IO_UNLIMITED if name == "io.max" else "default" if "weight" in name else "0"
+        return next((line for line in lines if line.startswith(f"{device} ")), f"{device} {none}")
+    if name.startswith("cpuset.") and not lines[0]:
+        # It had those of its parent. The set of a group with processes cannot be emptied.
+        parent = os.path.dirname(os.path.dirname(write.path))
+        return read_control(f"{parent}/{name}.effective").strip()
+    return lines[0].removeprefix("oom_kill_disable ")
+
+
+def _set_all(writes: Sequence[SetLimit]) -> None:
+    """Write them in an order that the kernel takes.
 
     v1 wants memory+swap >= memory at every moment, so which of the two comes first depends on
     whether they grow: a write that is refused is put off until the others are done, once.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -9,9 +10,10 @@ import pytest
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Field
-from swarmlet.runtime import cgroups
+from swarmlet.runtime import cgroups, controls
 from swarmlet.runtime.host import Hierarchy, Host
 from swarmlet.runtime.oci.updating import plan_update
+from swarmlet.runtime.steps import SetLimit
 from tests.runtime.bundles import Bench, document
 
 M = 1 << 20
@@ -103,9 +105,41 @@ def test_memory_and_swap_together_are_not_less_than_the_memory(tmp_path: Path) -
 def test_limits_are_taken_as_they_are_written_for_runc(bench: Bench) -> None:
     made = document("true")
     made["linux"]["resources"]["Pids"] = {"Limit": 20}
+    made["linux"]["resources"]["memory"] = {"kernel": 50 * M}
     bench.call("create", "-b", str(bench.bundle(made)), "c")
     (limit,) = (file for group in bench.groups() for file in group.glob("pids.max"))
     assert limit.read_text() == "20\n"
     bench.call("update", "-r", "-", "c", stdin=None, input=b'{"PIDs": {"Limit": 30}}')
     bench.call("update", "--kernel-memory=50M", "--blkio-weight=0", "--cpu-rt-period=0", "c")
     assert limit.read_text() == "30\n"
+    no_disk = {"throttleReadBpsDevice": [{"major": 4000, "minor": 77, "rate": M}]}
+    refused = json.dumps({"pids": {"limit": 40}, "blockIO": no_disk}).encode()
+    bench.call("update", "-r", "-", "c", stdin=None, input=refused, code=1)
+    assert limit.read_text() == "30\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "held", "asked", "back"),
+    [
+        ("cpu.max", "25000 50000", "max 9000", "25000 50000"),
+        ("cpuset.cpus", "", "1", "0-3"),
+        ("memory.oom_control", "oom_kill_disable 0\nunder_oom 0", "1", "0"),
+        ("io.weight", "default 100\n8:0 50", "7", "default 100"),
+        ("io.weight", "default 100\n8:16 50", "8:1 7", "8:1 default"),
+        ("io.max", "8:16 rbps=4\n8:1 rbps=5 wbps=max", "8:1 wbps=7", "8:1 rbps=5 wbps=max"),
+        ("io.max", "", "8:1 wbps=7", "8:1 rbps=max wbps=max riops=max wiops=max"),
+        ("blkio.throttle.read_bps_device", "", "8:1 7", "8:1 0"),
+    ],
+)
+def test_a_refused_limit_undoes_those_before_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, held: str, asked: str, back: str
+) -> None:
+    monkeypatch.setattr(controls, "write_control", lambda path, text: Path(path).write_text(text))
+    (tmp_path / "cpuset.cpus.effective").write_text("0-3\n")
+    file = tmp_path / "c" / name
+    file.parent.mkdir()
+    file.write_text(f"{held}\n")
+    writes = [SetLimit(str(file), asked), SetLimit(f"{tmp_path}/no/pids.max", "1")]
+    with pytest.raises(FileNotFoundError):
+        controls.apply_limits(writes)
+    assert file.read_text() == back

@@ -213,7 +213,7 @@ class Runtime:
 
     def update(self, container_id: str, asked: Field) -> None:
         """Change the limits that *asked* names, of the running container."""
-        from swarmlet.runtime import cgroups, controls, hostside
+        from swarmlet.runtime import cgroups, controls
         from swarmlet.runtime.oci.updating import plan_update
 
         record = self.store.read(container_id)
@@ -222,8 +222,7 @@ class Runtime:
         driver = record.driver(self.host)
         with self.store.locked(container_id):
             new, writes = plan_update(asked, driver, record.group)
-            for group in driver.groups(record.group, new, more=cgroups.COUNTED):
-                hostside.execute([group])
+            self._prepare(record, driver.groups(record.group, new, more=cgroups.COUNTED))
             late = driver.joins(record.group, new, more=cgroups.COUNTED)
             controls.move_processes(driver.unified(record.group), late)
             try:
