@@ -103,7 +103,8 @@ def _sharing(state: ContainerState) -> ContainerState:
         env=shared_texts(process.env, at_start=True),
     )
     labels = shared_labels(state.spec.annotations, at_start=True)
-    return replace(state, spec=changed(state.spec, process=process, annotations=labels))
+    spec = state.spec.without_host_names()  # the first release stored them
+    return replace(state, spec=changed(spec, process=process, annotations=labels))
 
 
 async def _dies(table: ContainerTable, container_id: str, deadline: float) -> bool:

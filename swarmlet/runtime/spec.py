@@ -159,6 +159,13 @@ class ContainerSpec:
         """Return the spec as it may be written to a disk: the files' contents are left out."""
         return changed(self, files=tuple(changed(file, content=b"") for file in self.files))
 
+    def without_host_names(self) -> ContainerSpec:
+        """Return the spec without its copy of the host's /etc/hosts, which may have megabytes.
+
+        Once the container is made, the file in its folder has the text.
+        """
+        return changed(self, hosts="") if self.hosts and self.namespaces.network == "host" else self
+
 
 def host_id(mappings: tuple[IdMapping, ...], number: int) -> int:
     found = (m for m in mappings if 0 <= number - m.container_id < m.size)

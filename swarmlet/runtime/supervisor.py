@@ -160,7 +160,7 @@ class Supervisor(TableMembers):
         made = await maker.plan(spec, place)
         state = ContainerState(
             id=container_id,
-            spec=spec.without_secrets(),
+            spec=spec.without_secrets().without_host_names(),
             status=Status.CREATING,
             created_at=time.time(),
             boot_id=self.table.boot_id,

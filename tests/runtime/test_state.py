@@ -12,8 +12,9 @@ import pytest
 
 from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.runtime.pids import start_ticks
-from swarmlet.runtime.spec import ContainerSpec, Process, Root
+from swarmlet.runtime.spec import ContainerSpec, Namespaces, Process, Root
 from swarmlet.runtime.state import ContainerState, Status, read_state, write_state
+from tests.runtime.lab import Lab, output
 
 #: As release 1 wrote them, with every field given somewhere. Never made again.
 RELEASE_1 = Path(__file__).parent / "golden/release-1/states.json"
@@ -77,3 +78,14 @@ def test_a_state_that_fits_only_in_part_does_not_replace_the_last(tmp_path: Path
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
     assert read_state(str(tmp_path)) == state
+
+
+@pytest.mark.level4
+async def test_the_names_of_the_host_are_only_in_the_containers_file(lab: Lab) -> None:
+    hosts = "0.0.0.0 blocked.test\n"
+    spec = lab.spec("cat", "/etc/hosts", hosts=hosts, namespaces=Namespaces(network="host"))
+    async with lab.supervisor() as supervisor:
+        await supervisor.create("c", spec, start=True)
+        assert await output(supervisor, "c", follow=True) == hosts
+        assert "blocked" not in repr(supervisor.containers["c"])
+        assert "blocked" not in (lab.state_dir / "containers/c/state.json").read_text()
