@@ -13,6 +13,7 @@ import ctypes
 import os
 import socket
 import threading
+import time
 from contextlib import suppress
 from functools import partial
 
@@ -36,6 +37,8 @@ BODY_BYTES_MAX = 64 << 20
 CONNECTIONS_MAX = 200
 #: Seconds that a connection may be silent between two requests.
 IDLE_SECONDS = 60.0
+#: Seconds between two tries to get a descriptor or a thread, at the container's limit of them.
+RETRY_SECONDS = 0.05
 METHODS = ("get", "head", "post", "put", "delete", "connect", "options", "trace", "patch")
 #: The resources of `wasi:http/types`, and the number by which the engine tells each apart.
 KINDS = {
@@ -57,7 +60,8 @@ KINDS = {
         1,
     )
 }
-#: What the component cannot do itself: pass on the streams that WASI has for it.
+#: What the component cannot do itself: pass on the streams that WASI has for it, and a pollable
+#: that is ready.
 STREAMS = """(component
   (import "wasi:io/streams@0.2.0" (instance $io
     (export "input-stream" (type (sub resource)))
@@ -70,21 +74,36 @@ STREAMS = """(component
     (export "get-stdout" (func (result (own $out))))))
   (import "wasi:cli/stderr@0.2.0" (instance $stderr
     (export "get-stderr" (func (result (own $out))))))
+  (import "wasi:io/poll@0.2.0" (instance $poll (export "pollable" (type (sub resource)))))
+  (alias export $poll "pollable" (type $pollable))
+  (import "wasi:clocks/monotonic-clock@0.2.0" (instance $clock
+    (export "subscribe-duration" (func (param "when" u64) (result (own $pollable))))))
   (core func $a (canon lower (func $stdin "get-stdin")))
   (core func $b (canon lower (func $stdout "get-stdout")))
   (core func $c (canon lower (func $stderr "get-stderr")))
+  (core func $d (canon lower (func $clock "subscribe-duration")))
   (core module $pass
     (import "" "a" (func $a (result i32)))
     (import "" "b" (func $b (result i32)))
     (import "" "c" (func $c (result i32)))
+    (import "" "d" (func $d (param i64) (result i32)))
     (func (export "a") (result i32) (call $a))
     (func (export "b") (result i32) (call $b))
-    (func (export "c") (result i32) (call $c)))
+    (func (export "c") (result i32) (call $c))
+    (func (export "d") (result i32) (call $d (i64.const 0))))
   (core instance $passed (instantiate $pass (with "" (instance
-    (export "a" (func $a)) (export "b" (func $b)) (export "c" (func $c))))))
+    (export "a" (func $a)) (export "b" (func $b)) (export "c" (func $c)) (export "d" (func $d))))))
+  (func (export "ready") (result (own $pollable)) (canon lift (core func $passed "d")))
   (func (export "request") (result (own $in)) (canon lift (core func $passed "a")))
   (func (export "answer") (result (own $out)) (canon lift (core func $passed "b")))
   (func (export "print") (result (own $out)) (canon lift (core func $passed "c"))))"""
+#: The engine makes its own threads at the first call that may wait, and aborts if it cannot. This
+#: makes such a call before connections can have taken all threads or descriptors.
+FIRST_CALL = """(module
+  (import "wasi_snapshot_preview1" "fd_sync" (func $sync (param i32) (result i32)))
+  (memory (export "memory") 0)
+  (func $begin (drop (call $sync (i32.const 0))))
+  (start $begin))"""
 
 
 class Fields(list["tuple[str, bytes]"]):
@@ -116,16 +135,18 @@ class Head:
 class Exchange:
     """One request and its answer, on the thread of its connection."""
 
-    def __init__(self, request: h11.Request, body: bytes, send: Callable[[Any], None]) -> None:
+    def __init__(
+        self, request: h11.Request, body: bytes | bytearray, send: Callable[[Any], None]
+    ) -> None:
         """*send* takes h11's events."""
         self.path = request.target.decode("ascii", "replace")
         self.headers = Fields((name.decode("latin-1"), value) for name, value in request.headers)
         self.body = body
         self.has_begun = False
-        self._method = request.method.decode("ascii").lower()
+        self._method = request.method.decode("ascii")
         self._send = send
         self._objects: dict[int, Any] = {}
-        self._waiting = b""  # what was written before the status was known
+        self._waiting = bytearray()  # what was written before the status was known
         self._streams: dict[str, Callable[[], Any]] = {}
 
     def own(self, kind: str, value: Any) -> ResourceHost:
@@ -140,16 +161,21 @@ class Exchange:
 
     def open_streams(self, store: wasmtime.Store, passed: component.Instance) -> None:
         """*passed* is an instance of STREAMS."""
-        for name in ("request", "answer", "print"):
+        for name in ("request", "answer", "print", "ready"):
             function = passed.get_func(store, name)
             assert function is not None
             self._streams[name] = partial(function, store)
+
+    def close(self) -> None:
+        """Let go of the resources: some are this exchange, which would keep its body in memory."""
+        self._objects.clear()
 
     def stream(self, name: str) -> Any:
         return self._streams[name]()
 
     def method(self) -> Variant:
-        return Variant(self._method) if self._method in METHODS else Variant("other", self._method)
+        name = self._method.lower()
+        return Variant(name) if name in METHODS else Variant("other", self._method)
 
     def authority(self) -> str | None:
         hosts = self.headers.values("host")
@@ -158,13 +184,17 @@ class Exchange:
     def answer(self, head: Head | Variant) -> None:
         if isinstance(head, Variant):  # an error-code
             raise wasmtime.WasmtimeError(f"the component answered with the error {head.tag}")
-        headers = [(name.encode("latin-1", "replace"), value) for name, value in head.headers]
+        headers = [
+            (name.encode("latin-1", "replace"), value.strip()) for name, value in head.headers
+        ]
         self._send(h11.Response(status_code=head.status, headers=headers))
         self.has_begun = True
         if self._waiting:
-            self.write(self._waiting)
+            self.write(bytes(self._waiting))
 
     def write(self, data: bytes) -> None:
+        if self._method == "HEAD":
+            return
         if self.has_begun:
             self._send(h11.Data(data=data))
         else:
@@ -179,6 +209,9 @@ class Handler:
     ) -> None:
         self._engine, self._made, self._env = engine, made, env
         self._here = threading.local()
+        # In release 47 the package's table of output functions is not safe for threads.
+        self._outputs = threading.Lock()
+        _start_threads(engine)
         plain = component.Linker(engine)
         plain.add_wasip2()
         self._plain = plain
@@ -188,8 +221,7 @@ class Handler:
         self._linker.add_wasip2()
         for name, kind in made.type.imports(engine).items():
             if name.startswith(TYPES):
-                assert isinstance(kind.ty, component.ComponentInstanceType)
-                self._define_types(name, kind.ty.exports(engine))
+                self._define_types(name, _type_of(kind).exports(engine))
             elif name.startswith("wasi:http/outgoing-handler@"):
                 with self._linker.root() as root, root.add_instance(name) as outgoing:
                     outgoing.add_func("handle", lambda *_: Variant("HTTP-request-denied"))
@@ -207,12 +239,21 @@ class Handler:
         """Have *exchange* answered. Raises what the engine does if the component fails."""
         self._here.exchange = exchange
         store = wasmtime.Store(self._engine)
+        try:
+            self._run(store, exchange)
+        finally:
+            exchange.close()
+            with self._outputs:
+                store.close()  # it and the exchange hold each other, unseen by Python's collector
+
+    def _run(self, store: wasmtime.Store, exchange: Exchange) -> None:
         wasi = wasmtime.WasiConfig()
         wasi.env = self._env.items()
         _give_input(wasi, exchange.body)
-        wasi.stdout_custom = exchange.write
         wasi.inherit_stderr()
         wasi.preopen_dir("/", "/")
+        with self._outputs:
+            wasi.stdout_custom = exchange.write
         store.set_wasi(wasi)
         exchange.open_streams(store, self._plain.instantiate(store, self._streams))
         instance = self._linker.instantiate(store, self._made)
@@ -234,7 +275,7 @@ class Handler:
                 types.add_resource(resource, host, lambda store, number: None)
             functions = dict(self._functions())
             for function, kind in wanted.items():
-                if isinstance(kind.ty, component.FuncType):
+                if isinstance(_type_of(kind), component.FuncType):
                     # What is left out is for requests of the component's own.
                     types.add_func(function, self._call(functions.get(function, _refuse)))
 
@@ -272,6 +313,7 @@ class Handler:
         yield f"{request}consume", lambda it: own("incoming-body", it)
         yield "[method]incoming-body.stream", lambda it: it.stream("request")
         yield "[static]incoming-body.finish", lambda it: own("future-trailers", it)
+        yield "[method]future-trailers.subscribe", lambda it: it.stream("ready")
         yield "[method]future-trailers.get", lambda it: Variant("ok", None)
         response = "[method]outgoing-response."
         yield "[constructor]outgoing-response", lambda it: own("outgoing-response", Head(it))
@@ -284,7 +326,19 @@ class Handler:
         yield "[static]response-outparam.set", Exchange.answer
 
 
-def _give_input(wasi: wasmtime.WasiConfig, data: bytes) -> None:
+def _type_of(item: Any) -> Any:
+    """Of an import or an export. In release 47 of the package it is its own type."""
+    return getattr(item, "ty", item)
+
+
+def _start_threads(engine: wasmtime.Engine) -> None:
+    store, linker = wasmtime.Store(engine), wasmtime.Linker(engine)
+    store.set_wasi(wasmtime.WasiConfig())
+    linker.define_wasi()
+    linker.instantiate(store, wasmtime.Module(engine, FIRST_CALL))
+
+
+def _give_input(wasi: wasmtime.WasiConfig, data: bytes | bytearray) -> None:
     """The package has no method for it: only for a file, which a user without rights cannot open
     by the descriptor."""
     taken = wasmtime._ffi.wasm_byte_vec_t()
@@ -308,16 +362,26 @@ def listen(port: str) -> socket.socket:
 def serve(handler: Handler, listener: socket.socket) -> int:
     """Answer requests for ever, each connection on a thread."""
     free = threading.Semaphore(CONNECTIONS_MAX)
-    while True:
-        free.acquire()
-        stream, _ = listener.accept()
 
-        def work(stream: socket.socket = stream) -> None:
+    def work(stream: socket.socket) -> None:
+        try:
             with stream, suppress(OSError, h11.ProtocolError):
                 converse(handler, stream)
+        finally:
             free.release()
 
-        threading.Thread(target=work, daemon=True).start()
+    stream = None
+    while True:
+        free.acquire()
+        try:
+            stream = stream or listener.accept()[0]
+            # Head and body are sent apart: the body would wait 40 ms for the head's ACK.
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=work, args=(stream,), daemon=True).start()
+            stream = None
+        except (OSError, RuntimeError):  # until another connection has ended
+            free.release()
+            time.sleep(RETRY_SECONDS)  # noqa: TID251 (a container's process, which has no Trio)
 
 
 def converse(handler: Handler, stream: socket.socket) -> None:
@@ -335,7 +399,9 @@ def converse(handler: Handler, stream: socket.socket) -> None:
         return event
 
     while isinstance(request := receive(), h11.Request):
-        body = b""
+        if spoken.they_are_waiting_for_100_continue:
+            send(h11.InformationalResponse(status_code=100, headers=[]))
+        body = bytearray()
         while isinstance(event := receive(), h11.Data):
             body += event.data
             if len(body) > BODY_BYTES_MAX:
@@ -346,6 +412,8 @@ def converse(handler: Handler, stream: socket.socket) -> None:
             handler.handle(exchange)
         except (wasmtime.Trap, wasmtime.WasmtimeError) as error:
             os.write(2, f"{error}\n".encode())
+            if exchange.has_begun:
+                return  # without the answer's end, so that the client knows
         if not exchange.has_begun:
             send(h11.Response(status_code=500, headers=[("content-length", "0")]))
         send(h11.EndOfMessage())

@@ -133,10 +133,12 @@ OF_TOMORROW = bytes(
         """(component (import "wasi:cli/stdin@0.9.0" (instance (export "read" (func)))))"""
     )
 )
-#: Answers each HTTP request with 201 and a line.
-SITE = bytes(
-    wasmtime.wat2wasm(
-        """(component
+
+
+def _site(after: str) -> bytes:
+    return bytes(
+        wasmtime.wat2wasm(
+            f"""(component
           (import "wasi:io/error@0.2.0" (instance $err (export "error" (type (sub resource)))))
           (alias export $err "error" (type $error))
           (import "wasi:io/streams@0.2.0" (instance $io
@@ -201,12 +203,58 @@ SITE = bytes(
               (call $set (local.get $out) (i32.const 0) (local.get $r))
               (call $stream (i32.load (i32.const 4)) (i32.const 8))
               (call $write (i32.load (i32.const 12)) (i32.const 64) (i32.const 6)
-                (i32.const 16))))
+                (i32.const 16))
+              {after}))
           (core instance $made (instantiate $code (with "" (instance
             (export "m" (memory $mem)) (export "write" (func $write))
             (export "fields" (func $fields)) (export "response" (func $response))
             (export "status" (func $status)) (export "body" (func $body))
             (export "stream" (func $stream)) (export "set" (func $set))))))
+          (func $handle (param "request" (own $request)) (param "response-out" (own $outparam))
+            (canon lift (core func $made "handle")))
+          (instance $handler (export "handle" (func $handle)))
+          (export "wasi:http/incoming-handler@0.2.3" (instance $handler)))"""
+        )
+    )
+
+
+#: Answers each HTTP request with 201 and a line.
+SITE = _site("")
+#: Fails in the middle of its answer.
+FAILING_SITE = _site("unreachable")
+#: Waits for the trailers of the request, and answers nothing.
+WAITING_SITE = bytes(
+    wasmtime.wat2wasm(
+        """(component
+          (import "wasi:io/poll@0.2.0" (instance $poll
+            (export "pollable" (type $p (sub resource)))
+            (export "[method]pollable.block" (func (param "self" (borrow $p))))))
+          (alias export $poll "pollable" (type $pollable))
+          (import "wasi:http/types@0.2.3" (instance $http
+            (export "incoming-request" (type $r (sub resource)))
+            (export "incoming-body" (type $b (sub resource)))
+            (export "future-trailers" (type $t (sub resource)))
+            (export "response-outparam" (type (sub resource)))
+            (export "[method]incoming-request.consume" (func
+              (param "self" (borrow $r)) (result (own $b))))
+            (export "[static]incoming-body.finish" (func (param "this" (own $b)) (result (own $t))))
+            (export "[method]future-trailers.subscribe" (func
+              (param "self" (borrow $t)) (result (own $pollable))))))
+          (alias export $http "incoming-request" (type $request))
+          (alias export $http "response-outparam" (type $outparam))
+          (core func $a (canon lower (func $http "[method]incoming-request.consume")))
+          (core func $b (canon lower (func $http "[static]incoming-body.finish")))
+          (core func $c (canon lower (func $http "[method]future-trailers.subscribe")))
+          (core func $d (canon lower (func $poll "[method]pollable.block")))
+          (core module $code
+            (import "" "a" (func $a (param i32) (result i32)))
+            (import "" "b" (func $b (param i32) (result i32)))
+            (import "" "c" (func $c (param i32) (result i32)))
+            (import "" "d" (func $d (param i32)))
+            (func (export "handle") (param i32 i32)
+              (call $d (call $c (call $b (call $a (local.get 0)))))))
+          (core instance $made (instantiate $code (with "" (instance (export "a" (func $a))
+            (export "b" (func $b)) (export "c" (func $c)) (export "d" (func $d))))))
           (func $handle (param "request" (own $request)) (param "response-out" (own $outparam))
             (canon lift (core func $made "handle")))
           (instance $handler (export "handle" (func $handle)))

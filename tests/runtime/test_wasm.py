@@ -60,6 +60,8 @@ async def test_a_component_answers_http(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         site = lab.spec("/site.wasm", env=("PORT=9000",), user=User(user="app"))
         await supervisor.create("c", site, start=True)
+        (used,) = await supervisor.stats()
+        assert used.group.pids > len(supervisor.driver.processes("c")), "the engine has its threads"
         async with await supervisor.exec("c", lab.spec("sh", "-c", ask).process) as session:
             answer = await read_all(session.stdout)
         assert answer.startswith("HTTP/1.1 201")
