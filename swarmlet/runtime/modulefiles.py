@@ -104,12 +104,16 @@ def keep(path: str, compiled: bytes) -> None:
     folder = os.path.dirname(path)
     os.makedirs(folder, 0o700, exist_ok=True)
     new = f"{path}.{os.urandom(8).hex()}"  # not the pid: that is 1 in each container
-    with open(new, "wb") as file:
-        os.fchmod(file.fileno(), 0o644)  # the folder is closed; a container's user gets the file
-        file.write(compiled)
-        file.flush()
-        os.fsync(file.fileno())  # or a power cut leaves machine code with holes, for ever
-    os.replace(new, path)
+    try:
+        with open(new, "wb") as file:
+            os.fchmod(file.fileno(), 0o644)  # the folder is closed; a container's user gets this
+            file.write(compiled)
+            file.flush()
+            os.fsync(file.fileno())  # or a power cut leaves machine code with holes, for ever
+        os.replace(new, path)
+    finally:
+        with suppress(FileNotFoundError):
+            os.unlink(new)
     for old in oldest_beside(path, KEPT_MAX):
         with suppress(FileNotFoundError):
             os.unlink(old)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import struct
 import tracemalloc
@@ -142,3 +143,12 @@ def test_the_program_compiles_again_for_a_processor_with_other_features(
         cpuinfo.write_text(f"processor\t: 0\ncpu MHz\t\t: {clock}\n{name}: {features}\n")
         wasmprogram.prepare(Mock(), "/bin/sh", "", str(tmp_path / "modules"), [], ["/a.wasm"])
         assert compiler.call_count == compiled
+
+
+def test_a_module_that_does_not_fit_does_not_keep_the_disk_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    with pytest.raises(OSError, match="full"):
+        keep(str(tmp_path / "kept"), b"code")
+    assert os.listdir(tmp_path) == []
