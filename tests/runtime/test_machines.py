@@ -28,6 +28,8 @@ from swarmlet.agent.standalone.errors import NOT_EXECUTABLE, NOT_FOUND, command_
 from swarmlet.agent.standalone.records import ContainerConfig, ContainerRecord, PortRequest
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import PortConfig, Protocol
+from swarmlet.runtime import channels, rootfs
+from swarmlet.runtime.child import MASTER
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.machines import boot, guest, keeper, planning, relay
@@ -280,6 +282,48 @@ def test_sigwinch_is_a_signal_unless_the_terminal_has_another_size(
     assert (os.get_terminal_size(terminal[1]), killed) == ((80, 24), [])
     machine.take(0, relay.SIZE, size)
     assert killed == [(7, signal.SIGWINCH)]
+
+
+def test_a_size_may_come_for_a_terminal_that_its_process_has_closed() -> None:
+    machine = guest.Guest.__new__(guest.Guest)
+    (ours, theirs), (child, channel) = socket.socketpair(), channels.pair()
+    with ours, theirs, child:
+        relay.Relay.__init__(machine, ours.fileno())
+        machine._pids, machine._terminals, machine._ended = {}, {}, {1: 0}
+        ends = os.openpty()
+        channels.send_fds(child, [MASTER], ends[:1])
+        for fd in ends:
+            os.close(fd)
+        with channel:
+            machine._hear(1, channel)
+        machine.turn()
+        machine.take(1, relay.SIZE, struct.pack("HHHH", 24, 80, 0, 0))
+        machine._finish(1, 0)
+
+
+@pytest.mark.parametrize("sent", [0, 2, 4])
+def test_an_exec_that_is_killed_at_its_start_does_not_end_the_machine(sent: int) -> None:
+    (wire_, machine), (monitor, output_) = socket.socketpair(), socket.socketpair()
+    ours, theirs = channels.pair()
+    with wire_, machine, monitor, output_, ours, open(os.devnull, "r+b") as null:
+        end = keeper.Keeper(wire_.fileno(), monitor.fileno(), output_.fileno(), "")
+        for _ in range(sent):
+            channels.send_fds(theirs, [b"fd"], [null.fileno()])
+        theirs.shutdown(socket.SHUT_WR)
+        keeper._accept(end, ours)
+        end.take(0, relay.STARTED, b"")  # which it never reads
+        theirs.close()
+        end.turn(0)
+        end.close(0)
+        wire_.close()
+        killed = relay.HEADER.pack(0, relay.SIGNAL, 1) + bytes([signal.SIGKILL])
+        assert (killed in machine.recv(4096)) == (sent == 4)
+
+
+def test_qemu_has_as_little_of_proc_as_any_container_whatever_the_machine_may() -> None:
+    spec = changed(SPEC, masked_paths=(), readonly_paths=())
+    hidden = rootfs.hidden(SPEC.masked_paths, SPEC.readonly_paths)
+    assert planning.qemu_root(spec, planning.surrounding(spec, BOOT))[-len(hidden) :] == hidden
 
 
 def test_a_machine_has_no_words_for_the_monitor() -> None:

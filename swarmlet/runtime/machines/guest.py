@@ -124,7 +124,7 @@ class Guest(Relay):
         """Take what a child says before its command is executed, as the zygote does."""
         data, master = channels.recv_fd(channel, channels.REPORT_BYTES_MAX)
         if data == MASTER:
-            self._terminals[session] = master
+            self._terminals[session] = os.dup(master)  # its streams may end before its process
             self.write_to(session, 0, os.dup(master))
             self.send_from(session, 1, master)
             return
@@ -151,7 +151,8 @@ class Guest(Relay):
             if key[0] == session and source.waiting():
                 return
         del self._ended[session]
-        self._terminals.pop(session, None)
+        if session in self._terminals:
+            os.close(self._terminals.pop(session))
         self.close(session)
         if session == 0 and os.getpid() == 1:  # never on a host
             with suppress(ProcessLookupError):

@@ -269,9 +269,14 @@ def failure_of(data: bytes) -> LaunchError:
 
 def _accept(keeper: Keeper, channel: channels.Channel) -> None:
     """Take an exec: its streams and its plan, then signals and sizes."""
-    received = []
+    received: list[int] = []
     for _ in range(4):
         _, fd = channels.recv_fd(channel, 16)
+        if fd < 0:  # it was killed
+            for fd in received:
+                os.close(fd)
+            channel.close()
+            return
         received.append(fd)
     plan_fd, *streams = received
     with open(plan_fd, "rb") as file:
@@ -288,7 +293,9 @@ def _accept(keeper: Keeper, channel: channels.Channel) -> None:
     number = keeper.add(plan, streams, tell)
 
     def hear(_: int) -> None:
-        data = channel.recv(64)
+        data = b""
+        with suppress(ConnectionResetError):  # killed before it had read what it was told
+            data = channel.recv(64)
         if data:
             keeper.send(number, data[0], data[1:])
         else:

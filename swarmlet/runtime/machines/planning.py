@@ -186,7 +186,7 @@ def qemu_root(spec: ContainerSpec, around: ContainerSpec) -> list[BirthStep]:
     if spec.process.terminal:
         rows, columns = spec.process.console_rows, spec.process.console_columns
         steps.append(OpenTerminal(rows, columns, console=False))
-    return steps
+    return steps + rootfs.hidden(defaults.MASKED_PATHS, defaults.READONLY_PATHS)
 
 
 def launch(
