@@ -167,6 +167,13 @@ def test_podman_shows_limits_and_layers_volumes(podman: Podman, tmp_path: Path) 
     assert os.listdir(tmp_path / "below") == []
 
 
+def test_a_privileged_container_can_make_groups_as_an_engine_does(podman: Podman) -> None:
+    """On cgroup v1 dockerd does not start without `devices`, and pauses by `freezer`."""
+    groups = "devices/x freezer/x memory/x" if probe().hybrid else "x"
+    script = f"grep -q ' /sys sysfs rw' /proc/mounts && cd /sys/fs/cgroup && mkdir {groups}"
+    podman("run", "--rm", "--privileged", *LIMITS, "busy:1", "sh", "-c", script)
+
+
 def test_podman_looks_after_a_container(podman: Podman) -> None:
     podman("run", "-d", "--name", "c", "--memory", "64m", *LIMITS, "busy:1", "sleep", "1000")
     assert podman("exec", "c", "sh", "-c", "echo in; exit 4", code=4) == "in"

@@ -14,7 +14,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults, rootfs
 from swarmlet.runtime import plan as containers
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.cgroups import COUNTED, Driver
+from swarmlet.runtime.cgroups import ALL, COUNTED, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounts import CGROUPS, SAFE, Groups, MountPoint, attributes_of, hold, mounted
@@ -121,8 +121,14 @@ def own_users(config: Config) -> bool:
     return config.namespaces.user != "host"
 
 
+def controllers(config: Config) -> tuple[str, ...]:
+    """Those of cgroup v1 that it has: all if it may write to them, as an engine inside needs."""
+    groups = (mount for mount in config.mounts if mount.fstype in CGROUPS)
+    return COUNTED if all(mount.flags & linux.MS_RDONLY for mount in groups) else ALL
+
+
 def prepare(config: Config, driver: Driver, group: str, state: str) -> list[HostStep]:
-    steps: list[HostStep] = [*driver.groups(group, config.resources, more=COUNTED)]
+    steps: list[HostStep] = [*driver.groups(group, config.resources, more=controllers(config))]
     steps += driver.limits(group, config.resources)
     steps += written(config.control_files, driver, group)
     steps.append(AllowDevices(driver.unified(group), assemble(device_rules(config))))
@@ -198,7 +204,7 @@ def birth(
     pivot: bool = True,
 ) -> list[Any]:
     namespaces = config.namespaces
-    joined = tuple(driver.joins(group, config.resources, more=COUNTED))
+    joined = tuple(driver.joins(group, config.resources, more=controllers(config)))
     groups = Groups(host, joined, namespaces.cgroup == "private", own_users(config))
     steps: list[Any] = [JoinCgroup(path) for path in joined]
     if namespaces.cgroup == "private":
@@ -357,7 +363,7 @@ def exec_plan(
     if config.process is not None and not process.oom_score_adj:
         process = changed(process, oom_score_adj=config.process.oom_score_adj)
     namespaces = changed(config.namespaces, time=config.time or "host")
-    joins = driver.joins(group, config.resources, more=COUNTED)
+    joins = driver.joins(group, config.resources, more=controllers(config))
     steps: list[Any] = [*containers.entry(process, namespaces, host, joins), OpenNull()]
     if not has_own(config):
         steps = [
