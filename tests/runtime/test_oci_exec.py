@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 
 import pytest
@@ -153,3 +154,27 @@ def test_an_earlier_kill_for_memory_is_not_why_an_exec_fails(bench: Bench) -> No
     bench.call("run", "--detach", "-b", str(bench.bundle(made)), "c")
     bench.call("exec", "c", "dd", "if=/dev/zero", "of=/dev/null", "bs=64M", "count=1", code=137)
     assert "no such file or directory" in bench.call("exec", "c", "nope", code=255).stderr
+
+
+def test_a_run_whose_terminal_loses_its_reader_leaves_no_container(bench: Bench) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    folder = str(bench.bundle(document("yes", terminal=True)))
+    with open(writer, "wb") as unread:
+        assert "Broken pipe" in bench.call("run", "-b", folder, "c", stdout=unread, code=1).stderr
+    assert bench.picture() == {"states": [], "groups": [], "mounts": []}
+
+
+def test_a_full_disk_for_the_output_is_one_line(bench: Bench) -> None:
+    with open("/dev/full", "wb") as full:
+        said = bench.call("list", stdout=full, code=1, env={}).stderr
+    assert said == "swarmlet-oci: No space left on device\n"
+
+
+def test_the_caller_may_have_no_output_and_ignore_its_children(bench: Bench) -> None:
+    def as_a_daemon() -> None:
+        os.close(1)
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+
+    folder = str(bench.bundle(document("sh", "-c", "exit 3")))
+    bench.call("run", "-b", folder, "c", preexec_fn=as_a_daemon, code=3)

@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from swarmlet.runtime.oci.bundlechild import HookFailure, call_quietly
 from tests.runtime.bundles import IDS, Bench, document, with_users
 
 pytestmark = pytest.mark.level4
@@ -96,3 +97,9 @@ def test_a_root_may_be_in_a_folder_that_is_closed_to_its_user_namespace(bench: B
     made["root"]["path"] = str(bench.rootfs.rename(home / "rootfs"))
     made["hooks"] = {"createContainer": shell("test -c dev/null")}
     bench.call("run", "-b", str(bench.bundle(made)), "c")
+
+
+def test_the_time_of_a_hook_holds_if_it_does_not_read_a_long_state() -> None:
+    hook = ("/bin/sleep", ("sleep", "10"), (), 0.01)
+    with pytest.raises(HookFailure, match="took more than"):
+        call_quietly("prestart", hook, bytes(100_000), "/")

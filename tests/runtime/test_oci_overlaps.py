@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from swarmlet.runtime.failures import NoSuchContainer
+from swarmlet.runtime.oci import lifecycle
 from swarmlet.runtime.oci.lifecycle import Runtime
 from swarmlet.runtime.oci.records import Store
 from tests.runtime.bundles import Bench, document
@@ -72,3 +73,15 @@ def test_an_exec_that_a_pause_overtakes_is_refused_and_leaves_no_process(bench):
     assert "cannot exec in a container that is paused" in done.stderr
     state = runtime.state("web")
     assert (state["status"], runtime.processes("web")) == ("paused", [state["pid"]])
+
+
+def test_a_delete_that_is_cut_off_leaves_the_mounts_to_the_next(bench, monkeypatch):
+    made = document("true")
+    made["linux"]["namespaces"].remove({"type": "mount"})
+    bench.call("create", "--bundle", str(bench.bundle(made)), "web")
+    runtime = Runtime(Store(str(bench.root)))
+    monkeypatch.setattr(lifecycle, "unmount", lambda *_: sys.exit())
+    with pytest.raises(SystemExit):
+        runtime.delete("web")
+    bench.call("delete", "--force", "web")
+    assert bench.picture()["mounts"] == []

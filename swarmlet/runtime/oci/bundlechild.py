@@ -329,26 +329,17 @@ def call_quietly(kind: str, hook: HookCall, state: bytes, folder: str) -> None:
 def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int]) -> None:
     """Run *hook* with *state* on its standard input; raise HookFailure unless it exits with 0."""
     path, arguments, environment, seconds = hook
-    reader, writer = os.pipe2(os.O_CLOEXEC)
-    try:
-        variables = dict(entry.split("=", 1) for entry in environment)
+    variables = dict(entry.split("=", 1) for entry in environment)
+    # No pipe: a long state would keep us waiting for a hook that does not read it.
+    with open(memory_file("state"), "wb") as given:
+        given.write(state)
+        given.seek(0)
         try:
-            pid = spawn(path, arguments or (path,), variables, reader)
+            pid = spawn(path, arguments or (path,), variables, given.fileno())
         except OSError as failure:
             text = f"{kind} hook {path}: {failure.strerror}"
             raise HookFailure(failure.errno, text, path) from None
-        os.close(reader)
-        reader = -1
-        with suppress(BrokenPipeError):  # the hook need not read it
-            # A pipe takes it all at once, or the hook reads meanwhile.
-            os.write(writer, state)
-        os.close(writer)
-        writer = -1
-        _await(kind, path, pid, seconds)
-    finally:
-        for fd in (reader, writer):
-            if fd >= 0:
-                os.close(fd)
+    _await(kind, path, pid, seconds)
 
 
 def _await(kind: str, path: str, pid: int, seconds: float) -> None:

@@ -171,10 +171,11 @@ class Command:
             return 0
         from swarmlet.runtime.oci import foreground
 
-        code = foreground.wait(record.pid, pidfd, masters[0] if masters else -1)
-        if not options.flag("keep"):
-            runtime.delete(container_id, force=True)
-        return code
+        try:
+            return foreground.wait(record.pid, pidfd, masters[0] if masters else -1)
+        finally:
+            if not options.flag("keep"):
+                runtime.delete(container_id, force=True)
 
     def do_start(self, words: list[str]) -> int:
         self.runtime.start(self._one(words, {})[1])
@@ -424,6 +425,8 @@ def let_children_have_default_signals() -> None:
     """As zygote.handle_signals: what is ignored here would stay so in the container."""
     for number in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, lambda *_: None)
+    # If the caller ignores it, the kernel would keep no exit code of a hook or of the command.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
 
 
 def text_of(failure: Exception) -> str:
@@ -455,8 +458,6 @@ def main() -> NoReturn:
     # That closes removed folders as well: no thread has to be started for it.
     trees.closing.acquire()
     code = run()
-    sys.stdout.flush()
-    sys.stderr.flush()
     # Nothing is left to be done; to take the interpreter apart would be 3 ms of each start.
     os._exit(code)
 
@@ -468,13 +469,13 @@ def run() -> int:
     try:
         options, words = parse(sys.argv[1:], GLOBAL)
         if options.flag("version"):
-            print(f"swarmlet-oci version {SWARMLET_VERSION}\nspec: {VERSION}")
+            print(f"swarmlet-oci version {SWARMLET_VERSION}\nspec: {VERSION}", flush=True)
             return 0
         if words and words[0] in UNSUPPORTED:
             # Also with --help: that is how podman finds out.
             raise UsageError(f"{words[0]}: {UNSUPPORTED[words[0]]} are not supported")
         if options.flag("help") or {"help", "--help", "-h"} & set(words[:2]) or not words:
-            print(usage())
+            print(usage(), flush=True)
             return 0 if words or options.flag("help") else FAILED
         operation = getattr(Command(options), f"do_{words[0]}", None)
         if operation is None:
@@ -483,7 +484,10 @@ def run() -> int:
         # CVE-2016-9962, CVE-2019-5736: see zygote.main.
         syscalls.prctl(syscalls.PR_SET_DUMPABLE, 0)
         let_children_have_default_signals()
-        return int(operation(words[1:]))
+        code = int(operation(words[1:]))
+        if sys.stdout is not None:  # the caller may have closed it
+            sys.stdout.flush()
+        return code
     except (UsageError, SpecError, RuntimeFailure, HostError, OSError) as failure:
         text = text_of(failure)
         note(options, text)

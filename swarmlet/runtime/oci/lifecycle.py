@@ -172,10 +172,11 @@ class Runtime:
         steps += [RemoveCgroup(path) for path in driver.all_paths(record.group)]
         if record.parent == DEFAULT_PARENT:
             steps += driver.prunes()
-        steps.append(RemoveTree(self.store.folder(record.id)))
         self._prepare(record, steps)
         if record.mounted:
             unmount(*record.mounted)
+        # Last: by the record the next `delete` finishes one that was cut off.
+        self._prepare(record, [RemoveTree(self.store.folder(record.id))])
 
     def freeze(self, container_id: str, *, frozen: bool) -> None:
         with self.store.locked(container_id):
