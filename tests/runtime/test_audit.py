@@ -19,6 +19,7 @@ from swarmlet.runtime.audit.reach import Mounted, devices, folders, mounted_of
 from swarmlet.runtime.plan import device_rules
 from swarmlet.runtime.spec import DeviceRule, Namespaces, Resources
 from tests.lab import eventually
+from tests.runtime.bundles import Bench
 from tests.runtime.lab import Lab, cgroup_roots
 from tests.standalone.box import box
 
@@ -249,6 +250,13 @@ def test_folders_of_the_host_are_judged_by_where_they_are(
     assert bool(folders([given], "/var/lib/swarmlet", ())) is is_open
 
 
+@pytest.mark.parametrize("writable", [False, True])
+def test_a_virtual_machine_may_read_what_it_boots(writable: bool) -> None:
+    assert (
+        bool(folders([Mounted("/boot", "/state/machines/1", writable)], "/state", ())) is writable
+    )
+
+
 def test_devices_are_judged_by_the_last_rule_that_fits() -> None:
     disks = [(8, 0, "sda"), (8, 16, "sdb")]
     rules = device_rules(
@@ -283,3 +291,31 @@ def test_a_probe_is_held_only_if_it_was_refused() -> None:
     assert probes.attempt(fails(errno.EINVAL), facts) == (False, "so")
     assert probes.attempt(lambda _: None, facts) == (False, "the kernel let it")
     assert probes.attempt(lambda f: f["nothing"], facts)[0] is False
+
+
+@pytest.mark.level4
+async def test_a_container_with_a_terminal_later_limits_and_groups_of_its_own(lab: Lab) -> None:
+    words = ("--container", "c", "--state-dir", str(lab.state_dir))
+    async with lab.supervisor() as supervisor:
+        await supervisor.create("c", lab.spec("sleep", "1000", terminal=True), start=True)
+        await supervisor.update("c", Resources(memory_bytes=64 << 20, pids_max=20))
+        inner = trio.Path(supervisor.driver.unified("c"), "init.scope")
+        await inner.mkdir()
+        await (inner / "cgroup.procs").write_text(str(supervisor.containers["c"].pid))
+        assert set(opened(audit(*words, code=1))) == {"ns-user", "root"}
+        await supervisor.update("c", Resources(pids_max=2))
+        argv = [sys.executable, "-m", "swarmlet.runtime.audit.command", *words]
+        done = await trio.run_process(argv, capture_stderr=True, check=False)
+        assert b"no room for the processes of an audit" in done.stderr
+
+
+@pytest.mark.level4
+def test_an_audit_that_is_ended_removes_its_container(bench: Bench) -> None:
+    script = """if True:
+        import os, signal
+        from swarmlet.runtime.audit import command
+        command.converse = lambda *_: os.kill(os.getpid(), signal.SIGTERM)
+        command.main()
+    """
+    done = subprocess.run([sys.executable, "-c", script, "--cgroup-parent", bench.parent])
+    assert (done.returncode, bench.groups()) == (143, [])

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import errno
 import json
 import marshal
 import os
 import shutil
+import signal
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -26,6 +28,7 @@ from swarmlet.runtime.audit.outside import NAMESPACES, Finding, Look, examine, u
 from swarmlet.runtime.audit.reach import SOCKETS, mounted_of
 from swarmlet.runtime.channels import recv_fd
 from swarmlet.runtime.cloning import bear
+from swarmlet.runtime.controls import without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.host import Host, HostError, probe
 from swarmlet.runtime.mounttable import read_mountinfo
@@ -198,25 +201,27 @@ def of_container(host: Host, folder: Path, parent: str) -> list[Finding]:
         raise RuntimeFailure(folder.name, text, advice="start it, and audit it then")
     # Its end may not have been noted yet, and its pid may be another's.
     with contextlib.suppress(FileNotFoundError):
-        driver, name = group_of(host, state.pid)
+        driver, name = group_of(host, state)
         # What is born in a frozen group does not run.
         if start_ticks(state.pid) == state.start_ticks and not driver.is_frozen(name):
             return of_running(host, state, folder)
     return of_stopped(host, state.spec, folder.parent.parent, parent)
 
 
-def group_of(host: Host, pid: int) -> tuple[cgroups.Driver, str]:
-    groups = Path(f"/proc/{pid}/cgroup").read_text()
-    parent, _, name = unified(groups)[0].removeprefix("0::/").rpartition("/")
+def group_of(host: Host, state: ContainerState) -> tuple[cgroups.Driver, str]:
+    path = unified(Path(f"/proc/{state.pid}/cgroup").read_text())[0].removeprefix("0::")
+    # An init such as systemd moves into a group below its container's.
+    above, own, _ = path.partition(f"/{state.id}/")
+    parent, _, name = f"{above}{own}".rstrip("/").rpartition("/")
     return cgroups.driver(host, parent), name
 
 
 def of_running(host: Host, state: ContainerState, folder: Path) -> list[Finding]:
     """Audit it as an exec in it would be confined."""
-    driver, name = group_of(host, state.pid)
+    driver, name = group_of(host, state)
     spec = state.spec
     filter_ = Filters(host).program(spec.seccomp, spec.process.capabilities.bounding)
-    process = changed(spec.process, args=AUDIT)
+    process = changed(spec.process, args=AUDIT, terminal=False)
     first, launch = exec_plan(process, spec, host, driver, name, filter_)
     # In the container's group: short of memory, the kernel shall choose the auditor.
     auditor = SetOomScore(OOM_SCORE_MAX)
@@ -227,8 +232,8 @@ def of_running(host: Host, state: ContainerState, folder: Path) -> list[Finding]
     return converse(
         name,
         Clone(flags=0),
-        driver.unified(name),
-        plan_file(births, audited(launch, limits=False), mapped=False),
+        driver.unified_of(name, state.pid),
+        plan_file(without_missing_groups(births), audited(launch, limits=False), mapped=False),
         [],
         None,
         driver,
@@ -278,6 +283,9 @@ def converse(
     answer = json.loads(data)
     if "found" not in answer:
         steps = [*made.birth, *made.launch] if made is not None else []
+        if answer["errno"] == errno.EAGAIN:
+            text = "the container has no room for the processes of an audit"
+            raise RuntimeFailure(container_id, text, advice="raise its limit, or pause it first")
         if answer["step"] < len(steps):
             step = steps[answer["step"]]
             raise of_step(container_id, step, answer["errno"], answer["text"], answer["path"])
@@ -298,7 +306,7 @@ def look_at(pid: int, driver: cgroups.Driver, spec: ContainerSpec, state_dir: Pa
     """Read what the host shows of *pid*, the container of *spec*."""
     here = f"/proc/{pid}"
     groups = Path(f"{here}/cgroup").read_text()
-    name = unified(groups)[0].rpartition("/")[2]
+    name = unified(groups)[0].removeprefix(f"0::/{driver.parent}").lstrip("/").partition("/")[0]
     try:
         stats = driver.read_stats(name)
         memory, pids = stats.memory_limit_bytes, stats.pids_limit
@@ -391,6 +399,10 @@ def main() -> int:
     parser.add_argument("--state-dir", type=Path, default=Path("/var/lib/swarmlet"))
     parser.add_argument("--cgroup-parent", default="swarmlet-audit")
     options = parser.parse_args()
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            # By an exception, so that what was made for the audit is removed.
+            signal.signal(number, lambda heard, _: sys.exit(128 + heard))
     try:
         if os.geteuid() != 0:
             raise RuntimeFailure("", "only root can enter a container", advice="use sudo")

@@ -78,6 +78,8 @@ def folders(mounted: Iterable[Mounted], state: str, known: Sequence[str]) -> lis
             continue
         if _is_in(one.path, f"{state}/volumes") and one.path != f"{state}/volumes":
             continue
+        if _is_in(one.path, f"{state}/machines") and not one.writable:
+            continue  # what every virtual machine boots
         covers = any(_is_in(place, one.path) for place in (*WHOLE, state))
         private = any(_is_in(one.path, place) for place in (*PRIVATE, state))
         changes = one.writable and any(_is_in(one.path, place) for place in (*PROGRAMS, *KERNEL))
