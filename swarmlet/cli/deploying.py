@@ -7,6 +7,7 @@ import secrets
 import sys
 import tempfile
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from swarmlet.api.client import Refused
@@ -16,6 +17,7 @@ from swarmlet.cli.declare import Choice, Option, add_options
 from swarmlet.cli.stackplan import (
     CREATE,
     KEEP,
+    KINDS,
     REMOVE,
     UPDATE,
     Change,
@@ -34,7 +36,7 @@ from swarmlet.stack.naming import first_name, latest, next_name, tagged
 from swarmlet.stack.payloads import Earlier, read_earlier
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
 DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
 #: depends_on: conditions for which the other service has to be there and well first.
@@ -43,6 +45,9 @@ PAUSED = ("paused", "rollback_paused")
 IN_PART = "The deployment is not finished; deploy it again to go on."
 #: What the daemon says of a port that another service has.
 PORT_TAKEN = "is already published by service"
+#: And of what another client has created or changed since we looked.
+OVERTAKEN = ("already exists", "out of sequence")
+TRIES_MAX = 5
 
 #: What a Deployment is told by flags.
 deploy_options = add_options(
@@ -106,15 +111,19 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
     for kind in ("secret", "config"):
         if others := _other_names(app, stack, present, kind):
             stack = renamed(stack, kind, others)
-    try:
-        changes = find_changes(stack, present, prune=prune)
-    except SpecError as exc:
-        raise Failure(str(exc)) from None
+    changes = _plan(stack, present, prune=prune)
     for name in (one.name for one in changes if (one.kind, one.verb) == ("service", KEEP)):
         # Its spec is what the file says, but its tasks may not be.
         if (present.service[name].get("UpdateStatus") or {}).get("State") in PAUSED:
             progress(f"service {name}: its last update is paused; see `swarmlet service ps {name}`")
     return stack, changes
+
+
+def _plan(stack: Stack, present: Present, *, prune: bool) -> list[Change]:
+    try:
+        return find_changes(stack, present, prune=prune)
+    except SpecError as exc:
+        raise Failure(str(exc)) from None
 
 
 def _other_names(app: App, stack: Stack, present: Present, kind: str) -> dict[str, str]:
@@ -211,10 +220,13 @@ class Deployment:
     def run(self, *, is_last: bool = True) -> None:
         """*is_last*: the command deploys no other stack after this one."""
         for name, document in self._stack.networks.items():
-            self._create_network(name, document)
+            self._put("network", name, partial(self._create_network, name, document))
         for kind in ("secret", "config"):
             for name, document in getattr(self._stack, f"{kind}s").items():
-                self._put_payload(kind, name, document)
+                try:
+                    self._put(kind, name, partial(self._put_payload, kind, name, document))
+                except Refused as exc:  # it is empty, or too long
+                    raise Failure(f"{kind} {name}: {exc}") from None
         if not self._options["no_build"]:
             for document in self._stack.builds.values():
                 self._build(document)
@@ -226,7 +238,7 @@ class Deployment:
                 progress(IN_PART)
                 raise
             try:
-                self._put_with_ports(name)
+                self._put("service", name, partial(self._put_with_ports, name))
             except Refused as exc:  # for what only the swarm knows, such as a port that is taken
                 later = "; what came before it is deployed" if self._has_changed else ""
                 raise Failure(f"service {name}: {exc}{later}") from None
@@ -253,6 +265,31 @@ class Deployment:
             emit(f"{DONE[change.verb]} {change.kind} {change.name}")
             sys.stdout.flush()
 
+    def _put(self, kind: str, name: str, make_change: Callable[[], None]) -> None:
+        """If another deployment was faster, go on from what it has left."""
+        for _ in range(TRIES_MAX - 1):
+            try:
+                return make_change()
+            except Refused as exc:
+                if not any(words in str(exc) for words in OVERTAKEN):
+                    raise
+            self._plan_again(kind, name)
+        return make_change()
+
+    def _plan_again(self, kind: str, name: str) -> None:
+        present = look_around(self._app, brief=True)
+        row, document = getattr(present, kind).get(name), getattr(self._stack, f"{kind}s")[name]
+        if row is None:
+            return
+        if kind in ("secret", "config") and not _has_content(self._app, kind, row, document):
+            raise Failure(f"{kind} {name} has just been created with other content. {IN_PART}")
+        if kind == "service" and self._changes[kind, name].verb == CREATE:
+            self._add_fresh(row["ID"], name)
+        alone: dict[str, Any] = {
+            f"{one}s": {name: document} if one == kind else {} for one in KINDS
+        }
+        (self._changes[kind, name],) = _plan(replace(self._stack, **alone), present, prune=False)
+
     def _create_network(self, name: str, document: Mapping[str, Any]) -> None:
         change = self._changes["network", name]
         if change.verb == UPDATE:
@@ -268,10 +305,7 @@ class Deployment:
     def _put_payload(self, kind: str, name: str, document: dict[str, Any]) -> None:
         change, client = self._changes[kind, name], self._app.client
         if change.verb == CREATE:
-            try:
-                client.post(f"/{kind}s/create", document)
-            except Refused as exc:  # it is empty, or too long
-                raise Failure(f"{kind} {name}: {exc}") from None
+            client.post(f"/{kind}s/create", document)
             self._tell(change)
             return
         if change.verb == UPDATE:

@@ -6,7 +6,7 @@ import copy
 import dataclasses
 import json
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -494,3 +494,62 @@ def test_a_misspelt_option_does_not_pass_for_encryption(shell: Shell) -> None:
     assert hint in shell.type("swarmlet network ls")[2]
     text = "{services: {web: {image: a}}, networks: {default: {driver_opts: {Encrypted: ''}}}}"
     assert hint in deploy(shell, text)[2]
+
+
+WITH_ALL = """
+services: {web: {image: a, ports: ["80:80"], configs: [p], secrets: [s]}}
+configs: {p: {content: one}}
+secrets: {s: {file: pw}}
+"""
+
+
+def overtake(monkeypatch: pytest.MonkeyPatch, end: str, other: Callable[[], object]) -> None:
+    """Have *other* done just before the first request whose path has this *end*."""
+    call, others = Client.call, [other]
+
+    def later(client: Client, method: str, path: str, *more: Any, **named: Any) -> Any:
+        if others and path.endswith(end):
+            others.pop()()
+        return call(client, method, path, *more, **named)
+
+    monkeypatch.setattr(Client, "call", later)
+
+
+@pytest.mark.parametrize("image", ["a", "b"])
+def test_a_deployment_goes_on_with_what_another_has_just_created(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, image: str
+) -> None:
+    Path("pw").write_text("one")
+    other = WITH_ALL.replace("image: a", f"image: {image}")
+    overtake(monkeypatch, "/create", lambda: deploy(shell, other))
+    monkeypatch.setattr(Deployment, "_watch", watch := Mock())
+    code, out, said = deploy(shell, WITH_ALL, "shop")
+    assert (code, "Created" in out, "Updated" in out) == (0, False, image == "b"), said
+    watch.assert_called_once_with("shop_web")
+    assert deploy(shell, WITH_ALL, "--plan shop")[1] == "Nothing would change.\n"
+
+
+def test_a_deployment_updates_a_service_that_another_has_just_updated(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = "{services: {web: {image: %s}}}"
+    deploy(shell, text % "a")
+    overtake(monkeypatch, "/update", lambda: deploy(shell, text % "b"))
+    assert deploy(shell, text % "c")[:2] == (0, "Updated service shop_web\n")
+
+
+@pytest.mark.parametrize(
+    ("other", "words"),
+    [
+        ("network create -d overlay shop_default", "not of stack shop"),
+        ("service create -d --name shop_web a", "not of stack shop"),
+        ("secret create shop_s compose.yaml", "with other content"),
+    ],
+)
+def test_what_has_just_taken_a_name_does_not_pass_for_the_stacks_own(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch, other: str, words: str
+) -> None:
+    Path("pw").write_text("one")
+    overtake(monkeypatch, "/create", lambda: shell.type(f"swarmlet {other}"))
+    code, _, said = deploy(shell, WITH_ALL)
+    assert (code, words in said) == (1, True), said
