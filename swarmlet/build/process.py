@@ -29,7 +29,7 @@ SERIAL = struct.Struct("!I")
 def main(version: str) -> None:
     """*version* is the daemon's: what came with an upgrade may not understand it."""
     # What steps and libraries print must not get between the answers.
-    source, target = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb", buffering=0)
+    source, target = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     writing = threading.Lock()
     while head := source.read(HEAD.size):
@@ -67,3 +67,4 @@ def _send(
     data = pickle.dumps((serial, result, failure))
     with writing, suppress(BrokenPipeError):  # the daemon has ended, and this process will
         target.write(HEAD.pack(len(data)) + data)
+        target.flush()
