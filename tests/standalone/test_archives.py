@@ -344,3 +344,15 @@ def test_no_layer_or_backup_has_a_path_that_could_not_be_unpacked(tmp_path: Path
     with pytest.raises(Invalid, match="longer than 4096 bytes"):
         TarOut(len, comes_back=True).add_children(fd)
     os.close(fd)
+
+
+def test_a_folder_comes_in_with_its_attributes(root: tuple[int, Path], tmp_path: Path) -> None:
+    (tmp_path / "source/folder").mkdir(parents=True)
+    os.setxattr(tmp_path / "source/folder", "user.a", b"\xff")
+    take(root[0], put(tmp_path / "source"))
+    assert os.getxattr(root[1] / "folder", "user.a") == b"\xff"
+
+
+@pytest.mark.parametrize(("mtime", "year"), [(1.7e12, b"9999"), (-1e12, b"0001"), (-1, b"1969")])
+def test_a_file_of_any_time_can_be_described(mtime: float, year: bytes) -> None:
+    assert b'"mtime": "' + year in archives.PathStat("a", 0, 0, mtime, "").json()

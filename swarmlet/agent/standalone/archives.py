@@ -71,6 +71,8 @@ ARCHIVES_MAX = 64
 OF_A_SERVER_MAX = 16
 #: What the kernel says of a path that leads to no file.
 NOWHERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
+#: The years 1 to 9999, which RFC 3339 can write. tmpfs and btrfs take any time.
+SECONDS_MIN, SECONDS_MAX = -62_135_596_800, 253_402_300_799
 #: Go's os.FileMode: the kind of a file in the upper bits.
 _GO_KINDS = (
     (stat.S_ISDIR, 1 << 31),
@@ -98,7 +100,8 @@ class PathStat:
     link_target: str
 
     def json(self) -> bytes:
-        moment = datetime.fromtimestamp(self.mtime, UTC).isoformat().replace("+00:00", "Z")
+        seconds = min(max(self.mtime, SECONDS_MIN), SECONDS_MAX)
+        moment = datetime.fromtimestamp(seconds, UTC).isoformat().replace("+00:00", "Z")
         return json.dumps(
             {
                 "name": self.name,

@@ -23,6 +23,7 @@ from swarmlet.agent.standalone.rootfs import (
     make_folders,
     mount_of,
     open_in,
+    opened_in,
     parent_of,
     set_mode,
 )
@@ -193,6 +194,9 @@ class _Extractor:
                 os.unlink(name, dir_fd=folder)
                 os.mkdir(name, 0o700, dir_fd=folder)
         self._dress(folder, name, entry)
+        if entry.xattrs:
+            with opened_in(folder, name, READ_DIRECTORY | os.O_NOFOLLOW) as made:
+                self._set_xattrs(made, entry)
         if len(self._folders) < FOLDERS_MAX:
             self._folders.append((path, entry))
 
@@ -293,15 +297,6 @@ class _Restorer(_Extractor):
                     self._place(entry, reader)
         if not reader.has_end:
             raise BadLayer("it is cut off before its end")
-
-    def _make_folder(self, folder: int, name: str, path: str, entry: Entry) -> None:
-        super()._make_folder(folder, name, path, entry)
-        if entry.xattrs:
-            made = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
-            try:
-                self._set_xattrs(made, entry)
-            finally:
-                os.close(made)
 
     def _make_device(self, folder: int, name: str, entry: Entry) -> None:
         """Only overlayfs's mark of a deleted file: any other would be a device of this host."""
