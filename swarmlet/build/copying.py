@@ -19,6 +19,7 @@ from itertools import accumulate, takewhile
 from typing import TYPE_CHECKING
 
 from swarmlet.agent.standalone.errors import LocalError
+from swarmlet.agent.standalone.filecopy import copy_content, copy_xattrs
 from swarmlet.agent.standalone.rootfs import (
     PATH_DIRECTORY,
     READ_DIRECTORY,
@@ -45,6 +46,7 @@ from swarmlet.quickclass import dataclass
 if TYPE_CHECKING:
     from concurrent.futures import Future, ThreadPoolExecutor
 
+#: A file of this size is worth a second thread.
 COPY_BYTES = 1 << 20
 #: What files hold, by inode, size and times: of this build, and of the one before of the same
 #: context (work.load_digests).
@@ -480,9 +482,7 @@ class Copier:
     def _fill(self, reader: int, writer: int, found: os.stat_result) -> None:
         """Closes both files."""
         try:
-            left = found.st_size
-            while left > 0 and (sent := os.sendfile(writer, reader, None, COPY_BYTES)):
-                left -= sent
+            copy_content(reader, writer, found)
             self._dress(reader, writer, found)
         finally:
             os.close(reader)
@@ -491,10 +491,7 @@ class Copier:
     def _dress(self, source: int, target: int, found: os.stat_result) -> None:
         os.fchown(target, *self._owner_of(found))  # a folder with setgid has given it its group
         os.fchmod(target, self._mode_of(found))
-        # Last: a change of owner takes file capabilities away.
-        for key in os.listxattr(source):
-            if keeps_xattr(key):
-                os.setxattr(target, key, os.getxattr(source, key))
+        copy_xattrs(source, target)
         os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
 
     def _owner_of(self, found: os.stat_result) -> tuple[int, int]:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import multiprocessing
 import os
 import shutil
+import subprocess
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -325,3 +327,56 @@ def test_an_image_is_mounted_only_if_it_may_have_the_folder(tmp_path: Path) -> N
         assert not rootfs.surely_lacks(view, path)
     assert not rootfs.surely_lacks(volumefill.with_directory(view, "/new/work", "/new"), "/new")
     volumefill.fill_volume(view, "/var/lib/db", tmp_path / "data")  # a mount at "" would fail
+
+
+@pytest.fixture
+def places(tmp_path: Path) -> tuple[Path, Path]:
+    """/srv of an image, with a folder and a file in it, and an empty volume."""
+    served, data = tmp_path / "image/srv", tmp_path / "data"
+    (served / "folder").mkdir(parents=True)
+    (served / "file").write_text("text")
+    data.mkdir()
+    return served, data
+
+
+def test_holes_of_a_file_take_no_room_in_the_volume(places: tuple[Path, Path]) -> None:
+    served, data = places
+    with open(served / "file", "wb") as file:
+        for at in (1 << 20, 4 << 20):
+            file.seek(at)
+            file.write(b"data")
+        file.truncate(8 << 20)
+    fill(served.parent, data)
+    assert (data / "file").stat().st_blocks < 1000
+    assert (data / "file").read_bytes() == (served / "file").read_bytes()
+
+
+def test_folders_keep_their_attributes_as_files_do(places: tuple[Path, Path]) -> None:
+    served, data = places
+    for path in served.iterdir():
+        os.setxattr(path, "user.a", b"1")
+    fill(served.parent, data)
+    assert [os.getxattr(path, "user.a") for path in data.iterdir()] == [b"1", b"1"]
+
+
+@pytest.mark.level4
+def test_a_volume_that_knows_no_attributes_gets_the_files(places: tuple[Path, Path]) -> None:
+    served, data = places
+    os.setxattr(served / "file", "user.a", b"1")
+    subprocess.run(["mount", "-t", "ramfs", "none", data], check=True)
+    try:
+        with volumefill.refusing_to_be_filled():
+            fill(served.parent, data)
+        assert (data / "file").read_text() == "text"
+    finally:
+        subprocess.run(["umount", "--lazy", data], check=True)
+
+
+def test_a_filling_with_empty_files_can_be_given_up(places: tuple[Path, Path]) -> None:
+    served, data = places
+    (served / "file").write_text("")
+    with pytest.raises(TimeoutError):
+        volumefill.fill_volume(
+            rootfs.Folder(str(served)), "/", data, Mock(side_effect=TimeoutError)
+        )
+    assert not os.listdir(data)

@@ -488,3 +488,10 @@ def test_a_device_that_buildx_lists_does_not_become_a_pipe(tmp_path: Path) -> No
     (tmp_path / "tar").write_bytes(files._head(device) + bytes(1024))
     work.open_archive(str(tmp_path / "tar"), str(tmp_path))
     assert not os.listdir(tmp_path)
+
+
+def test_holes_of_a_file_take_no_room_in_its_copy(context: Path, disk: Stored) -> None:
+    os.truncate(context / "a.txt", 8 << 20)
+    copy(context, disk, "a.txt", target="/")
+    found = Path(disk.upper, "a.txt").stat()
+    assert (found.st_size, found.st_blocks < 1000) == (8 << 20, True)

@@ -24,6 +24,7 @@ from functools import partial
 from pathlib import Path
 
 from swarmlet.agent.standalone.copier import in_process
+from swarmlet.agent.standalone.filecopy import copy_content, copy_xattrs
 from swarmlet.agent.standalone.rootfs import (
     PATH_DIRECTORY,
     READ_DIRECTORY,
@@ -37,10 +38,8 @@ from swarmlet.agent.standalone.rootfs import (
 from swarmlet.fields.paths import plain_path
 from swarmlet.files.trees import remove_all, sorted_names
 from swarmlet.images.files import sync_file_system
-from swarmlet.images.placing import keeps_xattr
 from swarmlet.runtime.subpath import part_of
 
-COPY_BYTES = 1 << 20
 #: In a new volume, what its image has for it: half copied, and whole.
 COPYING, COPIED = ".swarmlet-copying", ".swarmlet-copied"
 #: What a node is told when another one has removed a folder, or was first to take a name.
@@ -320,6 +319,7 @@ def _copy_tree(
     source: int, target: int, go_on: Callable[[], None], links: _Links, path: str = "/"
 ) -> None:
     for name in sorted_names(source):
+        go_on()
         found = os.lstat(name, dir_fd=source)
         mode = found.st_mode
         if stat.S_ISDIR(mode):
@@ -329,6 +329,7 @@ def _copy_tree(
                 outer = os.open(name, READ_DIRECTORY | os.O_NOFOLLOW, dir_fd=target)
                 try:
                     _copy_tree(inner, outer, go_on, links, f"{path}{name}/")
+                    copy_xattrs(inner, outer)
                 finally:
                     os.close(outer)
             finally:
@@ -355,15 +356,11 @@ def _copy_file(source: int, target: int, name: str, go_on: Callable[[], None]) -
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         writer = os.open(name, flags, 0o600, dir_fd=target)
         try:
-            while os.sendfile(writer, reader, None, COPY_BYTES):
-                go_on()
             found = os.fstat(reader)
+            copy_content(reader, writer, found, go_on)
             os.fchown(writer, found.st_uid, found.st_gid)
             os.fchmod(writer, stat.S_IMODE(found.st_mode))
-            # Last: a change of owner takes file capabilities away.
-            for key in os.listxattr(reader):
-                if keeps_xattr(key):
-                    os.setxattr(writer, key, os.getxattr(reader, key))
+            copy_xattrs(reader, writer)
         finally:
             os.close(writer)
     finally:
