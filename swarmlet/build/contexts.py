@@ -21,7 +21,7 @@ import secrets
 import threading
 import time
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -78,8 +78,7 @@ class Contexts:
             (place / "files").mkdir(parents=True)
             before = {}
         _remove_changed(place / "files", before, now)
-        (place / "listing").write_bytes(listing)
-        (place / "seal").write_bytes(_seal_of(listing))
+        _write_listing(place, listing)
         os.utime(place)
         self._keys[token] = key
         if size > BYTES_MAX:
@@ -103,6 +102,13 @@ class Contexts:
                 raise BuildError("the files that were listed for this build are gone: build again")
             (self._place(token) / "files").rename(target)
         target.chmod(0o755)
+
+    def doubt(self, token: str, numbers: Container[int]) -> None:
+        """Have the next build ask for these files again: they did not come as they were listed."""
+        place, listing = self._place(token), bytearray()
+        for number, (path, how) in enumerate(_read((place / "listing").read_bytes()).items()):
+            listing += b"%b\0%b\0" % (path, b"?" if number in numbers else how)
+        _write_listing(place, bytes(listing))
 
     def digests(self, token: str) -> str:
         """Return the path of that file."""
@@ -171,6 +177,11 @@ def _remove_kept(path: Path) -> None:
     """The listing goes first: if this is cut off, the files that are left must not pass for all."""
     (path / "listing").unlink(missing_ok=True)
     remove_tree(path)
+
+
+def _write_listing(place: Path, listing: bytes) -> None:
+    (place / "listing").write_bytes(listing)
+    (place / "seal").write_bytes(_seal_of(listing))
 
 
 def _seal_of(listing: bytes) -> bytes:

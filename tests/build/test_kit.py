@@ -44,6 +44,7 @@ class Client:
         self.kit = yard.builder.kit
         self.folders = folders
         self.name = ""  # of its folder, for the daemon to keep the files
+        self.sent: dict[str, bytes] = {}  # in place of what was listed
         self.asked: list[dict[str, str]] = []
 
     async def serve(self, call: Call) -> None:
@@ -78,7 +79,9 @@ class Client:
         names = [name for name in sorted(files) if only is None or name.title() in FOLLOWED]
         for name in names:
             mode = IS_FOLDER | 0o755 if name.endswith("/") else 0o644
-            found = session["Stat"](path=name.rstrip("/"), mode=mode, size=len(files[name]))
+            found = session["Stat"](
+                path=name.rstrip("/").encode(), mode=mode, size=len(files[name])
+            )
             await send(type=STAT, stat=found)
         await send(type=STAT)
         while (data := await call.receive()) is not None:
@@ -87,7 +90,7 @@ class Client:
                 await send(type=FIN)
                 return
             assert packet.type == REQUEST
-            content = files[names[packet.ID]]
+            content = {**files, **self.sent}[names[packet.ID]]
             for at in range(0, len(content), 32768):
                 await send(type=DATA, ID=packet.ID, data=content[at : at + 32768])
             await send(type=DATA, ID=packet.ID)
@@ -452,3 +455,14 @@ async def test_steps_run_in_the_control_group_that_was_asked_for() -> None:
 def test_labels_have_one_order_however_they_come() -> None:
     request = read_options({"label:b": "", "label:a": ""}, Platform("linux", "amd64"))
     assert list(request.labels) == ["a", "b"]
+
+
+@pytest.mark.level4
+async def test_a_file_that_the_client_could_not_read_is_asked_for_again(yard: Yard) -> None:
+    text = b"FROM busybox\nCOPY . /\n"
+    client = Client(yard, {"dockerfile": {"Dockerfile": text}, "context": {"a": b"1", "b": b"2"}})
+    client.name = "shop"
+    for client.sent, expected in (({"a": b""}, ""), ({"b": b"not asked for"}, "1")):
+        async with client.connected() as connection:
+            await client.build(connection, "shop:1")
+        assert await yard.files(yard.images.resolve("shop:1")) == {"a": expected, "b": "2"}

@@ -484,8 +484,8 @@ async def test_link_with_a_mode_or_a_name_sees_the_image(yard: Yard, flag: str, 
 
 
 def test_a_device_that_buildx_lists_does_not_become_a_pipe(tmp_path: Path) -> None:
-    device = session["Stat"](path="null", mode=files.IS_DEVICE | 0o666)
-    (tmp_path / "tar").write_bytes(files._head(device) + bytes(1024))
+    device = session["Stat"](path=b"null", mode=files.IS_DEVICE | 0o666)
+    (tmp_path / "tar").write_bytes(files._head(files._read_stat(device)) + bytes(1024))
     work.open_archive(str(tmp_path / "tar"), str(tmp_path))
     assert not os.listdir(tmp_path)
 

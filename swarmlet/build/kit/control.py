@@ -459,11 +459,16 @@ class Control:
             token, needed = await trio.to_thread.run_sync(stage)
             return set(needed)
 
+        async def doubt(numbers: Container[int]) -> None:
+            await trio.to_thread.run_sync(self._builder.contexts.doubt, token, numbers)
+
         async def ask_staged() -> str:
             await anext(context)  # the files are chosen now
             return token
 
-        context = send_folder(client.connection, "context", besides=besides, choose=choose)
+        context = send_folder(
+            client.connection, "context", besides=besides, choose=choose, doubt=doubt
+        )
         return replace(request, ask_staged=ask_staged), context
 
     async def _status(self, call: Call) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import tarfile
 import tempfile
 from base64 import b64encode
@@ -22,11 +23,14 @@ from swarmlet.grpc.connection import Call, Connection
 from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.images.tarstream import XATTR_PREFIX
 from swarmlet.waiting import leaf_of
 
 DIFF_COPY = "/moby.filesync.v1.FileSend/DiffCopy"
 PIECE_BYTES = 32 * 1024
 READ_BYTES = 1 << 20
+#: Times are nanoseconds in 64 bits: from 1677 to 2262.
+SECONDS_MAX = 2**63 // 1_000_000_000
 #: What a tar has of a file's kind, and the kernel's.
 KINDS = {tarfile.DIRTYPE: 0o040000, tarfile.SYMTYPE: 0o120000, tarfile.FIFOTYPE: 0o010000}
 
@@ -111,21 +115,38 @@ async def _offer(target: Target, file: IO[bytes], entries: Sequence[tarfile.TarI
 
 
 def _list(file: IO[bytes]) -> list[tarfile.TarInfo]:
+    """The client refuses any order but that of the names' bytes, and a link before its file."""
     with tarfile.open(fileobj=file) as tar:
-        return tar.getmembers()
+        entries = tar.getmembers()
+    linked = {entry.linkname for entry in entries if entry.islnk()}
+    files = {entry.name: entry for entry in entries if entry.name in linked}
+    links = [(entry, files[entry.linkname]) for entry in entries if entry.islnk()]
+    for link, target in links:
+        if _order(link) < _order(target):
+            link.name, target.name = target.name, link.name
+    for link, target in links:
+        link.linkname = target.name
+    return sorted(entries, key=_order)
+
+
+def _order(entry: tarfile.TarInfo) -> bytes:
+    return os.fsencode(entry.name).replace(b"/", b"\0")
 
 
 async def _tell(call: Call, entries: Sequence[tarfile.TarInfo]) -> None:
     for entry in entries:
         found: Any = session["Stat"](
-            path=entry.name.rstrip("/"),
+            path=os.fsencode(entry.name.rstrip("/")),
             mode=go_mode(KINDS.get(entry.type, 0o100000) | entry.mode),
             uid=entry.uid,
             gid=entry.gid,
             size=entry.size,
-            modTime=int(entry.mtime) * 1_000_000_000,
-            linkname=entry.linkname,
+            modTime=min(max(int(entry.mtime), -SECONDS_MAX), SECONDS_MAX) * 1_000_000_000,
+            linkname=os.fsencode(entry.linkname),
         )
+        for name, value in entry.pax_headers.items():
+            if (key := os.fsencode(name)).startswith(XATTR_PREFIX):
+                found.xattrs.add(key=key.removeprefix(XATTR_PREFIX), value=os.fsencode(value))
         await call.send(session["Packet"](type=STAT, stat=found).SerializeToString())
     await call.send(session["Packet"](type=STAT).SerializeToString())
 

@@ -7,6 +7,7 @@ time, so that a folder of thousands does not take a round trip for each.
 from __future__ import annotations
 
 import io
+import os
 import posixpath
 import tarfile
 from collections.abc import (
@@ -18,12 +19,14 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarmlet.build.errors import BuildError
 from swarmlet.build.kit.protocol import session
 from swarmlet.files.tarheads import encode_head
 from swarmlet.grpc.connection import Call, Connection
+from swarmlet.images.placing import keeps_xattr
+from swarmlet.images.tarstream import XATTR_PREFIX
 from swarmlet.runtime.subpath import LINKS_MAX
 
 DIFF_COPY = "/moby.filesync.v1.FileSync/DiffCopy"
@@ -36,6 +39,19 @@ SPECIAL_BITS = ((1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000))
 AHEAD_MAX, SMALL_BYTES = 64, 32 * 1024
 #: The size of files that are read into memory: a Dockerfile and its .dockerignore.
 TEXT_BYTES_MAX = 8 << 20
+#: A tar says a file's size first. So much of a file is waited for, to say the size that it has now.
+HELD_BYTES = 1 << 20
+
+
+class _File(NamedTuple):
+    """What the client says of a file, in less memory than its message takes."""
+
+    path: str
+    mode: int
+    size: int
+    mtime_ns: int
+    linkname: str
+    xattrs: tuple[tuple[bytes, bytes], ...]
 
 
 async def send_folder(
@@ -45,31 +61,35 @@ async def send_folder(
     only: Sequence[str] = (),
     besides: Sequence[str] = (),
     choose: Callable[[bytes], Awaitable[Container[int]]] | None = None,
+    doubt: Callable[[Container[int]], Awaitable[None]] | None = None,
 ) -> AsyncGenerator[bytes, None]:
     """Yield the tar of the folder that the client calls *name*.
 
     *only* are the paths that are wanted, *besides* patterns of those that are not. *choose* gets
     the list of all files, as contexts.py has it, and says which of them shall come; the first piece
-    follows then.
+    follows then. *doubt* is told which of them came with another size than the list has.
     """
+    for pattern in besides:
+        if (shown := os.fsencode(pattern).decode(errors="replace")) != pattern:
+            raise BuildError(f".dockerignore: {shown} is not UTF-8; save the file as UTF-8")
     metadata = [("dir-name", name)]
     metadata += [("followpaths", path) for path in only]
     metadata += [("exclude-patterns", pattern) for pattern in besides]
     async with client.call(DIFF_COPY, metadata) as call:
         files = await _list(call)
+        wanted: Container[int] = range(len(files))
         if choose is not None:
             wanted = await choose(_describe(files))
-            files = [file if number in wanted else None for number, file in enumerate(files)]
             yield b""
-        contents = _Contents(call, files)
+        contents = _Contents(call, files, wanted)
         for number, file in enumerate(files):
-            if file is None:
-                continue
-            yield _head(file)
-            if _has_content(file):
+            if contents.has(number):
                 async for piece in contents.read(number):
                     yield piece
-                yield bytes(-file.size % tarfile.BLOCKSIZE)
+            elif number in wanted:
+                yield _head(file)
+        if doubt is not None and (paths := contents.changed):
+            await doubt({n for n, file in enumerate(files) if paths & {file.path, file.linkname}})
         yield bytes(2 * tarfile.BLOCKSIZE)
         await call.send(session["Packet"](type=FIN).SerializeToString(), is_last=True)
         while await call.receive() is not None:
@@ -115,62 +135,86 @@ async def _receive(call: Call) -> Any:
         raise BuildError("the client ended the transfer of the context too early")
     packet = session["Packet"].FromString(data)
     if packet.type == ERROR:
-        raise BuildError(f"the client cannot send the context: {packet.data.decode()}")
+        reason = packet.data.decode(errors="replace")
+        raise BuildError(f"the client cannot send the context: {reason}")
     return packet
 
 
-async def _list(call: Call) -> list[Any]:
+async def _list(call: Call) -> list[_File]:
     files = []
     while (packet := await _receive(call)).HasField("stat"):
-        files.append(packet.stat)
+        files.append(_read_stat(packet.stat))
     return files
 
 
-def _describe(files: Iterable[Any]) -> bytes:
+def _read_stat(stat: Any) -> _File:
+    path, link = os.fsdecode(stat.path), os.fsdecode(stat.linkname)
+    # Not a folder's: it stays from build to build, and would keep those that it has lost.
+    xattrs = () if stat.mode & KINDS else stat.xattrs
+    kept = sorted((one.key, one.value) for one in xattrs if keeps_xattr(os.fsdecode(one.key)))
+    return _File(path, stat.mode, stat.size, stat.modTime, link, tuple(kept))
+
+
+def _describe(files: Iterable[_File]) -> bytes:
     """Return the files with what tells whether one has changed."""
-    fields = []
+    listing = bytearray()
     for file in files:
         kind = "40" if file.mode & IS_FOLDER else "100"
-        how = f"{kind} {file.size} {file.mode:o} {file.modTime} {file.linkname}"
-        fields += [file.path.encode(errors="surrogateescape"), how.encode(errors="surrogateescape")]
-    return b"\0".join([*fields, b""])
-
-
-def _has_content(file: Any) -> bool:
-    return file is not None and not file.mode & KINDS and not file.linkname and file.size > 0
+        how = f"{kind} {file.size} {file.mode:o} {file.mtime_ns} {file.linkname}{file.xattrs or ''}"
+        listing += os.fsencode(f"{file.path}\0{how}\0")
+    return bytes(listing)
 
 
 class _Contents:
     """The content of files, in their order, whatever order it comes in."""
 
-    def __init__(self, call: Call, files: list[Any]) -> None:
+    def __init__(self, call: Call, files: Sequence[_File], wanted: Container[int]) -> None:
         self._call = call
         self._files = files
+        self._wanted = wanted
         self._early: dict[int, bytearray] = {}  # asked for, and what came of it
         self._whole: set[int] = set()
+        self.changed: set[str] = set()  # paths of those that came with another size
+
+    def has(self, number: int) -> bool:
+        file = self._files[number]
+        return number in self._wanted and file.size > 0 and not (file.mode & KINDS or file.linkname)
 
     async def read(self, number: int) -> AsyncGenerator[bytes, None]:
-        """Yield as many bytes as the file was said to have."""
-        left = self._files[number].size
+        """Yield the file as a member of a tar. Raises BuildError.
+
+        Of one that is gone, or that it may not read, the client sends nothing and tells no failure:
+        it is empty, as with BuildKit. A large one that grows, such as a log, ends where it did.
+        """
         if number not in self._early:
             await self._ask(number)
+        file, held = self._files[number], self._early[number]
+        while number not in self._whole and len(held) <= HELD_BYTES:
+            await self._take()
+        size, came = len(held) if number in self._whole else file.size, 0
+        yield _head(file._replace(size=size))
         while True:
-            data = bytes(self._early[number][:left])
-            self._early[number].clear()
-            left -= len(data)
-            if data:
-                yield data
+            if held and came < size:
+                yield bytes(held[: size - came])
+            came += len(held)
+            held.clear()
             if number in self._whole:
                 break
             await self._take()
-        yield bytes(left)  # it shrank
+        if came < size:
+            raise BuildError(
+                f"{file.path!r} became shorter while the context was sent: build again"
+            )
+        if came != file.size:
+            self.changed.add(file.path)
+        yield bytes(-size % tarfile.BLOCKSIZE)
         del self._early[number]
         self._whole.discard(number)
 
     async def _ask(self, number: int) -> None:
         """Ask for the file, and if it is small for those after it that are as well."""
         for one in range(number, min(number + AHEAD_MAX, len(self._files))):
-            if not _has_content(self._files[one]):
+            if not self.has(one):
                 continue
             if one != number and self._files[one].size > SMALL_BYTES:
                 break
@@ -190,11 +234,11 @@ class _Contents:
             self._whole.add(packet.ID)
 
 
-def _head(file: Any) -> bytes:
+def _head(file: _File) -> bytes:
     entry = tarfile.TarInfo(file.path)
     entry.mode = file.mode & PERMISSIONS
     entry.mode |= sum(bit for go, bit in SPECIAL_BITS if file.mode & go)
-    entry.mtime = file.modTime // 1_000_000_000
+    entry.mtime = file.mtime_ns // 1_000_000_000
     if file.mode & IS_FOLDER:
         entry.type = tarfile.DIRTYPE
     elif file.mode & IS_LINK:
@@ -205,4 +249,7 @@ def _head(file: Any) -> bytes:
         entry.type, entry.linkname = tarfile.LNKTYPE, file.linkname
     else:
         entry.size = file.size
+        entry.pax_headers = {
+            os.fsdecode(XATTR_PREFIX + key): os.fsdecode(value) for key, value in file.xattrs
+        }
     return encode_head(entry)

@@ -60,8 +60,10 @@ gateway = make_messages(
 session = make_messages(
     "moby.session.v1",
     {
-        "Stat": "1 path string, 2 mode uint32, 3 uid uint32, 4 gid uint32, 5 size int64, "
-        "6 modTime int64, 7 linkname string, 10 xattrs map:bytes",
+        # Strings in Go, where they need not be UTF-8. On the wire a map is a list of pairs.
+        "Xattr": "1 key bytes, 2 value bytes",
+        "Stat": "1 path bytes, 2 mode uint32, 3 uid uint32, 4 gid uint32, 5 size int64, "
+        "6 modTime int64, 7 linkname bytes, 10 xattrs Xattr*",
         "Packet": "1 type int32, 2 stat Stat, 3 ID uint32, 4 data bytes",
         "BytesMessage": "1 data bytes",
         "CredentialsRequest": "1 Host string",
