@@ -563,10 +563,12 @@ class Node:
         )
 
     def _authorities(self) -> list[ManagerAddress]:
-        """The managers that may sign a certificate, the leader first."""
+        """Who may sign a certificate, the leader first: all that are asked for a session."""
         leader = self.leader
-        known = sorted(self.managers(), key=lambda m: m.node != leader)
-        return [ManagerAddress((m.address, m.port), m.node) for m in known]
+        known = sorted((*self.managers(), *self._other_managers()), key=lambda m: m.node != leader)
+        return [
+            ManagerAddress((way_to(m.address, self.address), m.port), m.node or None) for m in known
+        ]
 
     async def _serve_api(self, peer: Peer, stream: TlsStream) -> None:
         assert peer.node is not None
