@@ -192,6 +192,23 @@ async def test_output_exit_code_and_no_remains(lab: Lab, program: str) -> None:
 
 
 @level4
+@pytest.mark.parametrize("score", [100, 0])
+async def test_the_daemons_oom_score_is_not_inherited(lab: Lab, program: str, score: int) -> None:
+    """Under systemd it is -900, which only a privileged test could set."""
+    spec = lab.spec("sleep", "60", runtime=program)
+    spec = replace(spec, process=replace(spec.process, oom_score_adj=score))
+    async with lab.supervisor() as supervisor:
+        await trio.Path(f"/proc/{supervisor.table.zygote_pid}/oom_score_adj").write_text("50")
+        await supervisor.create("c", spec)
+        await supervisor.start("c")
+        show = replace(
+            spec.process, args=("cat", "/proc/1/oom_score_adj", "/proc/self/oom_score_adj")
+        )
+        async with await supervisor.exec("c", show) as session:
+            assert await read_all(session.stdout) == f"{score}\n" * 2
+
+
+@level4
 async def test_an_init_of_the_hosts_reaps_and_ends_as_the_command(
     lab: Lab, program: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -34,6 +34,7 @@ from swarmlet.runtime.steps import (
     Mount,
     NewSession,
     PlaceTree,
+    SetOomScore,
     SetPropagation,
     TakeStdio,
     WriteDocument,
@@ -85,6 +86,7 @@ def create(
     birth: list[BirthStep] = [
         NewSession(host.keyrings),
         rootfs.stdio(spec, place),
+        SetOomScore(spec.process.oom_score_adj),  # a runtime passes its own on, the daemon's
         *_surroundings(host, slaves=any(m.propagation == "slave" for m in spec.mounts)),
     ]
     if spec.shm_of:
@@ -122,6 +124,7 @@ def exec_(
     name = f"process-{exec_id}.json"
     document, root = process_of(process, host), f"/proc/{pid}/root"
     birth: list[BirthStep] = [NewSession(host.keyrings), *_surroundings(host)]
+    birth.append(SetOomScore(process.oom_score_adj))
     if not process.stdin and not process.terminal:
         # A call is outside of the container, where /dev/null is the host's.
         birth += [OpenNull(as_input=True), ReplaceNull()]
