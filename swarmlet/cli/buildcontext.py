@@ -87,11 +87,16 @@ def find_files(
         try:
             names = sorted(os.listdir(root / folder))
         except OSError as exc:
+            if folder and isinstance(exc, FileNotFoundError):
+                continue
             raise Failure(f"{root / folder}: {exc.strerror}") from None
         inner = []
         for name in names:
             path = f"{folder}/{name}" if folder else name
-            found = os.lstat(f"{root}/{path}")
+            try:
+                found = os.lstat(f"{root}/{path}")
+            except FileNotFoundError:  # such as an editor's temporary file
+                continue
             is_folder = stat.S_ISDIR(found.st_mode)
             if ignored and ignored.leaves_out(path) and path not in always:
                 is_above = any(one.startswith(f"{path}/") for one in always)
@@ -136,7 +141,8 @@ def _entry(
 def _content(file: IO[bytes], size: int) -> Iterator[bytes]:
     left = size
     while left:
-        data = file.read(min(left, PIECE_BYTES)) or bytes(min(left, PIECE_BYTES))  # it shrank
+        if not (data := file.read(min(left, PIECE_BYTES))):
+            raise Failure(f"{file.name} became shorter while the context was sent: build again")
         yield data
         left -= len(data)
     yield bytes(-size % tarfile.BLOCKSIZE)

@@ -14,6 +14,7 @@ import pytest
 
 from swarmlet.build.contexts import Contexts
 from swarmlet.build.patterns import Ignored
+from swarmlet.cli.app import Failure
 from swarmlet.cli.buildcontext import PIECE_BYTES, describe_files, find_files, send_folder
 from tests.damage import DAMAGES, damage
 from tests.standalone.box import box
@@ -222,3 +223,23 @@ def test_a_file_that_was_edited_since_its_listing_comes_whole(
     with tarfile.open(fileobj=io.BytesIO(b"".join(send_folder(tmp_path, files)))) as tar:
         assert (file := tar.extractfile("a"))
         assert file.read() == content
+
+
+def test_what_is_removed_while_the_folder_is_listed_is_passed_over(tmp_path: Path) -> None:
+    (tmp_path / "a").mkdir()
+    for name in "bc":
+        (tmp_path / name).touch()
+    files = find_files(tmp_path, Ignored(()), ())
+    assert next(files)[0] == "a"
+    (tmp_path / "a").rmdir()
+    (tmp_path / "b").unlink()
+    assert [path for path, _ in files] == ["c"]
+
+
+def test_a_file_that_shrinks_while_it_is_sent_is_not_filled_with_zeros(tmp_path: Path) -> None:
+    (tmp_path / "big").write_bytes(b"x" * 3 * PIECE_BYTES)
+    pieces = send_folder(tmp_path, find_files(tmp_path, Ignored(()), ()))
+    next(pieces)
+    (tmp_path / "big").write_bytes(b"")
+    with pytest.raises(Failure, match="big became shorter"):
+        list(pieces)
