@@ -91,7 +91,7 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     ),
     (JoinCgroup, errno.ENOSPC, "the cpuset of the parent group is empty"),
     (AllowDevices, errno.EPERM, "device rules need CAP_SYS_ADMIN or CAP_BPF"),
-    (None, errno.ENOSPC, "free space on the disk of the state folder"),
+    (None, errno.ENOSPC, "free space on the disk of the state folder, or of the mount in use"),
     (
         None,
         errno.EROFS,
