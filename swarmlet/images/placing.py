@@ -413,7 +413,7 @@ def write_part(file: int, part: memoryview) -> None:
 
     So a file that was sparse takes no more room than it did. In the end it needs its size set.
     """
-    if not (part[0] or part[-1] or part.tobytes().strip(b"\0")):
+    if not (part[0] or part[-1] or part.tobytes() != bytes(len(part))):
         os.lseek(file, len(part), os.SEEK_CUR)
         return
     while part:
