@@ -25,7 +25,9 @@ from __future__ import annotations
 import errno
 import json
 import os
+import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -267,17 +269,26 @@ class Program:
         with socket.socket(socket.AF_UNIX) as sock:
             sock.settimeout(SECONDS)
             sock.connect(str(self._path))
-            sock.sendall("\n".join((*lines, "", "")).encode())
             answer = b""
-            while not answer.endswith(b"\n\n"):
-                if not (more := sock.recv(1 << 16)):
-                    break
-                answer += more
+            try:
+                sock.sendall("\n".join((*lines, "", "")).encode())
+                while not answer.endswith(b"\n\n") and (more := sock.recv(1 << 16)):
+                    answer += more
+            except TimeoutError:
+                _kill_server(sock)
+                raise OSError(errno.ETIMEDOUT, f"{PROGRAM} hangs") from None
         found = [(name, value) for name, _, value in map(_parted, answer.decode().split())]
         code = abs(int(dict(found).get("errno", errno.EIO)))
         if code:
             raise OSError(code, f"{PROGRAM} refuses: {os.strerror(code)}")
         return found
+
+
+def _kill_server(sock: socket.socket) -> None:
+    """Its device and its port go with it, so the next try starts another."""
+    credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
+    if pid := struct.unpack("3i", credentials)[0]:  # 0: it is outside of our PID namespace
+        os.kill(pid, signal.SIGKILL)
 
 
 def _parted(line: str) -> tuple[str, str, str]:

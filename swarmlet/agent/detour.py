@@ -76,6 +76,8 @@ class Detour:
         self._review = Review()
         #: Why this host cannot take part, though it should; "" if it can.
         self.fault = ""
+        #: It was behind a router without a WireGuard when its session began: nobody reaches it.
+        self.is_stranded = False
 
     # What the node is told, and tells.
 
@@ -118,6 +120,7 @@ class Detour:
                 self._end = replace(self._end, card=card)
         elif before and self._end is not None and self._end.card != card:
             self._end = replace(self._end, card="")  # it has moved, and nothing is in between
+        self.is_stranded = self._end is None and not is_own(seen)
         self._bell.ring()
         return self.own_address != before
 
@@ -174,6 +177,7 @@ class Detour:
     async def forget(self) -> None:
         """This host has left its cluster."""
         self._end = self._stored = self._tunnel = None
+        self.is_stranded = False
         await trio.to_thread.run_sync(remove_all, self._file)
         await self._see_to_device()
 
@@ -238,6 +242,7 @@ class Detour:
         elif tunnel == self._made and await trio.to_thread.run_sync(is_made, tunnel):
             await self._review.if_due(tunnel)
             return
+        self._made = None  # a try that fails may have changed a part
         if fault := await make_tunnel(tunnel):
             if fault != self.fault:
                 logger.warning("detour not made reason=%s", fault)

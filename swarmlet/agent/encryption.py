@@ -75,7 +75,8 @@ class Review:
             self._due = trio.current_time() + random.uniform(*REVIEW)
         elif trio.current_time() >= self._due:
             self._due = None
-            await make_tunnel(replace(tunnel, review=True))  # if that fails, it stays as it is
+            if fault := await make_tunnel(replace(tunnel, review=True)):
+                logger.warning("tunnel not reviewed reason=%s", fault)
 
 
 class Encryption:
@@ -207,7 +208,10 @@ class Encryption:
             return
         before, self._made = self._made, None
         if fault := await make_tunnel(tunnel):
-            logger.warning("tunnel not made reason=%s", fault)
+            if fault != self.fault:
+                logger.warning("tunnel not made reason=%s", fault)
+            # The keys' next step waits: it might give up the only device that works.
+            self._listed = replace(self._listed, since=time.time())
         else:
             self._made = tunnel
             self._strangers |= _strangers(tunnel, before)

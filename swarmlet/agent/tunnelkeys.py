@@ -9,6 +9,7 @@ every few weeks, at `swarmlet update --rotate-gossip-key`, and after a node was 
     after a while       the old one goes
 
 A while begins when the managers pass on the step before it: without them the others learn nothing.
+It begins again whenever this host fails to make its devices.
 Each key has a number, 0 or 1, which tells its port and its address in the tunnel.
 """
 

@@ -14,6 +14,7 @@ from swarmlet.model import NodeId
 from swarmlet.session import Kind, NodeView
 from tests.agent.test_network import SLOW, SlowKernel, slow_host
 from tests.agent.test_topology import assignment
+from tests.doubles import do_without_threads
 
 KNOWN = {f"p{number}": f"198.51.100.{number}" for number in range(1, 6)}
 HIDDEN = ("s1", "s2", "s3")
@@ -108,3 +109,21 @@ async def test_a_node_that_has_left_relays_no_more(tmp_path, monkeypatch, autoju
             host.mask(alive={last}, dead=frozenset())
             await trio.sleep(SLOW)
             assert host.detour.relay_to(PLACES[NodeId("s2")]) == PLACES[last]
+
+
+async def test_a_change_of_relay_that_failed_halfway_is_undone(
+    tmp_path, monkeypatch, autojump_clock
+) -> None:
+    make = AsyncMock(side_effect=["", "it was killed", ""])
+    do_without_threads(monkeypatch)
+    monkeypatch.setattr(detour, "make_tunnel", make)
+    for name in "can_encrypt", "is_made", "greet":
+        monkeypatch.setattr(detour, name, lambda *_: True)
+    end = detour.Detour(tmp_path, lambda: None)
+    end.begin(NodeId("s1"))
+    end.hear("198.51.100.9", "192.168.1.10")
+    for relay in "p1", "p2", "p1":
+        end.want(NODES, {NodeId(relay)})
+        with trio.move_on_after(1):
+            await end._keep()
+    assert (make.call_args, end.fault) == (make.call_args_list[0], "")

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import ip_address
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -239,3 +240,33 @@ async def test_a_tunnel_with_peers_is_reviewed_every_few_minutes(host, autojump_
         assert host.reviews == 0
         await trio.sleep(most - least + 3 * LOOK)
         assert host.reviews == 1
+
+
+async def test_the_old_key_stays_while_the_new_one_has_no_device(
+    host, monkeypatch, autojump_clock, caplog
+):
+    async with host.daemon(epoch=1) as daemon:
+        monkeypatch.setattr(encryption, "make_tunnel", AsyncMock(return_value="7949 is in use"))
+        host.epoch = 2
+        daemon.want(WANTED, 2, daemon.public_keys)
+        await trio.sleep(5 * SETTLED)
+        assert host.told == ["0", "01"]
+        assert caplog.text.count("7949 is in use") == 1
+        monkeypatch.setattr(encryption, "make_tunnel", host.make_tunnel)
+        await trio.sleep(3 * SETTLED)
+        assert (host.told[-1], daemon.fault) == ("1", "")
+
+
+@pytest.mark.parametrize("steps", [0, 1, 2])
+async def test_a_full_disk_only_delays_a_change_of_keys(host, monkeypatch, autojump_clock, steps):
+    async with host.daemon(epoch=1) as daemon:
+        host.epoch = 2
+        daemon.want(WANTED, 2, daemon.public_keys)
+        if steps:
+            await trio.sleep((steps - 0.5) * SETTLED)
+        monkeypatch.setattr(encryption, "write_record", Mock(side_effect=OSError("disk is full")))
+        await trio.sleep(3 * SETTLED)
+        assert (len(host.told), daemon.fault) == (1 + steps, "")
+        monkeypatch.setattr(encryption, "write_record", write_record)
+        await trio.sleep(3 * SETTLED)
+    assert host.told == ["0", "01", "10", "1"]

@@ -26,7 +26,7 @@ from overlay import netns
 from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
-from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Tunnel, _create, changes
+from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Program, Tunnel, _create, changes
 from swarmlet.agent.encryption import is_made
 from swarmlet.runtime.syscalls import pidfd_open, pidfd_send_signal
 from tests.lab import eventually
@@ -326,3 +326,26 @@ def test_a_peer_begins_anew_when_its_session_has_run_out(age: int, is_over: bool
     assert changes(engine, [told], (), review=False) == ([], set())
     expected = ([found], {"key"}) if is_over else ([], set())
     assert changes(engine, [told], (), review=True) == expected
+
+
+HANGING = """
+import socket, sys
+with socket.create_server(sys.argv[1], family=socket.AF_UNIX):
+    print(flush=True)
+    sys.stdin.read()
+"""
+
+
+def test_a_program_that_hangs_makes_room_for_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)  # the path of a socket must be short
+    monkeypatch.setattr("overlay.tunnel.SOCKETS", Path())
+    monkeypatch.setattr("overlay.tunnel.SECONDS", 0.01)
+    command = sys.executable, "-c", HANGING, "wg0.sock"
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        assert program.stdout is not None
+        program.stdout.readline()
+        with pytest.raises(OSError, match="hangs"):
+            Program("wg0").peers()
+    assert program.returncode == -signal.SIGKILL
