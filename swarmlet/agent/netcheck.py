@@ -29,8 +29,10 @@ from overlay.passage import shut_to_ipv6
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
 from overlay.surroundings import read_ipv6_beside
 from overlay.topology import IPAddress, Network, Protocol, Topology
+from overlay.tunnel import MISSING
 from swarmlet.agent.cards import source_toward
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
+from swarmlet.agent.encryption import BEGINS
 from swarmlet.agent.errands import ErrandFailed, run_errand
 from swarmlet.agent.localcheck import LocalCheck
 from swarmlet.agent.localways import default_bridge, segments
@@ -39,6 +41,8 @@ from swarmlet.agent.netprobes import (
     HOST,
     REFUSED,
     SILENT,
+    STALLED,
+    Checked,
     Fault,
     connect,
     in_short,
@@ -49,8 +53,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.agent.surroundings import NAMING
 from swarmlet.model import detour_port, tunnel_port
-from swarmlet.quickclass import dataclass
-from swarmlet.session import Kind, NetworkView, NodeView
+from swarmlet.session import EndpointView, Kind, NetworkView, NodeView
 
 #: What a frame meets at its network's bridge, and what that hop is called.
 HOPS: Mapping[type[Resource], str] = {
@@ -64,21 +67,8 @@ HOPS: Mapping[type[Resource], str] = {
 FAR_AWAY = ip_address("2001:db8:ffff::1")
 #: Hardly a task listens there (RFC 863), so its kernel answers and its program is left alone.
 DISCARD_PORT = 9
+NOT_READY = "not ready, so perhaps not running"
 MEDDLING = "another program changes the host's network"
-
-
-@dataclass(frozen=True, slots=True)
-class Checked:
-    """What one node has found: how many ways it tried, and which of them end too early.
-
-    *notes* say what it has not tried, or cannot judge. At *ipv6* another node can try this one's
-    published ports (check_by_ipv6): no node knows that address of another.
-    """
-
-    ways: int
-    faults: tuple[Fault, ...]
-    notes: tuple[str, ...] = ()
-    ipv6: IPAddress | None = None
 
 
 class NetCheck:
@@ -104,13 +94,14 @@ class NetCheck:
         self._ways = 0
         self._faults: list[Fault] = []
         self._notes: list[str] = []
-        self._silent: dict[str, str] = {}  # hosts that do not answer at all, and how
+        self._silent: dict[str, str] = {}  # hosts whose daemons do not answer, and how
         self._undialled: set[str] = set()  # hosts that answer, but not by the detour
         self._misrouted: set[IPAddress] = set()  # this host's addresses that no route sends from
 
     async def run(self) -> Checked:
         await self._check_kernel()
         self._check_routes()
+        self._check_tunnels()
         hosts = [partial(self._check_host, vtep, node) for vtep, node in self._nodes.items()]
         await self._at_once(hosts)
         ways, of_hosts = self._ways, self._faults
@@ -185,7 +176,7 @@ class NetCheck:
         async with trio.open_nursery() as nursery:
             for network in self._networks:
                 if network.vni:
-                    nursery.start_soon(self._check_network, network, local.on_their_own)
+                    nursery.start_soon(self._check_network, network, local)
                     continue
                 for segment in segments(self._topology, network, self._silent):
                     nursery.start_soon(local.check_segment, segment)
@@ -260,6 +251,17 @@ class NetCheck:
                 )
                 self._fault("", str(subnet), "route", advice)
 
+    def _check_tunnels(self) -> None:
+        """What this host knows of its own devices. To others they look like closed ports."""
+        fault, detour = self._host.tunnel_fault, self._host.detour
+        if fault not in ("", BEGINS) and any(network.encrypted for network in self._networks):
+            self._fault("", "this host", "WireGuard", fault)
+        if self._nodes and detour.is_stranded:
+            advice = f"it is behind a router, and {MISSING}; then restart the daemon"
+            self._fault("", "this host", "detour", advice)
+        elif detour.fault and any(map(needs_detour, self._nodes.values())):
+            self._fault("", "this host", "detour", detour.fault)
+
     async def _missing(self) -> frozenset[Resource]:
         """What the networks' bridges should have, and a second reader does not find there."""
         namespaces = {overlay_namespace(network.id) for network in self._networks}
@@ -299,9 +301,13 @@ class NetCheck:
         """The node itself, by the port that its swarm has."""
         if vtep == self._own:
             return
-        failure = await connect(node.address, node.port)
+        failure = await connect(node.address, node.port, hangs_up=True)
         if failure:
             self._silent[vtep] = failure
+        if failure == STALLED:
+            cause = "its daemon hangs or is starting, so its networks follow no change"
+            self._fault("", node.name, "daemon", f"{node.address}:{node.port} {failure}: {cause}")
+        elif failure:
             cause = "the host is off, its cable is out, or a firewall is between"
             if failure == REFUSED:
                 cause = "its daemon does not run"
@@ -339,10 +345,16 @@ class NetCheck:
                 return Path(self._host.path_of(sandbox.id))
         return None
 
-    async def _check_network(self, network: Network, on_their_own: Collection[str]) -> None:
-        source = self._source_on(network, on_their_own) or self._source_on(network)
+    async def _check_network(self, network: Network, local: LocalCheck) -> None:
+        source = self._source_on(network, local.on_their_own) or self._source_on(network)
         if source is None:
             return
+        macs = self._topology.mac_of
+        told = self._host.assignment.all(Kind.ENDPOINT, EndpointView)
+        # These may have an address and no interface, as while their image is fetched.
+        unready = {
+            e.mac for e in told if str(e.network) == network.id and not (e.ready or e.opening)
+        }
         lost: set[IPAddress] = set()
         by_tcp: set[str] = set()  # hosts where a task takes or refuses a connection
 
@@ -375,12 +387,21 @@ class NetCheck:
             if not lost:
                 nursery.cancel_scope.cancel()
         heard = {vtep for address, vtep in remote.items() if address not in lost}
+        unsure = {address for address in lost if macs[network.id, address] in unready}
+        cut_off = {remote[address] for address in lost - unsure} - heard - {self._own}
+        cut_off.update(self._silent)
+        if excused := {one for one in unsure if remote[one] not in cut_off}:
+            who = in_short({self._name_of(network, address) for address in excused})
+            note = f"{network.name}: no answer from {who}: {NOT_READY}"
+            if {remote[address] for address in excused} - heard - {self._own}:
+                note += "; else check the UDP ports between the hosts"
+            local.notes.add(note)
+            remote = {address: at for address, at in remote.items() if address not in excused}
         if source == HOST:
             remote = self._past_own_firewall(remote, lost, heard | by_tcp)
         silent: dict[str, list[IPAddress]] = {}
         for address in lost.intersection(remote):
             silent.setdefault(remote[address], []).append(address)
-        macs = self._topology.mac_of
         alive = {macs[network.id, address] for address in remote.keys() - lost}
         for vtep, addresses in silent.items():
             ends = {
@@ -555,16 +576,3 @@ async def check_by_ipv6(host: HostNetwork, address: IPAddress) -> Checked:
     if host.topology is None:
         return Checked(0, ())
     return await NetCheck(host, host.topology, "", ()).run_by_ipv6(address)
-
-
-def write_checked(checked: Checked) -> Mapping[str, object]:
-    """As the API has it."""
-    return {
-        "Ways": checked.ways,
-        "Faults": [
-            {"Network": f.network, "To": f.to, "Hop": f.hop, "Advice": f.advice}
-            for f in checked.faults
-        ],
-        "Notes": list(checked.notes),
-        "IPv6": str(checked.ipv6 or ""),
-    }

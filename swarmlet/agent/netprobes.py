@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import struct
-from collections.abc import Set
+from collections.abc import Mapping, Set
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -27,6 +27,9 @@ AT_ONCE = 50
 RESOLVER = "127.0.0.11", 53
 HOST = Path("/proc/self/ns/net")
 REFUSED, SILENT = "refuses", "does not answer"
+STALLED = "takes the connection, then says nothing"
+#: Seconds for a program to notice a connection: a busy one is far slower than its kernel.
+PROGRAM_PATIENCE = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,15 +43,46 @@ class Fault:
     advice: str
 
 
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """What one node has found: how many ways it tried, and which of them end too early.
+
+    *notes* say what it has not tried, or cannot judge. At *ipv6* another node can try this one's
+    published ports (check_by_ipv6): no node knows that address of another.
+    """
+
+    ways: int
+    faults: tuple[Fault, ...]
+    notes: tuple[str, ...] = ()
+    ipv6: IPAddress | None = None
+
+
+def write_checked(checked: Checked) -> Mapping[str, object]:
+    """As the API has it."""
+    return {
+        "Ways": checked.ways,
+        "Faults": [
+            {"Network": f.network, "To": f.to, "Hop": f.hop, "Advice": f.advice}
+            for f in checked.faults
+        ],
+        "Notes": list(checked.notes),
+        "IPv6": str(checked.ipv6 or ""),
+    }
+
+
 def in_short(names: Set[str]) -> str:
     return min(names) + (f" and {len(names) - 1} more" if len(names) > 1 else "")
 
 
-async def connect(address: str, port: int, *, lines: int = 1) -> str:
-    """Return how a connection over so many *lines* fails, "" if it does not."""
+async def connect(address: str, port: int, *, lines: int = 1, hangs_up: bool = False) -> str:
+    """Return how a connection over so many *lines* fails, "" if it does not.
+
+    The kernel takes connections for a frozen program, too. That shows if it is one that *hangs_up*
+    when its client has nothing to say.
+    """
     failure = SILENT
     # The kernel asks again by itself, and takes a late answer: on a long line each is.
-    with trio.move_on_after(lines * TRIES * PATIENCE):
+    with trio.move_on_after(lines * TRIES * PATIENCE) as waiting:
         for _ in range(TRIES):
             try:
                 stream = await trio.open_tcp_stream(address, port)
@@ -56,7 +90,11 @@ async def connect(address: str, port: int, *, lines: int = 1) -> str:
                 refused = isinstance(leaf_of(exc.__cause__ or exc), ConnectionRefusedError)
                 failure = REFUSED if refused else SILENT
                 continue
-            await trio.aclose_forcefully(stream)
+            with stream.socket, suppress(trio.BrokenResourceError):
+                if hangs_up:
+                    failure, waiting.deadline = STALLED, trio.current_time() + PROGRAM_PATIENCE
+                    await stream.send_eof()
+                    await stream.receive_some()
             return ""
     return failure
 

@@ -142,6 +142,11 @@ class HostNetwork:
         return self._encryption.public_keys
 
     @property
+    def tunnel_fault(self) -> str:
+        """Why encrypted networks do not work here; "" if they do."""
+        return self._encryption.fault
+
+    @property
     def common_mtu_bytes(self) -> int:
         """The least MTU that is known of any host's way to the others."""
         return self._reconciler.statistics().underlay_mtu_bytes

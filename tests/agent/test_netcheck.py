@@ -8,13 +8,15 @@ from ipaddress import ip_address
 from itertools import groupby
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
 from overlay.resources import HOST, Passage, Ruleset
-from swarmlet.agent import netcheck, netprobes
+from swarmlet.agent import detour, netcheck, netprobes
+from swarmlet.api.calls.exchange import ApiError
+from swarmlet.api.host import netcheck as api
 from swarmlet.session import Kind
 from tests.agent.test_topology import INGRESS, SHOP, built, endpoint, network, node, usual
 
@@ -23,9 +25,11 @@ class Host:
     """It has one task on the network shop, and a kernel that is in order."""
 
     common_mtu_bytes = 1400
+    tunnel_fault = ""
 
     def __init__(self, *more):
         self.assignment = usual(*more)
+        self.detour = SimpleNamespace(fault="", is_stranded=False)
         self.topology = built(self.assignment)
 
     def path_of(self, sandbox):
@@ -67,7 +71,7 @@ async def test_a_container_that_ends_meanwhile_is_not_a_fault(monkeypatch, ends)
             host.topology = replace(host.topology, sandboxes=left)
         return False
 
-    async def connects(*_):
+    async def connects(*_, **__):
         return ""
 
     monkeypatch.setattr(netcheck, "ping", silent)
@@ -89,7 +93,7 @@ async def faults_with(monkeypatch, silent, failure="", host=None, fits=1500):
     async def resolves(*_):
         return True
 
-    async def connect(*_):
+    async def connect(*_, **__):
         return failure
 
     monkeypatch.setattr(netcheck, "ping", ping)
@@ -179,7 +183,7 @@ async def test_behind_a_router_the_detour_and_the_relay_are_named(monkeypatch):
     a, c = (replace(one, address=one.detour_address) for one in (a, c))
     host = Host(*((Kind.NODE, one.id, one) for one in (a, b, c)))
     host.topology = built(host.assignment, address=a.address)
-    host.detour = SimpleNamespace(relay_to={c.address: b.detour_address}.get)
+    host.detour.relay_to = {c.address: b.detour_address}.get
     faults = await faults_with(monkeypatch, {"240.0.0.2", "10.128.0.6", "10.128.0.7"}, host=host)
     assert {fault.hop for fault in faults} == {"detour"}
     faults = await faults_with(monkeypatch, set(), netprobes.SILENT, host)
@@ -242,7 +246,7 @@ async def test_a_node_that_found_the_ingress_network_full_is_named(monkeypatch):
     ("by_tcp", "hop"), [(netprobes.REFUSED, "firewall"), (netprobes.SILENT, "VXLAN port")]
 )
 async def test_tcp_tells_a_host_that_drops_icmp_from_a_shut_port(monkeypatch, by_tcp, hop):
-    async def connect(_, port):
+    async def connect(_, port, **__):
         return "" if port == 7947 else by_tcp
 
     monkeypatch.setattr(netcheck, "ping", AsyncMock(return_value=False))
@@ -261,3 +265,94 @@ async def test_a_reloaded_firewall_is_a_note_and_other_damage_a_fault(monkeypatc
     host.heal.return_value.add(Ruleset("t5", "ip swl", ()))
     (fault,) = await faults_with(monkeypatch, set(), host=host)
     assert fault.advice.startswith("missing or wrong (ruleset), and right again")
+
+
+async def test_a_frozen_daemon_is_named_and_no_port(monkeypatch):
+    async def connect(address, port, hangs_up=False, **_):
+        if port == 7947:
+            return netprobes.STALLED if hangs_up else ""
+        return "" if address == "10.0.0.1" else netprobes.SILENT
+
+    async def ping(_, address, **__):
+        return str(address).endswith(".5")  # this host's own task
+
+    monkeypatch.setattr(netcheck, "ping", ping)
+    monkeypatch.setattr(netcheck, "resolves", AsyncMock(return_value=True))
+    monkeypatch.setattr(netcheck, "connect", connect)
+    (fault,) = (await netcheck.check(Host())).faults
+    assert (fault.to, fault.hop) == ("b", "daemon")
+
+
+async def test_a_program_that_is_frozen_is_told_from_one_that_runs(monkeypatch):
+    async def serve():
+        async with await listener.accept() as stream:
+            await stream.receive_some()
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    async with listener, trio.open_nursery() as nursery:
+        nursery.start_soon(serve)
+        place = listener.socket.getsockname()
+        assert await netprobes.connect(*place, hangs_up=True) == ""
+        monkeypatch.setattr(netprobes, "PROGRAM_PATIENCE", 0.01)
+        assert await netprobes.connect(*place, hangs_up=True) == netprobes.STALLED
+        assert await netprobes.connect(*place) == ""
+
+
+async def test_a_node_is_waited_for_until_gossip_gives_it_up(monkeypatch, autojump_clock):
+    def members():
+        return [SimpleNamespace(id="b", state="alive" if trio.current_time() < 100 else "dead")]
+
+    async def forward(*_, **__):
+        await trio.sleep(3600)
+
+    call = Mock()
+    call.request.peer, call.request.query.text = None, {"node": "b"}.get
+    call.node.gossip_state.members = members
+    monkeypatch.setattr(api, "forward", forward)
+    with pytest.raises(ApiError, match="fell silent"):
+        await api.ROUTES[0].handler(call)
+    assert trio.current_time() == 100
+
+
+@pytest.mark.parametrize("at", ["a", "b"])
+async def test_a_task_that_waits_for_its_image_is_a_note(monkeypatch, at):
+    waiting = (endpoint("t6", at, 6, ready=False, on=on) for on in (SHOP, INGRESS))
+    host = Host(*((Kind.ENDPOINT, f"t6.{one.network}", one) for one in waiting))
+    silent = {"10.128.0.6", "10.128.0.7", "10.128.1.6"}
+    assert await faults_with(monkeypatch, silent, host=host) == ()
+    found = await netcheck.check(host)
+    assert found.faults == ()
+    assert [netcheck.NOT_READY in note for note in found.notes] == [True, True]
+    assert ("UDP" in found.notes[0]) is (at == "b")
+    await faults_with(monkeypatch, silent, netprobes.STALLED, host)
+    assert bool((await netcheck.check(host)).notes) is (at == "a"), "b is named once"
+
+
+async def test_a_task_that_runs_and_does_not_listen_yet_must_answer(monkeypatch):
+    opening = replace(endpoint("t6", "b", 6, ready=False), opening=True)
+    host = Host((Kind.ENDPOINT, "t6.shop1", opening))
+    (fault,) = await faults_with(monkeypatch, {"10.128.0.6", "10.128.0.7"}, host=host)
+    assert fault.hop == "VXLAN port"
+
+
+@pytest.mark.parametrize("is_needed", [True, False])
+async def test_a_host_says_why_it_has_no_device_of_wireguard(monkeypatch, is_needed):
+    vault = Kind.NETWORK, SHOP, replace(network(SHOP), encrypted=True)
+    hidden = Kind.NODE, "c", replace(node("c", 3), address="240.0.0.3", detour_address="240.0.0.3")
+    host = Host(vault, hidden) if is_needed else Host()
+    host.tunnel_fault, host.detour.fault = "7949 is in use", "7950 is in use"
+    found = {fault.hop: fault.advice for fault in await faults_with(monkeypatch, set(), host=host)}
+    assert found == (
+        {"WireGuard": host.tunnel_fault, "detour": host.detour.fault} if is_needed else {}
+    )
+
+
+async def test_a_host_behind_a_router_is_told_what_to_install(monkeypatch, tmp_path):
+    monkeypatch.setattr(detour, "is_own", lambda _: False)
+    host = Host()
+    host.detour = detour.Detour(tmp_path, lambda: None)
+    for is_installed in False, True:
+        monkeypatch.setattr(detour, "can_encrypt", Mock(return_value=is_installed))
+        host.detour.hear("198.51.100.9", "192.168.1.10")
+        faults = await faults_with(monkeypatch, set(), host=host)
+        assert any("install wireguard-go" in one.advice for one in faults) is not is_installed

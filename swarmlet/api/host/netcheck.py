@@ -10,6 +10,7 @@ A manager hands on what is asked of another node.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from ipaddress import IPv6Address
 from urllib.parse import urlencode
 
@@ -19,6 +20,24 @@ from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.model import NodeId
+from swarmlet.waiting import Stopped, run_unless
+
+#: Seconds that a node has for its answer whatever gossip says, and between two looks at that.
+ANSWER_SECONDS, LOOK_SECONDS = 20.0, 1.0
+
+
+async def _ask_other(call: Call, node: NodeId, target: str) -> Answer:
+    """A check may take minutes. But a node that freezes meanwhile never hangs up."""
+
+    def is_gone() -> bool:
+        members = call.node.gossip_state.members()
+        return not any(one.id == node and one.state in ("alive", "suspect") for one in members)
+
+    ask = partial(forward, call.request, call.node, to=node, target=target)
+    try:
+        return await run_unless(ask, is_gone, every=LOOK_SECONDS, after=ANSWER_SECONDS)
+    except Stopped:
+        raise ApiError(503, f"node {node} fell silent before it answered") from None
 
 
 def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) -> Handler:
@@ -31,15 +50,15 @@ def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) 
         if node and node != call.node.status.node_id:
             if call.request.peer is not None:
                 raise ApiError(400, f"node {node} was asked for, and this is another one")
-            target = f"{call.request.path}?{urlencode(asked)}"
-            return await forward(call.request, call.node, to=node, target=target)
+            return await _ask_other(call, node, f"{call.request.path}?{urlencode(asked)}")
         return json_response(await look(call.node, asked))
 
     return handle
 
 
 async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
-    from swarmlet.agent.netcheck import check, check_by_ipv6, write_checked  # rarely asked for
+    from swarmlet.agent.netcheck import check, check_by_ipv6  # rarely asked for
+    from swarmlet.agent.netprobes import write_checked
 
     if asked["ipv6"]:
         try:
