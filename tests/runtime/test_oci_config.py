@@ -274,6 +274,11 @@ def test_a_limit_of_the_kernels_memory_is_passed_over() -> None:
     assert resources == read().resources
 
 
+@pytest.mark.parametrize("unset", [-1, 2**64 - 1])
+def test_a_swappiness_of_minus_one_is_the_hosts(unset: int) -> None:
+    assert read(linux__resources={"memory": {"swappiness": unset}}).control_files == ()
+
+
 def test_limits_of_one_file_go_where_the_host_has_it() -> None:
     config = read(
         linux__resources={

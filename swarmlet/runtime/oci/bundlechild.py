@@ -7,7 +7,7 @@ There is no zygote to stay connected to: the process that makes the container ex
 | from | message | then |
 | --- | --- | --- |
 | child | `hooks` | namespaces are there: the runtime calls prestart and createRuntime |
-| runtime | the state, JSON | the child goes on, and gives it to hooks of its own |
+| runtime | a file with the state, JSON | the child goes on, and gives it to hooks of its own |
 | child | `ready` | birth is done: the maker leaves |
 | start | connects, `go` | the child launches |
 | child | a failure, or end of file | that step failed; or execve succeeded |
@@ -34,13 +34,11 @@ from swarmlet.runtime.oci.records import GO
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
-    from typing import Any
+    from typing import Any, BinaryIO
 
     from swarmlet.runtime.oci.steps import HookCall
 
 HOOKS = b"hooks"
-#: Bytes of a state that the runtime passes (annotations are the engine's, and may be long).
-STATE_BYTES_MAX = 1 << 18
 #: How much of the end of a hook's output its failure tells.
 OUTPUT_BYTES_MAX = 1024
 
@@ -67,9 +65,11 @@ class BundleChild(Child):
 
     def synchronize(self) -> None:
         self.channel.send(HOOKS)
-        self.state = self.channel.recv(STATE_BYTES_MAX)
-        if not self.state:
+        _, fd = recv_fd(self.channel, len(HOOKS))
+        if fd < 0:
             os._exit(EXIT_FAILED)
+        with open(fd, "rb") as file:
+            self.state = file.read()
 
     def call_hooks(self, kind: str, hooks: list[HookCall], folder: str = ".") -> None:
         for hook in hooks:
@@ -297,6 +297,14 @@ def copy_folder(source: str, target: str) -> None:
         shutil.copystat(old, new, follow_symlinks=False)
 
 
+def state_file(state: bytes) -> BinaryIO:
+    """Return a file to read *state* from: annotations may be too long for a message or a pipe."""
+    file = os.fdopen(memory_file("state"), "wb")
+    file.write(state)
+    file.seek(0)
+    return file
+
+
 def call_quietly(kind: str, hook: HookCall, state: bytes, folder: str) -> None:
     """Run a *hook* of the host's in *folder*; only its failure tells what it wrote.
 
@@ -330,10 +338,7 @@ def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int]
     """Run *hook* with *state* on its standard input; raise HookFailure unless it exits with 0."""
     path, arguments, environment, seconds = hook
     variables = dict(entry.split("=", 1) for entry in environment)
-    # No pipe: a long state would keep us waiting for a hook that does not read it.
-    with open(memory_file("state"), "wb") as given:
-        given.write(state)
-        given.seek(0)
+    with state_file(state) as given:
         try:
             pid = spawn(path, arguments or (path,), variables, given.fileno())
         except OSError as failure:

@@ -23,7 +23,7 @@ from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.light import signal, suppress
 from swarmlet.runtime.mounts import MountPoint
 from swarmlet.runtime.oci import bundleplan
-from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild
+from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild, state_file
 from swarmlet.runtime.oci.config import Config, read_config
 from swarmlet.runtime.oci.filters import filter_of
 from swarmlet.runtime.oci.lifecycle import (
@@ -183,9 +183,8 @@ class Maker(Runtime):
                     data = dumps(state).encode()
                     for kind in ("prestart", "createRuntime"):
                         self._call(record, kind, config, data)
-                    # Only the child's hooks need it, and annotations may be too long for a message.
-                    inner = config.hooks.get("createContainer") or config.hooks["startContainer"]
-                    child.channel.send(data if inner else b"{}")
+                    with state_file(data) as file:
+                        send_fds(child.channel, [HOOKS], [file.fileno()])
                 case bytes() as word if word == READY:
                     break
                 case int() as master:

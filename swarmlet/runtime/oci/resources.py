@@ -80,8 +80,9 @@ def _files(node: Field) -> Iterator[ControlFile]:
     for part, name, v1, v2 in _FILES:
         asked = node[part][name]
         wanted = int(asked.flag()) if name == "disableOOMKiller" else asked.integer_or_none()
-        # 0 means "not set" for all but swappiness, which is the host's if it is not set.
-        if wanted or (wanted == 0 and name == "swappiness"):
+        # A swappiness may be 0. For "not set" engines write -1, into a field without a sign.
+        unset = (-1, 2**64 - 1) if name == "swappiness" else (0,)
+        if wanted is not None and wanted not in unset:
             yield ControlFile(asked.path, v1, v2, str(wanted))
     for name, text in node["unified"].text_map().items():
         if not fits(r"[a-z]+\.[A-Za-z0-9_.]+", name):
