@@ -13,6 +13,7 @@ import re
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import BinaryIO, ClassVar, cast
 
 from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
@@ -29,6 +30,8 @@ AHEAD_BYTES, AHEAD_BYTES_MIN = 6 << 20, 16 * 1024
 #: A line of a log file: 16 KiB of text, each byte at most six in JSON; attributes, which have
 #: fitted into a request to the zygote (64 KiB); and the rest.
 ENTRY_BYTES_MAX = (6 * 16 + 64 + 1) * 1024
+#: The end of an entry, with its time: while that is in its place, the file was not truncated.
+MARK_BYTES = 48
 #: Tries to find a file between two rotations. After them lines may be missed, or come twice.
 LOOKS_MAX = 100
 #: Files that all readers of a process hold open for later. A reader that finds no room opens each
@@ -96,8 +99,11 @@ class _File:
 
     def __init__(self, path: str | int) -> None:
         self._compressed = str(path).endswith(".gz")
-        opener: Callable[..., object] = gzip.open if self._compressed else open
+        # No buffer: it would keep what a truncation has removed.
+        plain = partial(open, buffering=0)
+        opener: Callable[..., object] = gzip.open if self._compressed else plain
         self.stream = cast(BinaryIO, opener(path, "rb"))
+        self._mark, self._mark_at = b"", 0
 
     @property
     def size(self) -> int:
@@ -112,6 +118,23 @@ class _File:
                 self.stream.seek(offset + count)
         del buffer[count:]
         return buffer
+
+    def mark(self, chunk: bytes | bytearray) -> None:
+        """Remember how the last entry in *chunk* ends, which was just read."""
+        if end := chunk.rfind(b"\n") + 1:
+            start = max(0, end - MARK_BYTES)
+            self._mark = bytes(chunk[start:end])
+            self._mark_at = self.stream.tell() - len(chunk) + start
+
+    def mark_place(self) -> None:
+        """The same for the entry before a place that was sought."""
+        if not self._compressed:
+            size = min(MARK_BYTES, place := self.stream.tell())
+            self.mark(os.pread(self.stream.fileno(), size, place - size))
+
+    def rewind(self) -> None:
+        self.stream.seek(0)
+        self._mark = b""
 
     def seek_last(self, count: int, end: int, go_on: Callable[[], None]) -> int:
         """Stand before the last *count* lines of those up to *end*.
@@ -198,7 +221,8 @@ class _File:
         """Whether it is the file at *path*, and was read to its end."""
         with contextlib.suppress(OSError):
             there, own = os.stat(path), os.fstat(self.stream.fileno())
-            return (there.st_ino, there.st_size) == (own.st_ino, self.stream.tell())
+            if (there.st_ino, there.st_size) == (own.st_ino, self.stream.tell()):
+                return not self.started_over
         return False
 
     @property
@@ -207,8 +231,14 @@ class _File:
 
     @property
     def started_over(self) -> bool:
-        """Whether it was cut to nothing, by hand or because the disk is full."""
-        return not self._compressed and os.fstat(self.stream.fileno()).st_size < self.stream.tell()
+        """Whether it was cut to nothing, by hand or because the disk is full.
+
+        It may have grown past this place since.
+        """
+        if self._compressed:
+            return False
+        found = os.pread(self.stream.fileno(), len(self._mark), self._mark_at)
+        return found != self._mark or self.size < self.stream.tell()
 
 
 def made_from(path: str) -> int:
@@ -306,6 +336,7 @@ class Reader:
         self._hold_rest()
         if since:
             self._file.seek_time(since, go_on)
+        self._file.mark_place()
 
     def _hold_rest(self) -> None:
         """Open the files up to the last one now, so that no rotation takes them away."""
@@ -380,7 +411,12 @@ class Reader:
         return self._file.is_all_of(self._path) if self._follow else self._is_at_end()
 
     def _whole_lines(self, chunk: bytes | bytearray) -> bytes:
-        self._has_read |= bool(chunk)
+        assert self._file is not None
+        # After the read, so that no truncation comes between the look and the read.
+        if not chunk or self._start_over(self._file):
+            return b""
+        self._file.mark(chunk)
+        self._has_read = True
         text, end = b"", chunk.rfind(b"\n") + 1
         if end:
             text, self._rest = self._rest + memoryview(chunk)[:end], b""  # one copy
@@ -388,6 +424,14 @@ class Reader:
         if len(self._rest) > ENTRY_BYTES_MAX:
             self._rest = b""  # no entry of ours
         return text
+
+    def _start_over(self, file: _File) -> bool:
+        """Go to the start of *file* if it was truncated; return whether it was."""
+        if not file.started_over:
+            return False
+        file.rewind()
+        self._rest = b""
+        return True
 
     def _take(self, file: _File) -> None:
         """Go on with *file* in place of the file at hand."""
@@ -460,6 +504,8 @@ class Reader:
             return True
         file, is_last = self._file, False
         assert file is not None
+        if self._start_over(file):
+            return True
 
         def following(files: list[str]) -> int | None:
             nonlocal is_last
@@ -470,10 +516,6 @@ class Reader:
 
         fresh = self._open_chosen(following)
         if fresh is None:
-            if file.started_over:
-                file.stream.seek(0)
-                self._rest = b""
-                return True
             self.is_cut = self._last is not None and not self._is_last
             return False
         if file.has_more:  # it was written to between the last read and the rotation

@@ -216,3 +216,24 @@ def test_a_child_that_compresses_has_no_stream_of_another_container(
     with earlier:
         earlier.write("late")
     assert (tmp_path / "log.1.gz").read_text() == "6", "standard streams, two files, the listing"
+
+
+@pytest.mark.parametrize("tail", [None, 0])
+@pytest.mark.parametrize("cached", [False, True])
+def test_a_follower_starts_over_with_a_file_that_was_truncated(
+    tmp_path: Path, tail: int | None, cached: bool
+) -> None:
+    """As by logrotate's `copytruncate`. The lines differ only in their times."""
+    path, line = tmp_path / "log", b"the same " * 20 + b"\n"
+    log, reader = JsonFileLog(str(path), 1 << 20, 1), Reader(str(path), follow=True, piece_bytes=99)
+    with contextlib.closing(reader), contextlib.closing(log):
+        log.append("stdout", [line] * 3, 0)
+        reader.start(tail)
+        reader.read()
+        for moment, count in enumerate((5, 5, 2, 9), 1):
+            os.truncate(path, 0)
+            log.append("stdout", [line] * count, moment)
+            assert not reader.has_all()
+            first = reader.read_cached() if cached else b""
+            assert first + b"".join(iter(reader.read, b"")) == path.read_bytes()
+            assert reader.has_all()
