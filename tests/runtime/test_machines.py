@@ -203,6 +203,11 @@ def setup_of(spec: ContainerSpec) -> dict[str, Any]:
     return last.setup
 
 
+def test_a_module_is_refused_before_the_machine_boots() -> None:
+    with pytest.raises(SpecError, match="cannot run WebAssembly"):
+        setup_of(changed(SPEC, process=Process(args=("/app.wasm",))))
+
+
 def test_a_machine_is_told_its_published_and_exposed_udp_ports() -> None:
     ports = (PortRequest(target=47808, protocol="udp"), PortRequest(target=40000))
     config = ContainerConfig(

@@ -98,7 +98,8 @@ def check(spec: ContainerSpec) -> None:
     if spec.namespaces.network == "host":
         raise SpecError("namespaces.network", "a virtual machine cannot have the host's")
     if spec.devices:
-        raise SpecError("devices", "a virtual machine has none of the host's")
+        text = "a virtual machine has none of the host's; leave out --device, --gpus, --privileged"
+        raise SpecError("devices", text)
     if any(map(is_system_of_host, spec.mounts)):
         raise SpecError("mounts", "a virtual machine has its own /dev, /sys and /proc")
 
@@ -258,6 +259,8 @@ def inner_birth(spec: ContainerSpec, host: Host) -> list[BirthStep]:
 
 def inner_plan(process: Process, host: Host) -> bytes:
     """Return the launch of *process* as guest.py takes it; the machine is its confinement."""
+    if own.module_paths(process):
+        raise SpecError("runtime", "a virtual machine cannot run WebAssembly; leave out --runtime")
     inner = changed(process, init=False, apparmor=defaults.UNCONFINED, landlock=())
     steps: list[BirthStep | LaunchStep] = [NewSession(False)]
     if process.terminal:
