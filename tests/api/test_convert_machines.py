@@ -28,6 +28,8 @@ def test_what_a_container_does_without_is_said() -> None:
         *("Landlock", "The seccomp profile", "The AppArmor profile", "The limit of processes"),
         *("The mount at /dev/x", "nosuid and noexec of /tmp"),
     ]
+    groups = {"Runtime": "vm", "DeviceCgroupRules": ["c 1:3 r"], "CgroupnsMode": "host"}
+    assert said(groups) == ["--device-cgroup-rule", "--cgroupns host"]
     assert said(host) == said({"Runtime": "vm", "SecurityOpt": ["seccomp=unconfined"]}) == []
 
 

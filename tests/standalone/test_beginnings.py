@@ -10,6 +10,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 from swarmlet.agent.standalone import starting
 from swarmlet.agent.standalone.archives import stat_path
@@ -148,3 +149,17 @@ async def test_rare_options_that_docker_takes(engine: Engine) -> None:
             userns=users,
         )
         assert await succeeds(engine, app)
+
+
+async def test_one_that_joins_the_hosts_network_has_a_copy_of_its_names(
+    engine: Engine, tmp_path: Path
+) -> None:
+    """`cp` reads that copy once the container has stopped."""
+    first = await create(engine, "exec sleep 1000", network="host")
+    await engine.start(first)
+    second = await create(engine, "exec sleep 1000", network=f"container:{first.id}")
+    await engine.start(second)
+    (copy,) = await trio.Path(tmp_path).glob(f"**/{second.id}/hosts")
+    assert await copy.read_text() == await trio.Path("/etc/hosts").read_text()
+    for container in (second, first):
+        await engine.remove(container, force=True)

@@ -285,7 +285,8 @@ class Starter:
         names = replace(config, hostname=other.spec.hostname, domainname=other.spec.domainname)
         spec = build(record.changed(config=names), around)
         folder = self._runtime_folder / other.id
-        return await trio.to_thread.run_sync(with_files_of, spec, other.spec, folder)
+        theirs = replace(other.spec, hosts=other.spec.hosts or host.hosts)  # without_host_names
+        return await trio.to_thread.run_sync(with_files_of, spec, theirs, folder)
 
     def _netns(self, record: ContainerRecord) -> str:
         mode = record.config.network
@@ -307,6 +308,8 @@ class Starter:
     def _namespace(self, mode: str, kind: str) -> str:
         if mode.startswith(OF_CONTAINER):
             other = self._running(mode.removeprefix(OF_CONTAINER), kind)
+            if kind == "ipc" and other.spec.is_machine:
+                raise Conflict("cannot join the ipc namespace of a virtual machine")
             return f"/proc/{other.pid}/ns/{kind}"
         return path_in(mode) or (HOST_NETWORK if mode == HOST_NETWORK else "private")
 
@@ -469,6 +472,8 @@ class Starter:
             for addresses in (before, self._addresses_of(record))
         )
         await self._edit(record, "hosts", partial(hostfiles.with_lines, old=old, new=new))
+        if state.spec.is_machine:
+            return  # it cannot reach our resolver's address, and QEMU keeps the servers it had
         if has_names(record.config) if record.config.dns else not before:
             change = partial(hostfiles.with_resolver, resolver=RESOLVER_ADDRESS)
             await self._edit(record, "resolv.conf", change)

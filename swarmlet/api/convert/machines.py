@@ -32,6 +32,11 @@ def _discarded(
         "The seccomp profile": container.seccomp not in ("", UNCONFINED),
         "The AppArmor profile": container.apparmor not in ("", UNCONFINED),
     }
+    if isinstance(container, ContainerConfig):
+        asked |= {
+            "--device-cgroup-rule": bool(container.device_rules),
+            "--cgroupns host": container.cgroup == "host",
+        }
     warnings = [
         f"{what} discarded: it does not apply inside a virtual machine"
         for what, is_asked in asked.items()
