@@ -460,6 +460,6 @@ def _own(key: str, value: Any) -> Any:
         said = {"min": value["Min"], "max": value["Max"]}
         said |= {"cpu": f"{cpus / 1e9:.9g}" if cpus else ""}
         return given({**said, "memory": size_text(memory) if memory else ""})
-    if key == "ReplaceAfter":
+    if key in ("ReplaceAfter", "DrainConnections"):
         return duration_text(value)
     return f"{value}bit" if key.startswith("Network") else value

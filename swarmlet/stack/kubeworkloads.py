@@ -330,13 +330,13 @@ class Writer:
         for one in own.get("InnerPorts") or ():
             said = {"port": one["Port"], "targetPort": one["Target"]}
             ports[one["Target"], one["Protocol"]] = {**said, "protocol": one["Protocol"].upper()}
-        balances = any(inner.get(p["TargetPort"]) == p.get("PublishedPort") for p in published)
+        balances = any(inner.get(p["TargetPort"]) == p.get("PublishedPort", 0) for p in published)
         # What no cluster gives out as a port of its nodes is that of a load balancer beside it.
         apart = not balances and any(p.get("PublishedPort", 0) not in NODE_PORTS for p in published)
         for one in published:
             target, protocol = one["TargetPort"], one["Protocol"]
             number, outer = inner.get(target, target), one.get("PublishedPort", 0)
-            said = {"port": outer if balances else number, "targetPort": target}
+            said = {"port": outer if balances and outer else number, "targetPort": target}
             said |= {} if balances or apart or not outer else {"nodePort": outer}
             ports[target, protocol] = given({**said, "protocol": protocol.upper()})
         routes = read_routes(name, spec["Labels"].get(LABEL, ""))
