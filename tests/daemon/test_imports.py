@@ -12,6 +12,7 @@ LATER = {
     "asyncio": 5.0,
     "click": 1.5,  # the command line's
     "dnslib": 2.5,  # the resolver has its own few lines
+    "pyroute2": 12.0,
     "rich": 4.0,
     "importlib.metadata": 1.0,
     "tarfile": 0.4,
