@@ -26,7 +26,7 @@ def test_what_a_container_does_without_is_said() -> None:
 
     assert said(host | {"Runtime": "vm"}) == [
         *("Landlock", "The seccomp profile", "The AppArmor profile", "The limit of processes"),
-        *("The mount at /dev/x", "nosuid and noexec of /tmp"),
+        "The mount at /dev/x",
     ]
     groups = {"Runtime": "vm", "DeviceCgroupRules": ["c 1:3 r"], "CgroupnsMode": "host"}
     assert said(groups) == ["--device-cgroup-rule", "--cgroupns host"]

@@ -49,6 +49,7 @@ from swarmlet.runtime.spec import (
 from swarmlet.runtime.steps import SetDomainname, wire
 from swarmlet.runtime.values import changed
 from tests.runtime.lab import BUSYBOX, Lab, output, wait_for_output
+from tests.runtime.recorder import PLACE
 
 BOOT = planning.Boot("/usr/bin/qemu-system-x86_64", "/state/machines/1", "rdinit=/python", True)
 SPEC = ContainerSpec(process=Process(args=("true",)), root=Root(layers=("/layer",)))
@@ -99,7 +100,7 @@ sys.exit(keeper._serve(keeper_, setup, plan(command), started))
 def test_what_qemu_is_told() -> None:
     limits = Resources(memory_bytes=512 << 20, cpu_quota_us=150_000)
     spec = changed(SPEC, resources=limits)
-    last = planning.launch(spec, planning.surrounding(spec, BOOT), Host(), None, BOOT)[-1]
+    last = planning.launch(spec, planning.surrounding(spec, BOOT), Host(), PLACE, None, BOOT)[-1]
     assert isinstance(last, RunMachine)
     told = " ".join(last.qemu)
     assert "-accel tcg" in told
@@ -198,7 +199,7 @@ def test_ports_that_others_can_reach(tmp_path: Path) -> None:
 
 
 def setup_of(spec: ContainerSpec) -> dict[str, Any]:
-    last = planning.launch(spec, planning.surrounding(spec, BOOT), Host(), None, BOOT)[-1]
+    last = planning.launch(spec, planning.surrounding(spec, BOOT), Host(), PLACE, None, BOOT)[-1]
     assert isinstance(last, RunMachine)
     return last.setup
 
@@ -236,14 +237,14 @@ def test_the_kernel_of_a_machine_gets_the_sysctls_and_the_domain() -> None:
     assert wire([SetDomainname("plant")])[0] in setup["steps"]
 
 
-def test_a_tmpfs_below_dev_is_mounted_in_the_machine() -> None:
+def test_a_tmpfs_is_mounted_in_the_machine() -> None:
     def steps(target: str) -> list[Any]:
         tmpfs = Mount(target=target, type="tmpfs", size_bytes=12345)
         return list(setup_of(changed(SPEC, mounts=(tmpfs,)))["steps"])
 
     (last,) = [step for step in steps("/dev/shm") if "size=12345" in repr(step)]
     assert "/dev/shm" in repr(last)
-    assert steps("/devel") == list(setup_of(SPEC)["steps"])
+    assert "size=12345" in repr(steps("/run"))
 
 
 @pytest.fixture
@@ -388,7 +389,8 @@ async def test_a_machine_is_a_container(lab: Lab, networks: tuple[str, str]) -> 
         boot.find_kernel([state / "kernel", Path("/")])
     except SpecError:
         pytest.skip(f"unpack a package linux-image-… with `dpkg -x` into {KERNEL}, and run depmod")
-    command = """trap 'echo bye; exit 9' WINCH; cat /run/secret; touch /data/made
+    command = """trap 'echo bye; exit 9' WINCH; cat /run/secret
+        mkfifo /run/pipe && touch /run/data/made
         nc -l -p 80 -e echo served & echo ready; while :; do sleep 0.1; done"""
     inside, outside = networks
     spec = lab.spec(
@@ -398,8 +400,9 @@ async def test_a_machine_is_a_container(lab: Lab, networks: tuple[str, str]) -> 
         sysctls={"net.core.somaxconn": "99"},
         files=(File(path="/run/secret", content=b"secret\n"),),
         mounts=(
-            Mount(target="/data", source=str(lab.base / "data"), type="volume"),
             Mount(target="/dev/shm", type="tmpfs", size_bytes=12 << 20),
+            Mount(target="/run", type="tmpfs"),
+            Mount(target="/run/data", source=str(lab.base / "data"), type="volume"),
         ),
         namespaces=Namespaces(network=f"/run/netns/{inside}"),
         resources=Resources(memory_bytes=300 << 20),

@@ -45,10 +45,11 @@ def _discarded(
     if pids > 0:
         warnings.append("The limit of processes discarded: it counts only QEMU's own threads")
     for point in sorted(mounts, key=lambda point: point.target):
+        if point.kind is MountKind.TMPFS:
+            continue
         if plain_path(point.target).startswith("/dev/"):
-            if point.kind is not MountKind.TMPFS:
-                why = "a virtual machine has its own /dev"
-                warnings.append(f"The mount at {point.target} discarded: {why}")
+            why = "a virtual machine has its own /dev"
+            warnings.append(f"The mount at {point.target} discarded: {why}")
         elif words := " and ".join(w for w in ("nosuid", "noexec") if w in point.options):
             why = "a virtual machine has the mount as a part of its root"
             warnings.append(f"{words} of {point.target} discarded: {why}")

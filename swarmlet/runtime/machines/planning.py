@@ -84,7 +84,7 @@ def plan(
         prepare=tuple(own.prepare(around, driver, place)),
         clone=own.clone(around, place),
         birth=tuple(birth(spec, around, host, driver, place, boot)),
-        launch=tuple(launch(spec, around, host, filter_, boot)),
+        launch=tuple(launch(spec, around, host, place, filter_, boot)),
     )
 
 
@@ -191,7 +191,12 @@ def qemu_root(spec: ContainerSpec, around: ContainerSpec) -> list[BirthStep]:
 
 
 def launch(
-    spec: ContainerSpec, around: ContainerSpec, host: Host, filter_: bytes | None, boot: Boot
+    spec: ContainerSpec,
+    around: ContainerSpec,
+    host: Host,
+    place: Place,
+    filter_: bytes | None,
+    boot: Boot,
 ) -> list[LaunchStep]:
     limits = spec.resources
     memory = MEMORY
@@ -203,7 +208,7 @@ def launch(
     cpus = -(-(limits.cpu_quota_us or limits.cpu_period_us) // limits.cpu_period_us)
     setup = {
         "gateway": GATEWAY,
-        "steps": wire(inner_birth(spec, host)),
+        "steps": wire(inner_birth(spec, host, place)),
         # The machine's kernel is its own, whoever else is in the network around it.
         "sysctls": own.sysctls_of(changed(spec, joins_network=False)),
         "udp_ports": spec.udp_ports,
@@ -239,22 +244,35 @@ def exec_plan(
 # In the machine.
 
 
-def inner_birth(spec: ContainerSpec, host: Host) -> list[BirthStep]:
+def inner_birth(spec: ContainerSpec, host: Host, place: Place) -> list[BirthStep]:
     """Return what the kernel of the machine has for every container."""
     groups = Groups(host, (), True, False)
     steps: list[BirthStep] = []
     for mount in rootfs.system_mounts(changed(spec, namespaces=Namespaces(), shm_of="")):
         if mount.fstype not in CGROUPS:
             steps += mounted(mount, groups)
-    # The machine's own /dev covers what is mounted there around it.
-    asked = [rootfs.tmpfs_of(mount) for mount in spec.mounts if mount.type == "tmpfs"]
-    for mount in sorted(asked, key=lambda mount: mount.target):
-        if mount.target.startswith("/dev/"):
-            steps += mounted(mount, groups)
+    steps += inner_mounts(spec, place, groups)
     steps += rootfs.devices((), own_users=False)
     steps += [SetHostname(spec.hostname)] if spec.hostname else []
     steps += [SetDomainname(spec.domainname)] if spec.domainname else []
     return [*steps, LoopbackUp()]
+
+
+def inner_mounts(spec: ContainerSpec, place: Place, groups: Groups) -> list[BirthStep]:
+    """Give the machine each tmpfs as its own: over 9p QEMU refuses sockets and named pipes.
+
+    That may cover other mounts, so all are put in their places again, but for those below the
+    machine's own /dev, /proc and /sys.
+    """
+    asked = rootfs.user_mounts(spec, place)
+    if all(mount.bind for mount in asked):
+        return []
+    system = "/dev/", "/proc/", "/sys/"
+    asked = [mount for mount in asked if not (mount.bind and mount.target.startswith(system))]
+    steps: list[BirthStep] = [CloneTree(m.slot, m.target, recursive=False) for m in asked if m.bind]
+    for mount in asked:
+        steps += mounted(mount, groups)
+    return [*steps, EnsureDirectory(spec.process.cwd, 0o755)]
 
 
 def inner_plan(process: Process, host: Host) -> bytes:
