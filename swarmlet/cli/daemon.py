@@ -125,8 +125,10 @@ def check_settings(settings: Mapping[str, Any]) -> None:
                 f"address_pools: {text!r} is not SUBNET:LENGTH, such as 10.80.0.0/16:24"
             )
     text = settings["gateway_subnet"]
-    if not _is_subnet(text) or ipaddress.ip_network(text).num_addresses < 2:
-        raise ValueError(f"gateway_subnet: {text!r} is not a subnet such as 172.31.192.0/20")
+    if ":" in text or not _is_subnet(text) or ipaddress.ip_network(text).num_addresses < 2:
+        raise ValueError(
+            f"gateway_subnet: {text!r} is not a subnet of IPv4 such as 172.31.192.0/20"
+        )
     _check_api(settings)
     for name in ("state_dir", "run_dir", "wasmtime"):
         if not settings[name].startswith("/") and (settings[name] or name != "wasmtime"):

@@ -335,7 +335,7 @@ def test_defaults_are_those_of_the_daemon() -> None:
     for wrong in ("10.80.0.0/16", "10.80.0.1/16:24", "10.80.0.0/16:12", "10.80.0.0/16:30"):
         with pytest.raises(ValueError, match=r"address_pools: .* is not SUBNET:LENGTH"):
             check_settings({**DEFAULTS, "address_pools": (wrong,)})
-    for wrong in ("10.5.0.1/24", "10.5.0.0", "10.5.0.0/32", ""):
+    for wrong in ("10.5.0.1/24", "10.5.0.0", "10.5.0.0/32", "", "fd99::/64"):
         with pytest.raises(ValueError, match=r"gateway_subnet: .* is not a subnet"):
             check_settings({**DEFAULTS, "gateway_subnet": wrong})
     check_settings({**DEFAULTS, "wasmtime": "/opt/wasmtime"})
