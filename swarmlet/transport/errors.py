@@ -36,6 +36,10 @@ class Stalled(Unreachable):
     """The host took the connection, but its daemon says nothing: it starts, hangs or is stopped."""
 
 
+class TurnedAway(Unreachable):
+    """The host took the connection and hung up at once, as a node does that has too many."""
+
+
 class WrongPeer(ConnectFailed):
     """What answered is not the node that was meant. Nothing was sent to it."""
 
@@ -92,7 +96,7 @@ def explain_tls(address: tuple[str, int], error: BaseException) -> ConnectFailed
             f"the certificate of what answers at {where} is not valid: {tls.verify_message}"
         )
     if tls is None or tls.reason in (None, "UNEXPECTED_EOF_WHILE_READING"):
-        return Unreachable(
+        return TurnedAway(
             f"{where} hung up at once: either it is not swarmlet (check the address and the port) "
             "or it is too busy (try again in a moment)"
         )

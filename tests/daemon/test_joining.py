@@ -18,6 +18,7 @@ from swarmlet.identity import Issued, JoinFault, Vault
 from swarmlet.manager.errors import BadRequest, Unavailable
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import EnrolmentRefused, EnrolmentUnavailable, StreamBroken, Unreachable
+from swarmlet.transport.limits import Census
 from tests.identity.makers import Cluster
 from tests.transport.makers import manager_of, serving
 from tests.transport.test_enrolment import Registry, door
@@ -90,6 +91,18 @@ async def test_a_lost_answer_costs_no_second_node_and_no_second_use_of_the_token
     await join_at(registry, tmp_path, free)
     assert len(registry.joined) == 1
     assert "Traceback" not in caplog.text
+
+
+async def test_a_manager_with_too_many_connections_is_asked_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(joining, "JOIN_PAUSE", 0.0)
+    monkeypatch.setattr(Census, "full", Mock(side_effect=["a crowd", None, None]))
+    registry = Registry(Cluster())
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        free = probe.getsockname()
+    await join_at(registry, tmp_path, free)
+    assert len(registry.joined) == 1
 
 
 async def test_a_host_whose_port_is_in_use_does_not_become_a_node(tmp_path: Path) -> None:
