@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from swarmlet.agent.cards import way_to
 from swarmlet.api.calls.kept import Kept, Way
+from swarmlet.daemon.config import ANY_ADDRESS, parse_address
 from swarmlet.daemon.quorum import why_no_leader
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
@@ -32,6 +34,14 @@ class Calls(Kept):
         nodes = [to] if to else [node.leader, *(manager.node for manager in node.managers())]
         return max((node.transport.round_trip(one) for one in nodes if one), default=0.0)
 
+    def where(self, address: str, port: int) -> tuple[str, int]:
+        """Return where to connect to for the node that advertises these, which may be this one."""
+        node = self._node
+        listened = parse_address(node.membership.listen)
+        if (address, port) == (node.address, node.port) and listened[0] != ANY_ADDRESS:
+            return listened
+        return way_to(address, node.address), port
+
     def _way_to(self, to: NodeId | None) -> Way:
         node = self._node
         target = to or node.leader
@@ -43,7 +53,8 @@ class Calls(Kept):
         if place is None or not place.address:
             raise Unavailable(f"the address of node {target} is not known here yet; try again")
         own = node.credentials
-        return Way(target, (place.address, place.port), (own.certificate, own.trust, node.address))
+        where = self.where(place.address, place.port)  # a leader calls itself, too
+        return Way(target, where, (own.certificate, own.trust, node.address))
 
     async def _open(self, way: Way) -> TlsStream:
         try:

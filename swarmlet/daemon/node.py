@@ -18,7 +18,6 @@ import trio
 
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.cards import way_to
 from swarmlet.agent.detours import elsewhere
 from swarmlet.agent.imaging import serve_blobs
 from swarmlet.agent.network import HostNetwork
@@ -32,12 +31,7 @@ from swarmlet.boundary import Boundary
 from swarmlet.codec import BadMessage
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.calling import Calls
-from swarmlet.daemon.config import (
-    Membership,
-    Settings,
-    parse_address,
-    present_address,
-)
+from swarmlet.daemon.config import ANY_ADDRESS, Membership, Settings, parse_address, present_address
 from swarmlet.daemon.doors import Doors, open_doors
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.joining import open_journal
@@ -489,6 +483,8 @@ class Node:
         if is_found and self._network.detour.hear(welcome.seen, self._membership.advertise):
             logger.info("reached from elsewhere address=%s seen=%s", self.address, welcome.seen)
             self._tell_address()
+        if self._network.detour.own_address and self._listen[0] != ANY_ADDRESS:
+            logger.warning("no node reaches this one: behind a router, listen must be 0.0.0.0")
         if peer.certificate is not None:
             self.clock.learn(welcome.now, peer.certificate)
             self.clock.follow(welcome.now, peer.certificate)
@@ -538,7 +534,7 @@ class Node:
     # Streams to and from other nodes.
 
     async def _connect_session(self, manager: ManagerView) -> FrameStream:
-        where = (way_to(manager.address, self.address), manager.port)
+        where = self.calls.where(manager.address, manager.port)
         try:
             return await self.transport.connect(
                 where, Protocol.SESSION, node=manager.node or None, within=DIAL_WITHIN
@@ -566,9 +562,7 @@ class Node:
         """Who may sign a certificate, the leader first: all that are asked for a session."""
         leader = self.leader
         known = sorted((*self.managers(), *self._other_managers()), key=lambda m: m.node != leader)
-        return [
-            ManagerAddress((way_to(m.address, self.address), m.port), m.node or None) for m in known
-        ]
+        return [ManagerAddress(self.calls.where(m.address, m.port), m.node or None) for m in known]
 
     async def _serve_api(self, peer: Peer, stream: TlsStream) -> None:
         assert peer.node is not None

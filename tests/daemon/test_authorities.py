@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -26,3 +27,26 @@ async def test_a_manager_does_not_ask_itself_at_a_translated_address(
         node._membership = replace(node.membership, advertise="192.0.2.7")
         monkeypatch.setattr("swarmlet.agent.cards.is_own", lambda _: False)
         assert [m.address[0] for m in node._authorities()] == ["127.0.0.1"]
+
+
+@pytest.mark.parametrize(("listen", "dialled"), [("0.0.0.0", "127.0.0.1"), ("127.0.0.2",) * 2])
+async def test_a_manager_with_a_translated_address_calls_itself_where_it_listens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listen: str, dialled: str
+) -> None:
+    with closing(await founder(tmp_path)) as node:
+        node._membership = replace(node.membership, advertise="192.0.2.7", listen=listen)
+        monkeypatch.setattr("swarmlet.agent.cards.is_own", lambda _: False)
+        monkeypatch.setattr(node.agent, "find_node", lambda _: node)
+        assert node.calls._way_to(node.id).address == (dialled, 7947)
+        assert [m.address for m in node._authorities()] == [(dialled, 7947)]
+
+
+async def test_a_node_behind_a_router_warns_if_it_listens_at_one_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with closing(await founder(tmp_path)) as node:
+        monkeypatch.setattr(node._network.detour, "own_address", "240.0.0.1")
+        for host, warns in ("0.0.0.0", False), ("127.0.0.1", True):
+            node._listen = host, 7947
+            node._welcomed(Mock(), Mock(node=None, certificate=None))
+            assert ("listen must be" in caplog.text) is warns
