@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 import trio
 
@@ -26,6 +27,7 @@ from swarmlet.identity import (
     Removed,
     Token,
     TrustAnswer,
+    TrustBundle,
     keys_after_renewal,
     node_id_of,
     verify_token,
@@ -48,6 +50,7 @@ from swarmlet.transport import (
     EndOfStream,
     EnrolmentRefused,
     EnrolmentUnavailable,
+    Framed,
     FrameStream,
 )
 
@@ -135,12 +138,14 @@ class ManagerEnrolment:
                         f"node {certificate.node} is not a member of this cluster: join it again",
                     )
                 cluster = self._cluster()
+                # The old root goes once all have moved: a node that lost this answer would be out.
+                needs_proof = cluster.roots is not None and cluster.roots.compromised
                 renewed = dataclasses.replace(
                     node,
                     public_keys=keys_after_renewal(
                         asked_with=certificate.public_key, asked_for=public_key
                     ),
-                    issuer=digest_of(cluster.ca_certificate),
+                    issuer=node.issuer if needs_proof else digest_of(cluster.ca_certificate),
                 )
                 if renewed == node:
                     return self._issue(leadership, cluster, node, public_key)
@@ -149,6 +154,42 @@ class ManagerEnrolment:
                 if await _commit(leadership, draft):
                     return self._issue(leadership, cluster, node, public_key)
         raise EnrolmentUnavailable("the node changes all the time: try again")
+
+    def noting_issuers(self, serve: Callable[[FrameStream], Awaitable[None]]) -> Framed:
+        """Return the handler *serve*, which first notes if its caller has moved to a new root.
+
+        A node tries each new certificate at the CA, and shows it to the next leader in a session.
+        """
+
+        async def handle(stream: FrameStream) -> None:
+            if stream.peer.certificate is not None:
+                with suppress(EnrolmentUnavailable):
+                    await self._note_issuer(stream.peer.certificate)
+            await serve(stream)
+
+        return Framed(handle)
+
+    async def _note_issuer(self, shown: NodeCertificate) -> None:
+        for _ in range(ATTEMPTS_MAX):
+            leadership = self._leadership()
+            if leadership is None or self._moved(shown) is None:
+                return
+            async with leadership.writing:
+                if node := self._moved(shown):
+                    draft = Draft(self._store.state)
+                    draft.put(dataclasses.replace(node, updated_at=leadership.now()))
+                    await _commit(leadership, draft)
+
+    def _moved(self, shown: NodeCertificate) -> Node | None:
+        """Its node with the root that signs now, if that signed *shown* and this is news."""
+        node, root = self._store.state.nodes.get(NodeId(shown.node)), self._cluster().ca_certificate
+        if (
+            node
+            and node.issuer != digest_of(root)
+            and TrustBundle(roots=(root,)).vouches(shown.der)
+        ):
+            return dataclasses.replace(node, issuer=digest_of(root))
+        return None
 
     def removed(self, node: str) -> Removed:
         state, cluster = self._leading().store.state, self._cluster()
@@ -245,7 +286,7 @@ def _new_node(
         facts=usable_facts(
             NodeFacts(
                 hostname=facts.name,
-                address=host,
+                address=host.strip("[]"),
                 port=int(port) if is_number(port) else 0,
                 engine_version=facts.version,
                 schema=int(schema) if is_number(schema) else 1,

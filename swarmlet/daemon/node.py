@@ -385,10 +385,11 @@ class Node:
             from swarmlet.daemon.enrolment import ManagerEnrolment
 
             needs = self.manager.store, self._leadership, self._dial_leader_ca, self.clock
-            authority = CertificateAuthorityService(ManagerEnrolment(*needs))
+            enrolment = ManagerEnrolment(*needs)
+            authority = CertificateAuthorityService(enrolment)
             handlers[Protocol.RAFT] = Framed(self.manager.link.serve)
-            handlers[Protocol.SESSION] = Framed(self.manager.serve_session)
-            handlers[Protocol.CA] = Framed(authority.serve)
+            handlers[Protocol.SESSION] = enrolment.noting_issuers(self.manager.serve_session)
+            handlers[Protocol.CA] = enrolment.noting_issuers(authority.serve)
         return handlers
 
     def _leadership(self) -> Leadership | None:
