@@ -30,7 +30,7 @@ from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Reso
 from overlay.surroundings import read_ipv6_beside
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from overlay.tunnel import MISSING
-from swarmlet.agent.cards import source_toward
+from swarmlet.agent.cards import source_toward, way_to
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.encryption import BEGINS
 from swarmlet.agent.errands import ErrandFailed, run_errand
@@ -531,7 +531,8 @@ class NetCheck:
                     yield partial(self._check_port, node, port)
 
     async def _check_port(self, node: NodeView, port: int) -> None:
-        if failure := await connect(node.address, port, lines=2):  # the task may be on a third
+        address = way_to(node.address, self._own)
+        if failure := await connect(address, port, lines=2):  # the task may be on a third
             advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
             if failure != REFUSED:
                 advice = f"a firewall is between, or on {node.name}, or on its way to a task"

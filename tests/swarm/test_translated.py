@@ -65,3 +65,6 @@ async def test_a_swarm_of_hosts_with_translated_addresses() -> None:
             (await h1.run("curl", "-s", "-m", "5", "localhost:8080")).stdout for _ in range(20)
         }
         assert len(names) == 2, "one answer comes from the other host"
+        # For these a host calls itself, which it cannot at its public address.
+        await h1.run("swarmlet", "net", "check")
+        await h1.run("swarmlet", "ca", "--rotate")
