@@ -279,6 +279,7 @@ async def test_a_frozen_daemon_is_named_and_no_port(monkeypatch):
     monkeypatch.setattr(netcheck, "ping", ping)
     monkeypatch.setattr(netcheck, "resolves", AsyncMock(return_value=True))
     monkeypatch.setattr(netcheck, "connect", connect)
+    monkeypatch.setattr("swarmlet.agent.cards.is_own", "10.0.0.1".__eq__)
     (fault,) = (await netcheck.check(Host())).faults
     assert (fault.to, fault.hop) == ("b", "daemon")
 

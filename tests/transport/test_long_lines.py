@@ -5,10 +5,11 @@ from __future__ import annotations
 import socket
 import ssl
 import struct
+from unittest.mock import MagicMock
 
 import pytest
 import trio
-from trio.testing import MockClock, memory_stream_pair
+from trio.testing import MockClock
 
 from swarmlet.agent import netprobes
 from swarmlet.streams import tcpinfo
@@ -61,7 +62,7 @@ async def test_net_check_takes_a_late_answer_of_a_port(
 ) -> None:
     async def connect_late(address: str, port: int) -> trio.abc.Stream:
         await trio.sleep(1.5)
-        return memory_stream_pair()[0]
+        return MagicMock()
 
     monkeypatch.setattr(trio, "open_tcp_stream", connect_late)
     assert await netprobes.connect("127.0.0.1", 1) == ""
