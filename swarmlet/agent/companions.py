@@ -214,7 +214,9 @@ class Companions:
 
     async def clear(self, entry: Entry) -> None:
         """Remove all that there are, also of earlier attempts at the task."""
-        for state in self._of(entry):
+        # The one that failed goes last: without it the next daemon would go on with the others.
+        failed = self.failed(entry, entry.task) if entry.task else None
+        for state in sorted(self._of(entry), key=lambda state: state is failed):
             await self._remains.remove(state.id)
         entry.parts.clear()
 

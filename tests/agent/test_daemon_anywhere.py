@@ -19,6 +19,8 @@ from tests.agent.test_worker_faults import VICTIM
 from tests.seeds import IS_LONG, fresh
 
 RUNS = 300 if IS_LONG else 10
+#: The power fails while an earlier attempt is removed. Repeated, since Trio shuffles the order.
+CUT_WHILE_CLEARING = [191088604] * 8
 NEVER, ALWAYS = RestartCondition.NONE, RestartCondition.ANY
 KINDS = PLAIN, CHECKED, replace(PLAIN, start_check=CHECKED.healthcheck)
 COMPANIONS = {
@@ -98,7 +100,7 @@ def cut_power(runtime):
             runtime.containers[state.id] = ended.changed(exit=replace(ended.exit, lost=True))
 
 
-@pytest.mark.parametrize("seed", fresh("jobs across power cuts", RUNS))
+@pytest.mark.parametrize("seed", [*CUT_WHILE_CLEARING, *fresh("jobs across power cuts", RUNS)])
 async def test_a_job_is_done_whole_despite_power_cuts(autojump_clock, host, seed):
     rng, runtime = random.Random(seed), host.runtime
     companions = some_companions(rng)
