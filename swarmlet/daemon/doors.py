@@ -18,6 +18,11 @@ class Doors:
     listeners: list[trio.SocketListener]
     datagrams: trio.socket.SocketType
 
+    def close(self) -> None:
+        self.datagrams.close()
+        for listener in self.listeners:
+            listener.socket.close()
+
 
 async def open_doors(host: str, port: int, *, ipv6: bool = False) -> Doors:
     """Open them at *host*, 0.0.0.0 for every address. With *ipv6* other nodes use that.
@@ -28,15 +33,13 @@ async def open_doors(host: str, port: int, *, ipv6: bool = False) -> Doors:
     if ipv6 and host == EVERY_ADDRESS:
         host = "::"
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    datagrams = trio.socket.socket(family, socket.SOCK_DGRAM)
+    doors = Doors(listeners, trio.socket.socket(family, socket.SOCK_DGRAM))
     try:
-        await _bind(datagrams, host, port)
+        await _bind(doors.datagrams, host, port)
     except OSError:
-        datagrams.close()
-        for listener in listeners:
-            await listener.aclose()
+        doors.close()
         raise
-    return Doors(listeners, datagrams)
+    return doors
 
 
 async def _bind(datagrams: trio.socket.SocketType, host: str, port: int) -> None:

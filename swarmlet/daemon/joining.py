@@ -179,9 +179,7 @@ async def _check_port(reach: Reach) -> None:
         doors = await open_doors(*parse_address(reach.listen), ipv6=":" in reach.advertise)
     except OSError as exc:
         raise BadRequest(exc.strerror or str(exc)) from exc
-    doors.datagrams.close()
-    for listener in doors.listeners:
-        listener.socket.close()
+    doors.close()
 
 
 async def _enrol(

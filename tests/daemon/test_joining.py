@@ -19,6 +19,7 @@ from swarmlet.manager.errors import BadRequest, Unavailable
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import EnrolmentRefused, EnrolmentUnavailable, StreamBroken, Unreachable
 from swarmlet.transport.limits import Census
+from swarmlet.waiting import leaf_of
 from tests.identity.makers import Cluster
 from tests.transport.makers import manager_of, serving
 from tests.transport.test_enrolment import Registry, door
@@ -122,4 +123,4 @@ async def join_at(registry: Registry, folder: Path, own: tuple[str, int]) -> Non
             request = JoinRequest(addresses=(format_address(address),), token=token)
             await joining.join_cluster(request, settings, Vault(folder / "identity"))
     except ExceptionGroup as failures:
-        raise failures.exceptions[0] from None
+        raise leaf_of(failures) from None
