@@ -160,6 +160,7 @@ MOVES = (
     ("manager.assignments", "manager.keptlogs", "JOB_TASKS_KEPT"),
     ("manager.clock", "manager.firstrelease", "ForwardClock"),
     ("manager.dispatcher", "session", "TEXT_CHARACTERS_MAX"),
+    ("manager.orchestrator", "manager.places", "HELD_AFTER TRIES_ELSEWHERE"),
     ("manager.placement", "manager.firstrelease", "parse unmet_constraint"),
     ("manager.scheduler", "manager.fitting", "host_ports"),
     ("manager.updater", "manager.firstrelease", "advance"),

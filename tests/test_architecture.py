@@ -244,6 +244,8 @@ PURE = {
     "swarmlet/swim/core.py",
     "swarmlet/manager/view.py",
     "swarmlet/manager/orchestrator.py",
+    "swarmlet/manager/places.py",
+    "swarmlet/manager/jobs.py",
     "swarmlet/manager/resting.py",
     "swarmlet/manager/updater.py",
     "swarmlet/manager/scheduler.py",

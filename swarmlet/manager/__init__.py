@@ -5,7 +5,8 @@ turn the wishes into work for the nodes, again and again, also when it takes ove
 leader in the middle of a change.
 
 The life of a task
-    1. orchestrator.py sees a service with a slot that no task fills, and decides NewTask.
+    1. orchestrator.py sees a service with a slot that no task fills, and decides NewTask
+       (places.py; for the runs of a job, jobs.py).
     2. scheduler.py finds a node for it: the least loaded (candidates.py) of those that
        fitting.py allows; or it says in words why there is none, which `service ps` shows. A pinned
        slot keeps its node (homes.py).

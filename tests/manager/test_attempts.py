@@ -72,7 +72,7 @@ def make_world() -> World:
     ("module", "step"),
     [
         (orchestrator, "_replicated"),
-        (orchestrator, "_fill"),
+        (orchestrator, "fill"),
         (orchestrator, "advance_in_steps"),
         (changes, "_new_task"),
         (scheduler, "_place"),

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from swarmlet.docker.ages import human_age
 from swarmlet.manager.hosts import name_of
-from swarmlet.manager.orchestrator import tried_again_at
+from swarmlet.manager.places import tried_again_at
 from swarmlet.manager.reaper import history_limit
 from swarmlet.manager.view import View
 from swarmlet.model import (
