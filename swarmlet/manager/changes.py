@@ -280,13 +280,16 @@ def put_spec(
     ports = allocator.ports(spec, service)
     version = _version_of(draft.state, service, spec, ports) if replaces else service.spec_version
     is_forced = spec.task.force_update != service.spec.task.force_update
+    # A job that is given a schedule finishes the run that it is in.
+    gets_schedule = spec.schedule is not None and service.spec.schedule is None
+    run = service.spec_version if gets_schedule else service.run_version
     changed = dataclasses.replace(
         service,
         spec=spec,
         settled_after=service.version,
         previous_spec=service.spec if replaces else _before(service, spec),
         spec_version=version,
-        run_version=version if is_forced else service.run_version,
+        run_version=version if is_forced else run,
         virtual_addresses=allocator.virtual_addresses(spec, service),
         ports=ports,
         update=update if replaces else _in_place(service, spec, update),

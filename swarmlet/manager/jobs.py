@@ -12,20 +12,33 @@ from swarmlet.manager.decisions import (
     paced,
 )
 from swarmlet.manager.placement import may_keep, may_start
-from swarmlet.manager.places import fill, retire
+from swarmlet.manager.places import fill, find_loss, retire
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
     Desired,
     NodeId,
+    NodeState,
     Overlap,
+    ReplicatedJob,
     Schedule,
     Service,
     Task,
+    revision_id,
 )
 
+#: Seconds without a node after which a task is taken to fit nowhere.
+PLACED_WITHIN = 30.0
+#: Seconds after a task's end in which an earlier run gets its next one, also from a new leader.
+FOLLOWED_WITHIN = 60.0
 
-def begin_due_run(view: View, service: Service, schedule: Schedule, tasks: list[Task]) -> Decisions:
-    """Begin the run that is due. Those that were missed, while no manager led say, are one."""
+
+def begin_due_run(
+    view: View, service: Service, schedule: Schedule, tasks: list[Task], decided: Decisions
+) -> Decisions:
+    """Begin the run that is due. Those that were missed, while no manager led say, are one.
+
+    *decided* has the tasks that this look adds to the present run.
+    """
     from swarmlet.model.schedules import last_due, next_due  # few clusters have such jobs
 
     decisions = Decisions()
@@ -37,12 +50,31 @@ def begin_due_run(view: View, service: Service, schedule: Schedule, tasks: list[
         return decisions
     latest = max(due, last_due(schedule, view.now))
     is_late = schedule.deadline and view.now - latest > schedule.deadline
-    is_busy = schedule.overlap is Overlap.FORBID and any(task.outcome is None for task in tasks)
+    is_busy = schedule.overlap is Overlap.FORBID and (
+        any(_holds_up(view, service, task, latest) for task in tasks)
+        or any(isinstance(new, NewTask) and not new.attempt for new in decided)
+    )
     if is_late or is_busy:
         decisions.wake(next_due(schedule, latest))
     else:
         decisions.append(Run(service, latest))
     return decisions
+
+
+def _holds_up(view: View, service: Service, task: Task, due: float) -> bool:
+    """Whether a run that is *due* waits for *task*. One node's trouble does not stop the others."""
+    if task.outcome is not None:
+        return False
+    if _fits_nowhere(task, due):
+        return task.spec_version == service.spec_version and not task.only_node
+    node = view.state.nodes.get(task.node)
+    if node is None or node.state is not NodeState.DOWN:
+        return True
+    return is_wanted(task) and not task.only_node and not find_loss(view, service, task)
+
+
+def _fits_nowhere(task: Task, at: float) -> bool:
+    return not task.node and task.created_at + PLACED_WITHIN < at
 
 
 def run_job(
@@ -56,9 +88,11 @@ def run_job(
     """See that a task ends well in each of *places*, in *most* of them at a time."""
     decisions = Decisions()
     schedule = service.spec.schedule
-    if schedule is not None and service.run_version != service.spec_version:
-        return decisions  # it was changed since the last run, which goes on as it is
-    if schedule is not None and schedule.overlap is Overlap.ALLOW:
+    is_changed = service.run_version != service.spec_version
+    if schedule is not None and (is_changed or schedule.overlap is Overlap.ALLOW):
+        decisions.add((yield from _earlier_runs(view, service, tasks, most)))
+        if is_changed:
+            return decisions  # this version waits for its time
         tasks = [t for t in tasks if t.spec_version == service.spec_version or t.outcome]
     by_place: dict[tuple[int, NodeId], list[Task]] = {place: [] for place in places}
     earlier: set[tuple[int, NodeId]] = set()  # places where a task of an earlier run goes on
@@ -98,6 +132,51 @@ def run_job(
             free -= not wanted and bool(step)
             decisions.add(step)
     return decisions
+
+
+def _earlier_runs(view: View, service: Service, tasks: list[Task], most: int) -> Steps[Decisions]:
+    """Let runs go on in their own version after the next has begun, or the job was changed.
+
+    What fails in them is not tried again: a version that was mended since would fail for ever.
+    """
+    decisions, mode = Decisions(), service.spec.mode
+    runs: dict[int, dict[PlaceKey, list[Task]]] = {}
+    for task, pause in paced(tasks):
+        yield from pause
+        runs.setdefault(task.spec_version, {}).setdefault(place_key(task), []).append(task)
+    reached = 0  # also by later runs, whose tasks push those of earlier ones out of the history
+    for version, places in sorted(runs.items(), reverse=True):
+        reached = max(reached, *(mine[0].slot for mine in places.values()))
+        revision = view.state.revisions.get(revision_id(service.id, version))
+        if revision is None or version == service.spec_version:
+            continue
+        since, free, has_moved = max(revision.created_at, view.now - FOLLOWED_WITHIN), most, False
+        for mine, pause in paced(places.values()):
+            yield from pause
+            ended = [t for t in mine if t.outcome and t.desired <= Desired.RUNNING]
+            has_moved |= any(task.updated_at > since for task in ended)
+            if wanted := list(filter(is_wanted, mine)):
+                free -= 1
+                decisions.add(_earlier_place(view, service, wanted, ended))
+        if has_moved and isinstance(mode, ReplicatedJob):
+            slots = range(reached + 1, min(reached + free, mode.completions) + 1)
+            decisions.extend(NewTask(service=service, slot=n, spec_version=version) for n in slots)
+    return decisions
+
+
+def _earlier_place(
+    view: View, service: Service, wanted: list[Task], ended: list[Task]
+) -> Decisions:
+    """What becomes of the *wanted* tasks in one place of an earlier run."""
+    last = max(wanted, key=lambda task: task.created_at)
+    if (
+        any(task.completed or task.created_at > last.created_at for task in ended)
+        or (len(wanted) == 1 and _fits_nowhere(last, service.due_at))  # the new run does its work
+        or (last.only_node and find_loss(view, service, last))
+    ):
+        return Decisions(retire(wanted, Desired.SHUTDOWN))
+    new = NewTask(service=service, slot=last.slot, spec_version=last.spec_version)
+    return fill(view, service, wanted, new)
 
 
 def _may_run(view: View, service: Service, node: NodeId, wanted: list[Task]) -> bool:

@@ -29,7 +29,7 @@ def kept_for_their_logs(state: ClusterState, tasks: Iterable[Task]) -> Iterator[
             if task.outcome.error or task.outcome.state is TaskState.COMPLETE:
                 place = service.id, task.place, task.node
                 failed[place] = max(failed.get(place, task), task, key=_age)
-        elif service.spec_version == task.spec_version:
+        else:
             ended.setdefault((service.id, task.node), []).append(task)
     yield from failed.values()
     for of_job in ended.values():

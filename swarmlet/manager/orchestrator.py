@@ -102,7 +102,7 @@ def _service(
             most = len(view.state.nodes)
             decisions.add((yield from run_job(view, service, tasks, nodes, most, rests)))
     if service.spec.schedule is not None:
-        decisions.add(begin_due_run(view, service, service.spec.schedule, tasks))
+        decisions.add(begin_due_run(view, service, service.spec.schedule, tasks, decisions))
     if len(tasks) >= TASKS_A_STEP:
         yield
     decisions.add((yield from _promote(view, service, tasks)))

@@ -9,11 +9,14 @@ from typing import Any
 import pytest
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.manager.keptlogs import kept_for_their_logs
+from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
     ClusterSpec,
     Desired,
     GlobalJob,
     Overlap,
+    Placement,
     ReplicatedJob,
     RestartCondition,
     RestartPolicy,
@@ -195,6 +198,112 @@ def test_a_run_that_is_due_while_the_last_one_goes_on(overlap: str, count: int) 
     running = world.running(one)
     assert len(running) == count
     assert (first[0].id in {task.id for task in running}) == (overlap != "replace")
+
+
+def in_its_first_run(spec: ServiceSpec) -> tuple[World, ServiceId]:
+    world = World(2)
+    one = world.add_service(spec)
+    world.tick(int(70 - world.now % 60))
+    return world, one
+
+
+def changed(spec: ServiceSpec) -> ServiceSpec:
+    return with_task(spec, container=dataclasses.replace(spec.task.container, image="busybox:2"))
+
+
+def tied(spec: ServiceSpec, node: str) -> ServiceSpec:
+    return with_task(spec, placement=Placement(constraints=(f"node.hostname=={node}",)))
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+@pytest.mark.parametrize("overlap", [Overlap.ALLOW, Overlap.FORBID])
+def test_a_run_gets_all_its_tasks_though_the_next_is_due(overlap: Overlap, is_changed: bool):
+    mode = ReplicatedJob(completions=4, concurrent=1)
+    spec = dataclasses.replace(scheduled(overlap, history=1), mode=mode)
+    world, one = in_its_first_run(spec)
+    if is_changed:
+        world.update(one, changed(spec))
+    slots: dict[int, list[int]] = {}
+    for _ in range(9):
+        world.tick(35)
+        running = world.running(one)
+        assert len(running) == len({task.spec_version for task in running})
+        assert len(running) == 1 or overlap is Overlap.ALLOW
+        for task in running:
+            slots.setdefault(task.spec_version, []).append(task.slot)
+            world.complete(task.id)
+    assert list(slots.values())[:2] == [[1, 2, 3, 4]] * 2
+
+
+def test_a_job_that_is_given_a_schedule_finishes_its_run() -> None:
+    spec = job(ReplicatedJob(completions=3, concurrent=1))
+    world, one = in_its_first_run(spec)
+    world.update(one, dataclasses.replace(spec, schedule=Schedule(cron="@yearly")))
+    run_to_the_end(world, one, most=1)
+    assert len(completed(world, one)) == 3
+
+
+def test_more_completions_do_not_revive_a_run_that_is_over() -> None:
+    world, one = in_its_first_run(scheduled())
+    world.complete(world.running(one)[0].id)
+    world.tick(2)
+    more = ReplicatedJob(completions=2)
+    world.update(one, dataclasses.replace(changed(scheduled()), mode=more))
+    world.tick(10)
+    assert len(world.tasks(one)) == 1
+
+
+@pytest.mark.parametrize("fault", [World.drain, World.lose])
+def test_a_run_leaves_a_node_though_its_job_was_changed(fault) -> None:
+    world, one = in_its_first_run(scheduled())
+    (task,) = world.running(one)
+    world.update(one, changed(scheduled()))
+    fault(world, task.node)
+    world.tick(10)
+    (other,) = world.running(one)
+    assert other.node != task.node
+    assert world.images(one) == ["busybox:1"]
+
+
+def test_the_version_before_a_change_is_not_tried_again_and_again() -> None:
+    world, one = in_its_first_run(scheduled())
+    world.update(one, changed(scheduled()))
+    world.lose(world.running(one)[0].node)
+    world.broken.add("busybox:1")
+    world.tick(40)
+    assert len(world.tasks(one)) == 2
+    assert not any(map(is_wanted, world.tasks(one)))
+
+
+@pytest.mark.parametrize("mode", [ReplicatedJob(), GlobalJob()])
+def test_a_node_that_is_lost_amid_a_run_forbids_no_later_run(mode: ServiceMode) -> None:
+    world, one = in_its_first_run(dataclasses.replace(scheduled(Overlap.FORBID), mode=mode))
+    world.lose(world.running(one)[0].node)
+    world.tick(10)
+    for _ in range(3):
+        (task,) = world.running(one)
+        world.complete(task.id)
+        world.tick(60)
+
+
+@pytest.mark.parametrize("node", ["misspelt", "n1"])
+@pytest.mark.parametrize("overlap", list(Overlap))
+def test_runs_that_fit_nowhere_neither_pile_up_nor_hold_up_a_mended_job(overlap, node) -> None:
+    world, one = in_its_first_run(tied(scheduled(overlap), node))
+    world.lose("n1")
+    world.tick(300)
+    assert 1 <= sum(not task.node for task in world.tasks(one)) <= 2
+    world.update(one, tied(scheduled(overlap), "n2"))
+    world.tick(60)
+    assert world.nodes_of(one) == ["n2"]
+
+
+def test_nodes_keep_the_logs_of_earlier_runs() -> None:
+    world, one = in_its_first_run(scheduled())
+    (task,) = world.running(one)
+    world.complete(task.id)
+    world.tick(60)
+    assert [kept.id for kept in kept_for_their_logs(world.state, world.tasks(one))] == [task.id]
 
 
 def test_runs_that_were_missed_are_made_up_for_by_one() -> None:
