@@ -171,8 +171,9 @@ async def fetch_trust(
         return replace(answer, bundle=pinned_untrusted(answer.bundle, pin))
     except UntrustedBundle as exc:
         raise WrongPeer(
-            f"{format_address(address)} belongs to another cluster than the token ({exc}): check "
-            "that address and token are of the same cluster; nothing was sent to it"
+            f"{format_address(address)} belongs to another cluster than the token, or the token is "
+            f"from before a `ca --rotate --compromised` ({exc}); nothing was sent to it. Check the "
+            "address, and get the present token with `swarmlet token worker` on a manager"
         ) from exc
 
 
