@@ -320,6 +320,9 @@ def scale(app: App, targets: tuple[str, ...], detach: bool, quiet: bool) -> None
         _scale_spec(current["Spec"], replicas)
         _update(app, current, current["Spec"])
         scaled[current["ID"]] = current["Spec"]["Name"]
+        if (current["Spec"].get("Swarmlet") or {}).get("Autoscale"):  # it stays in that range
+            mode = app.client.get(f"/services/{name}")["Spec"]["Mode"]
+            replicas = mode["Replicated"]["Replicas"]
         print(f"{name} scaled to {replicas}", flush=True)
 
     try:

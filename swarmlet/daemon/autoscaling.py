@@ -14,6 +14,7 @@ from swarmlet.agent.entry import task_of
 from swarmlet.api.calls.upstream import Broken, fetch
 from swarmlet.boundary import Boundary
 from swarmlet.manager.autoscaling import Calm, Usage, needed
+from swarmlet.manager.changes import put_size
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import NodeId, Replicated, Service, ServiceId, TaskId
@@ -132,6 +133,6 @@ class Autoscaler:
                 return
             spec = replace(current.spec, mode=Replicated(replicas))
             draft = Draft(state)
-            draft.put(replace(current, spec=spec, updated_at=self._leadership.now()))
+            put_size(draft, current, spec, self._leadership.now())
             await self._leadership.commit(draft)
         logger.info("service scaled name=%s replicas=%d", service.spec.name, replicas)

@@ -42,7 +42,7 @@ def needed(scale: Autoscale, replicas: int, tasks: Sequence[Usage], unknown: int
         wanted = max(replicas, math.ceil(len(tasks) * share))
     elif share < 1 - TOLERANCE:
         wanted = min(replicas, math.ceil(len(tasks) * share) + unknown)
-    return min(max(wanted, scale.least), scale.most)
+    return scale.nearest(wanted)
 
 
 class Calm:

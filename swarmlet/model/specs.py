@@ -402,6 +402,10 @@ class Autoscale:
     nano_cpus: int = 0
     memory_bytes: int = 0
 
+    def nearest(self, replicas: int) -> int:
+        """The number of tasks in its range that is nearest to *replicas*."""
+        return min(max(replicas, self.least), self.most)
+
 
 class UpdateOrder(enum.StrEnum):
     STOP_FIRST = "stop-first"

@@ -386,9 +386,22 @@ async def test_a_service_grows_by_what_its_tasks_use_on_other_nodes() -> None:
         scaled = ("--autoscale-max", "3", "--autoscale-memory", "1m")
         fill = ("sh", "-c", "head -c 8000000 /dev/zero > /dev/shm/a; exec sleep 1000")
         await s.create("full", *scaled, "--constraint", "node.role==worker", command=fill)
-        await s.create("empty", *scaled[:3], "100m", command=("sleep", "1000"))
+        service = ("swarmlet", "service")
+        await s.first.run(*service, "update", "-d", "--label-add", "a=b", "full")
+        await s.create("empty", *scaled[:3], "100m", "--autoscale-min", "2")
+        assert len(await s.running("empty")) == 2
         await s.wait_running("full", 3)
-        assert len(await s.running("empty")) == 1
+        assert len(await s.running("empty")) == 2
+
+        await s.first.run(*service, "rollback", "-d", "full")
+        shown = await s.first.run(
+            *service, "inspect", "-f", "{{.Spec.Mode.Replicated.Replicas}}", "full"
+        )
+        assert shown.stdout == "3\n", "the load has not gone back with it"
+        for asked, got in ((0, 2), (9, 3)):
+            done = await s.first.run(*service, "scale", "-d", f"empty={asked}")
+            assert f"scaled to {got}" in done.stdout
+            assert "--autoscale-max 0" in done.stdout + done.stderr
 
 
 async def test_dockers_client_waits_for_all_nodes_in_the_update_of_a_global_service():

@@ -95,9 +95,16 @@ async def create_service(call: Call) -> Sequence[str]:
     control = call.control
     control.see_own_host(await call.node.standalone.networks.look_around())
     await control.create_service(
-        spec, registry_auth=_registry_auth(call), ask_registry=_asks_registry(call, spec)
+        _in_range(spec), registry_auth=_registry_auth(call), ask_registry=_asks_registry(call, spec)
     )
     return [*control.warnings, *_without_effect(spec, body)]
+
+
+def _in_range(spec: ServiceSpec) -> ServiceSpec:
+    """*spec* with a number of tasks that its autoscaling allows. Tools send 1 if none is given."""
+    if spec.autoscale is None or not isinstance(spec.mode, Replicated):
+        return spec
+    return dataclasses.replace(spec, mode=Replicated(spec.autoscale.nearest(spec.mode.replicas)))
 
 
 def _without_effect(spec: ServiceSpec, body: Any) -> list[str]:
@@ -143,14 +150,20 @@ async def update_service(call: Call) -> Sequence[str]:
     control = call.control
     await control.update_service(
         service.id,
-        spec,
+        _in_range(spec),
         version=version,
         rollback=is_rollback,
         autoscaled=query.flag("autoscaled"),  # ours, for the gateway of functions
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
     )
-    return [*control.warnings, *_without_effect(spec, {} if is_rollback else body)]
+    warnings = [*control.warnings, *_without_effect(spec, {} if is_rollback else body)]
+    if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:
+        warnings.append(
+            f"{spec.name} is scaled by its load and keeps {scale.least} to {scale.most} tasks; "
+            f"to set the number yourself, run `swarmlet service update --autoscale-max 0 {spec.name}`"
+        )
+    return warnings
 
 
 async def remove_service(call: Call) -> None:
