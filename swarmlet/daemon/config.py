@@ -271,10 +271,15 @@ def address_on(interface: str) -> str:
             raise
 
 
-def present_address(name: str, toward: str | None = None) -> str:
+def present_address(name: str, toward: str | None = None, before: str = "") -> str:
     """Return this host's address on the interface *name*, or that the domain *name* has.
 
-    Without a name own_address(). Raises OSError: there is none just now.
+    Without a name own_address(). Of a domain's addresses, the one from *before* comes first.
+
+    Raises:
+        OSError: there is none just now.
+        ValueError: the domain does not lead to this host. Routers answer so while their line is
+            down, and filters for names that they block.
     """
     if not name:
         return own_address(toward)
@@ -283,8 +288,19 @@ def present_address(name: str, toward: str | None = None) -> str:
     except OSError:
         if "." not in name:
             raise
-    found = [where[0] for *_, where in socket.getaddrinfo(name, None, type=socket.SOCK_DGRAM)]
-    return str(min(found, key=lambda address: ":" in str(address)))  # of IPv4 if it has one
+    answers = socket.getaddrinfo(name, None, type=socket.SOCK_DGRAM)
+    found = sorted({str(where[0]) for *_, where in answers}, key=lambda one: (":" in one, one))
+    is_ipv6 = ":" in (before or found[0])  # all nodes of a swarm use the same family
+    usable = [one for one in found if (":" in one) == is_ipv6 and _may_lead_here(one)]
+    if not usable:
+        raise ValueError(f"{name} is {found[0]}, which does not lead other nodes to this host")
+    return before if before in usable else usable[0]
+
+
+def _may_lead_here(text: str) -> bool:
+    address = ipaddress.ip_address(text)
+    is_local = address.is_loopback or address.is_unspecified or address.is_multicast
+    return not is_local and (_is_public(text) or is_own(text))
 
 
 def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
@@ -380,15 +396,14 @@ def _given(text: str) -> tuple[str, str]:
 
 def _named(text: str, found: str) -> str:
     try:
-        named = present_address(text)
+        return present_address(text)
     except (OSError, UnicodeError):
         raise ValueError(
             f"{text} is neither an address of this host nor an interface with one, nor a name "
             f"that is known; {found}"
         ) from None
-    if not (is_own(named) or _is_public(named)):
-        raise ValueError(f"{text} is {named}, which is not an address of this host; {found}")
-    return named
+    except ValueError as exc:
+        raise ValueError(f"{exc}; {found}") from None
 
 
 def _own_addresses() -> list[str]:

@@ -321,10 +321,16 @@ class Node:
             await trio.sleep(DOMAIN_LOOK if is_domain else ADDRESS_LOOK)
             try:
                 if is_domain:
-                    address = await trio.to_thread.run_sync(present_address, name, toward)
+                    address = await trio.to_thread.run_sync(
+                        present_address,
+                        name,
+                        toward,
+                        self._membership.advertise,
+                        abandon_on_cancel=True,
+                    )
                 else:
                     address = present_address(name, toward)
-            except OSError:
+            except (OSError, ValueError):
                 continue  # no route just now: the old address is the best guess
             if address != self._membership.advertise:
                 await self._move(address)

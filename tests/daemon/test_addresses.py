@@ -44,7 +44,7 @@ def domains(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     def look_up(name: str, *_: object, **__: object) -> list[tuple[object, ...]]:
         if name not in known:
             raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [(0, 0, 0, "", ("2001:db8::9", 0)), (0, 0, 0, "", (known[name], 0))]
+        return [(0, 0, 0, "", (one, 0)) for one in ("2a00::9", *known[name].split())]
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     return known
@@ -59,10 +59,23 @@ def test_a_domain_stands_for_its_address_and_is_followed(domains: dict[str, str]
     assert present_address("plant.example") == "192.88.99.10"
 
 
+@pytest.mark.parametrize("answer", ["0.0.0.0", "127.0.1.1", "10.9.9.9", ""])
+def test_a_domain_is_not_followed_to_where_nobody_finds_the_node(domains, answer):
+    domains["plant.example"] = answer
+    with pytest.raises(ValueError, match="does not lead other nodes to this host"):
+        present_address("plant.example", before="192.88.99.9")
+
+
+@pytest.mark.parametrize("before", ["192.88.99.8", "192.88.99.9", "2a00::9"])
+def test_a_node_stays_with_one_of_its_domains_addresses(domains, before):
+    domains["plant.example"] = "192.88.99.9 192.88.99.8"
+    assert present_address("plant.example", before=before) == before
+
+
 async def test_a_node_moves_with_its_domain_and_stays_while_that_is_unknown(
     tmp_path, monkeypatch, domains
 ):
-    failures = iter([socket.gaierror(socket.EAI_AGAIN, "Temporary failure")])
+    failures = iter([socket.gaierror(socket.EAI_AGAIN, "Temporary failure"), ValueError()])
     look_up = socket.getaddrinfo
 
     def fails_once(*words, **more):
@@ -104,7 +117,7 @@ def test_a_public_address_may_be_translated_on_the_way() -> None:
         ("192.0.2.1", "192.0.2.1 is not an address of this host; it has .*127.0.0.1"),
         ("0.0.0.0", "0.0.0.0 is not an address of this host"),
         ("eth99", "neither an address of this host nor an interface"),
-        ("shop.example", "shop.example is 10.9.9.9, which is not an address of this host"),
+        ("shop.example", "shop.example is 10.9.9.9, which does not lead other nodes to this host"),
         ("nobody.example", "nor a name that is known"),
         ("2001:db8::1", "2001:db8::1 is not an address of this host"),
         ("127.0.0.1:80", "listen on, here 7947"),

@@ -68,3 +68,43 @@ async def test_a_swarm_of_hosts_with_translated_addresses() -> None:
         # For these a host calls itself, which it cannot at its public address.
         await h1.run("swarmlet", "net", "check")
         await h1.run("swarmlet", "ca", "--rotate")
+
+
+@pytest.mark.costly
+async def test_networks_follow_a_node_that_is_advertised_by_a_domain() -> None:
+    async with Lab(2) as lab:
+        s, (h1, h2) = Swarm(lab), lab.hosts
+        for host in lab.hosts:
+            await host.start_daemon()
+            await host.wait_ready()
+        await h1.run("swarmlet", "init")
+        await s.load_busybox()
+
+        async def name_means(address: str) -> None:
+            await h2.run("tee", "/etc/hosts", stdin=f"{address} plant.example\n")
+
+        join = (
+            "swarmlet",
+            "join",
+            "--advertise-addr",
+            "plant.example",
+            "--token",
+            await s.token("worker"),
+            h1.address,
+        )
+        await name_means("127.0.1.1")  # as Debian has a host's own name
+        assert "does not lead other nodes" in (await h2.run(*join, check=False)).stderr
+        before = h2.address.rpartition(".")[0] + ".99"
+        await h2.run("ip", "address", "add", f"{before}/24", "dev", "eth0")
+        await name_means(before)
+        await h2.run(*join)
+        await s.create("web", "--constraint", "node.role==worker", "--publish", "8080:80")
+        assert (await s.nodes())["h2"]["Status"]["Addr"] == before
+        answer = await s.ask(h1)
+
+        await name_means(h2.address)
+        await eventually(
+            s.nodes, until=lambda nodes: nodes["h2"]["Status"]["Addr"] == h2.address, within=60
+        )
+        await h2.run("ip", "address", "del", f"{before}/24", "dev", "eth0")
+        assert await s.ask(h1) == answer
