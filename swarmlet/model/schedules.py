@@ -61,8 +61,10 @@ def _find(schedule: Schedule, start: float, *, backwards: bool) -> float:
     from cronsim import CronSim
 
     at = datetime.fromtimestamp(int(start), _zone(schedule.time_zone))
-    fields = NAMED.get(schedule.cron, schedule.cron)
-    return next(CronSim(fields, at, reverse=backwards)).timestamp()
+    fields = NAMED.get(schedule.cron, schedule.cron).replace("?", "*")  # as in Kubernetes
+    times = (found.timestamp() for found in CronSim(fields, at, reverse=backwards))
+    # In the hour that is repeated in autumn, cronsim may name a time of its first round.
+    return next(time for time in times if backwards or time > start)
 
 
 def _zone(name: str) -> tzinfo:

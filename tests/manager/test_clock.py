@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.manager.clock import OFF, ClusterTime, newest_stamp, restamped
+from swarmlet.manager.clock import OFF, STAMPS, ClusterTime, newest_stamp, restamped
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.observations import Observations
-from swarmlet.model import NodeId
+from swarmlet.model import NodeId, objects
 from swarmlet.store import Store
 from tests.manager.leading import NO_FILES
 from tests.manager.world import World, service_spec
@@ -121,6 +121,14 @@ def test_no_stamp_stays_in_the_future_when_the_time_was_ahead() -> None:
     assert list(restamped(state, now, DAY)) == []
     for task in world.state.tasks.values():
         assert state.tasks[task.id].created_at == task.created_at - DAY
+
+
+def test_every_time_in_a_record_is_put_right() -> None:
+    """A job whose last run was due in the future would not run until then."""
+    records = filter(dataclasses.is_dataclass, vars(objects).values())
+    names = {field.name for record in records for field in dataclasses.fields(record)}
+    # A token's end lies in the future by design.
+    assert {name for name in names if name.endswith(("_at", "since"))} - STAMPS == {"expires_at"}
 
 
 def test_a_leader_without_the_time_goes_on_from_what_the_last_one_wrote() -> None:

@@ -323,6 +323,9 @@ def test_a_schedule_follows_the_clocks_of_its_place() -> None:
     summer = datetime(2026, 7, 5, 12, tzinfo=UTC).timestamp()
     hours = [datetime.fromtimestamp(next_due(night, at), UTC).hour for at in (winter, summer)]
     assert hours == [1, 0]
+    repeated_hour = datetime(2026, 10, 25, 1, 10, tzinfo=UTC).timestamp()
+    assert next_due(night, repeated_hour) == repeated_hour + 86400 + 20 * 60
+    assert next_due(Schedule(cron="0 13 ? * *"), winter) == winter + 3600
     for bad in (Schedule(cron="* * *"), Schedule(cron="0 0 31 2 *"), Schedule(cron="@often")):
         with pytest.raises(SpecError, match="is not a schedule"):
             check_schedule(bad, "schedule")
