@@ -41,6 +41,7 @@ from swarmlet.model import (
     Global,
     GlobalJob,
     Healthcheck,
+    Hook,
     LogDriver,
     Mount,
     MountType,
@@ -504,8 +505,13 @@ def test_masked_service_shows_no_value_of_env_or_options(
     def with_secrets(given: ServiceSpec) -> ServiceSpec:
         container = given.task.container
         mount = Mount(type=MountType.VOLUME, target="/t", driver_options={"o": "password=S3CRET"})
+        hooks = (Hook(command=("migrate",), env=("A=S3CRET",)),)
         container = dataclasses.replace(
-            container, env=("A=S3CRET", "B"), mounts=(*container.mounts, mount)
+            container,
+            post_start=hooks,
+            pre_stop=hooks,
+            env=("A=S3CRET", "B"),
+            mounts=(*container.mounts, mount),
         )
         driver = LogDriver(name="splunk", options={"splunk-token": "S3CRET"})
         task = dataclasses.replace(given.task, container=container, log_driver=driver)

@@ -8,7 +8,15 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping
 
-from swarmlet.model import Cluster, ContainerTemplate, LogDriver, Service, ServiceSpec, TaskTemplate
+from swarmlet.model import (
+    Cluster,
+    ContainerTemplate,
+    Hook,
+    LogDriver,
+    Service,
+    ServiceSpec,
+    TaskTemplate,
+)
 
 MASK = "********"
 
@@ -48,7 +56,17 @@ def _mask_container(container: ContainerTemplate) -> ContainerTemplate:
         for mount in container.mounts
     )
     env = tuple(_mask_variable(entry) for entry in container.env)
-    return dataclasses.replace(container, env=env, mounts=mounts)
+    return dataclasses.replace(
+        container,
+        env=env,
+        mounts=mounts,
+        post_start=tuple(map(_mask_hook, container.post_start)),
+        pre_stop=tuple(map(_mask_hook, container.pre_stop)),
+    )
+
+
+def _mask_hook(hook: Hook) -> Hook:
+    return dataclasses.replace(hook, env=tuple(map(_mask_variable, hook.env)))
 
 
 def _mask_variable(entry: str) -> str:
