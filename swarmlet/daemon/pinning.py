@@ -173,10 +173,12 @@ class ImagePinner:
         holders = leadership.observations.holders
         parse = cache(parse_reference)  # hundreds of services have a few images
         for service in leadership.store.state.services.values():
-            tagged, _, digest = service.spec.task.container.image.partition("@")
-            if digest in holders and parse(tagged).familiar == name:
-                at = service.image_at or service.spec_version_at or service.created_at
-                yield at, digest
+            at = service.image_at or service.spec_version_at or service.created_at
+            for container in service.spec.task.containers:
+                tagged, _, digest = container.image.partition("@")
+                if digest in holders and parse(tagged).familiar == name:
+                    yield at, digest
+                at = service.created_at  # when a companion got its image is not stored
 
 
 def _returns(leadership: Leadership, name: str) -> bool:

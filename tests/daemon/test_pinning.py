@@ -19,7 +19,7 @@ from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import REPORTS_PATIENCE, Leadership
-from swarmlet.model import Connection, NodeId, Role
+from swarmlet.model import Companion, Connection, ContainerTemplate, NodeId, Role
 from swarmlet.session import HeldImage
 from tests.images.making import make_image, oci_archive, stream, tar_of
 from tests.manager.leading import lead
@@ -141,6 +141,15 @@ async def test_what_a_service_runs_is_not_replaced_by_what_a_manager_got_before(
     assert (await pinner.choose(NAME, "")).image == f"{NAME}@{PUSHED}", (
         "somebody has loaded it since"
     )
+
+
+async def test_the_image_of_a_side_car_is_known_without_its_registry(tmp_path: Path) -> None:
+    world = World(1)
+    side = Companion(name="side", container=ContainerTemplate(image=f"{NAME}@{NEW}"))
+    world.add_service(with_task(service_spec(), companions=(side,)))
+    leadership = lead(world)
+    leadership.observations.hold_images(NodeId("n1"), [HeldImage(NEW)])
+    assert ImagePinner(ImageStore(tmp_path), lambda: leadership).known(NAME) == {NEW}
 
 
 async def test_a_registry_is_not_asked_where_nobody_wants_to_know(tmp_path: Path) -> None:
