@@ -15,6 +15,7 @@ from swarmlet.model import (
     MountType,
     OfflinePolicy,
     Replicated,
+    ReplicatedJob,
     Service,
     Task,
     TaskState,
@@ -34,7 +35,7 @@ def is_pinned(service: Service | None) -> bool:
 
 def has_home(service: Service | None) -> bool:
     """Whether its slots are pinned, or keep data in named volumes that other nodes do not have."""
-    if service is None or not isinstance(service.spec.mode, Replicated):
+    if service is None or not isinstance(service.spec.mode, Replicated | ReplicatedJob):
         return False
     return is_pinned(service) or any(
         _is_local_volume(mount)

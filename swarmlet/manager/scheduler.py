@@ -369,9 +369,10 @@ class _Places:
         changes the placement spreads the service's *tasks* evenly, and moves the youngest for that.
         """
         version, mode = self._version_of(like), service.spec.mode
-        assert isinstance(mode, Replicated)
         if version is None:
             return {}
+        if not isinstance(mode, Replicated):
+            return lasts  # forcing only runs a job, and runs overlap only where its user lets them
         pool, new = self._pool_for(version.needs), version.template
         lasts = {slot: t for slot, t in lasts.items() if t.node in pool.able and not is_wanted(t)}
         movable = {

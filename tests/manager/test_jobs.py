@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import random
 from datetime import UTC, datetime
 from typing import Any
 
@@ -12,9 +13,12 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager.keptlogs import kept_for_their_logs
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
+    Availability,
     ClusterSpec,
     Desired,
     GlobalJob,
+    Mount,
+    MountType,
     Overlap,
     Placement,
     ReplicatedJob,
@@ -28,6 +32,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.schedules import check_schedule, next_due
 from tests.manager.world import World, service_spec, with_task
+from tests.seeds import fresh
 
 ON_FAILURE = RestartPolicy(condition=RestartCondition.ON_FAILURE, delay=0.0)
 
@@ -296,6 +301,66 @@ def test_runs_that_fit_nowhere_neither_pile_up_nor_hold_up_a_mended_job(overlap,
     world.update(one, tied(scheduled(overlap), "n2"))
     world.tick(60)
     assert world.nodes_of(one) == ["n2"]
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_the_next_run_finds_the_volume_of_the_last(is_forced: bool) -> None:
+    spec, volume = scheduled(), Mount(type=MountType.VOLUME, source="certs", target="/certs")
+    spec = with_task(spec, container=dataclasses.replace(spec.task.container, mounts=(volume,)))
+    world, one = in_its_first_run(spec)
+    (first,) = world.running(one)
+    world.complete(first.id)
+    world.add_service(tied(service_spec(), first.node))
+    world.tick(5)
+    if is_forced:
+        world.update(one, with_task(spec, force_update=1))
+    world.tick(5 if is_forced else 55)
+    assert world.nodes_of(one) == [first.node]
+
+
+def disturb(world: World, one: ServiceId, rng: random.Random) -> None:
+    spec, node = world.state.services[one].spec, rng.choice(["n1", "n2"])
+    running = world.running(one)
+    match rng.randrange(12):
+        case 0:
+            world.lose(node)
+        case 1:
+            world.drain(node)
+        case 2 | 3:
+            world.find_again(node)
+            world.drain(node, Availability.ACTIVE)
+        case 4:
+            world.update(one, tied(spec, rng.choice([node, "*", "misspelt"])))
+        case 5:
+            world.update(one, with_task(spec, force_update=spec.task.force_update + 1))
+        case 6:
+            world.change_leader(looks_first=True)
+        case 7 if running:
+            world.fail(rng.choice(running).id)
+        case _ if running:
+            world.complete(rng.choice(running).id)
+
+
+@pytest.mark.parametrize("mode", [ReplicatedJob(completions=3, concurrent=2), GlobalJob()])
+@pytest.mark.parametrize("overlap", list(Overlap))
+@pytest.mark.parametrize("seed", fresh("schedules", 2))
+def test_after_any_trouble_a_schedule_gets_whole_runs_again(overlap, mode, seed: int) -> None:
+    rng = random.Random(seed)
+    spec = dataclasses.replace(scheduled(overlap, history=rng.choice([1, 5])), mode=mode)
+    world, one = in_its_first_run(spec)
+    for _ in range(30):
+        disturb(world, one, rng)
+        world.now += rng.randrange(20)
+        world.tick(rng.randrange(5))
+    world.add_node("n3")
+    world.update(one, tied(world.state.services[one].spec, "n3"))
+    world.now += 60 - world.now % 60
+    for _ in range(175):
+        world.tick()
+        for task in world.running(one):
+            world.complete(task.id)
+    assert world.now - world.state.services[one].due_at < 60
+    assert completed(world, one) == ["n3"] * getattr(mode, "completions", 1)
 
 
 def test_nodes_keep_the_logs_of_earlier_runs() -> None:
