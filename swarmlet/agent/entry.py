@@ -85,6 +85,7 @@ class Entry:
     owes_hooks: bool = False  # as in Part
     noted: tuple[str, Standing] | None = None  # as in Part
     gone: TaskAssignment | None = None  # what *task* was before it left the assignment
+    has_files: bool = False  # it has ended, and more than its log was kept
 
     @property
     def key(self) -> str:

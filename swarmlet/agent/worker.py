@@ -244,6 +244,8 @@ class Worker:
         if task is None:
             await self._clear(entry)
             return
+        if entry.has_files and task.log_only:
+            await self._keep_logs(entry, task.service)
         operation = next_operation(
             task.desired,
             entry.progress,
@@ -470,12 +472,17 @@ class Worker:
         task, exited = entry.task, entry.progress.exit
         is_well = exited is not None and exited.succeeded and not entry.stopping
         if entry.container and not (is_well and task and keeps_files(task.template.restart)):
-            await self._endings.tidy(service, partial(self._remains.keep_log, entry.container))
-            await self._companions.keep_logs(entry)
+            await self._keep_logs(entry, service)
         elif entry.container:
+            entry.has_files = True
             await self._supervisor.table.remove_groups(entry.container)
             await self._companions.remove_groups(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
+
+    async def _keep_logs(self, entry: Entry, service: str) -> None:
+        entry.has_files = False
+        await self._endings.tidy(service, partial(self._remains.keep_log, entry.container))
+        await self._companions.keep_logs(entry)
 
     async def _note_exit(self, entry: Entry, container: str) -> None:
         """The container ended under this daemon, which alone knows whether a user did that."""

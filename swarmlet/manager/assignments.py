@@ -498,6 +498,11 @@ class Assignments:
             template = replace(template, log_driver=self._log_driver)
         service = self._state.services.get(task.service)
         is_over = service is None or task.outcome is not None
+        is_earlier_run = (
+            service is not None
+            and service.spec.is_job
+            and service.spec_version != task.spec_version
+        )
         drained = self._leaving.get(task.id)
         desired = Desired.RUNNING if drained is False else task.desired
         return TaskAssignment(
@@ -515,6 +520,7 @@ class Assignments:
             node=task.node,
             registry_auth=service.registry_auth if service is not None else "",
             drained=bool(drained),
+            log_only=is_over and is_earlier_run,
         )
 
     def _image_items(self, digest: str, node: NodeId) -> Items:

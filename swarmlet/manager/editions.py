@@ -42,7 +42,8 @@ def _edition(state: ClusterState, id_: VersionId) -> object:
     service, found = state.services.get(id_[0]), list[object]()
     if service is not None:
         spec = service.spec
-        found += spec.name, spec.labels, service.registry_auth, service.ports
+        run = service.spec_version if spec.is_job else None
+        found += spec.name, spec.labels, service.registry_auth, service.ports, run
     if service is not None and service.spec_version == id_[1]:
         template, ports = service.spec.task, service.ports
     elif (revision := state.revisions.get(revision_id(*id_))) is not None:

@@ -15,6 +15,7 @@ from swarmlet.model import (
     PortConfig,
     PublishMode,
     Replicated,
+    ReplicatedJob,
     Secret,
     Service,
 )
@@ -72,4 +73,13 @@ def test_what_is_deleted_is_taken_from_the_node(kind) -> None:
     (row,) = world.state.rows(kind.table).values()
     draft.delete(row)
     world.commit(draft.change())
+    check_told_again(world, before)
+
+
+def test_the_ended_tasks_of_a_job_lose_their_files_with_its_next_run() -> None:
+    world, job = started(mode=ReplicatedJob(completions=1, concurrent=1))
+    world.complete(*world.state.tasks)
+    world.look()
+    before = told(world, {})
+    world.update(job.id, with_task(job.spec, force_update=1))
     check_told_again(world, before)

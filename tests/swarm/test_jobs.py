@@ -40,6 +40,15 @@ async def test_jobs_end_well_and_run_again_when_they_are_told_to() -> None:
         await s.create("count", "--mode", "replicated-job", "--replicas", "2", command=said)
         logs = await h1.run("docker", "service", "logs", "--raw", "count")
         assert len(logs.stdout.splitlines()) == 2000, "all that it wrote is kept when it is over"
+        first = (await h1.run("docker", "ps", "-aqfname=count")).stdout.split()[0]
+        await h1.run("docker", "diff", first)
+        await h1.run("swarmlet", "service", "update", "--force", "count")
+        await eventually(
+            lambda: h1.run("docker", "diff", first, check=False),
+            until=lambda said: "only its log is kept" in said.stderr,
+        )
+        logs = await h1.run("docker", "service", "logs", "--raw", "count")
+        assert len(logs.stdout.splitlines()) == 4000
         await h1.run("swarmlet", "service", "rm", "count")
         again = await h1.run("swarmlet", "service", "update", "--force", "one")
         assert "job: complete" in again.stdout

@@ -161,7 +161,7 @@ async def update_service(call: Call) -> Sequence[str]:
     if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:
         warnings.append(
             f"{spec.name} is scaled by its load and keeps {scale.least} to {scale.most} tasks; "
-            f"to set the number yourself, run `swarmlet service update --autoscale-max 0 {spec.name}`"
+            f"to end that, run `swarmlet service update --autoscale-max 0 {spec.name}`"
         )
     return warnings
 
