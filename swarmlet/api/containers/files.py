@@ -145,6 +145,10 @@ async def list_changes(call: Call) -> Answer:
 
 
 async def commit_container(call: Call) -> Answer:
+    return await call.request.body.unless_left(lambda: _commit(call))
+
+
+async def _commit(call: Call) -> Response:
     query = call.request.query
     container = find_container(call.node, query.text("container"))
     body = await call.request.body.json()
