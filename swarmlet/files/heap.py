@@ -38,6 +38,12 @@ def give_back_at_once() -> None:
     set_option(M_TRIM_THRESHOLD, TRIM_BYTES)
 
 
+def give_back_gaps() -> None:
+    """Give back what is free in the middle of the heap. By itself malloc cuts only the end."""
+    if hasattr(_libc, "malloc_trim"):
+        _libc.malloc_trim(ctypes.c_size_t(0))
+
+
 @contextmanager
 def moving_files() -> Iterator[None]:
     """Within the block freed pieces are used again. They go back when the last such block ends."""
@@ -53,5 +59,4 @@ def moving_files() -> Iterator[None]:
             _moving -= 1
             if not _moving:
                 give_back_at_once()
-                if hasattr(_libc, "malloc_trim"):
-                    _libc.malloc_trim(ctypes.c_size_t(0))
+                give_back_gaps()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import Mock
 
 import pytest
 import trio
 import trio.testing
 
 from swarmlet.api.calls.exchange import RawStream
+from swarmlet.api.containers import streams
 from swarmlet.api.containers.streams import BEHIND_MAX, UNSENT_BYTES_MAX, ClientLeft, Wanted, carry
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
@@ -97,3 +99,23 @@ async def test_clients_that_do_not_read_share_a_bound_and_hold_up_no_other(
         await trio.sleep(5)
         assert len(ends) == BEHIND_MAX + 2
         nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("size", [10, UNSENT_BYTES_MAX])
+async def test_the_memory_of_a_client_that_was_behind_is_given_back(
+    size: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(streams, "give_back_gaps", give_back := Mock())
+    ours, client = trio.testing.lockstep_stream_pair()
+    pipe, stdout = trio.testing.memory_stream_one_way_pair()
+    await pipe.send_all(bytes(size))
+
+    async def process() -> ExitStatus:
+        await trio.testing.wait_all_tasks_blocked()
+        await client.aclose()
+        await trio.sleep_forever()
+
+    session = Session(stdin=None, stdout=stdout, stderr=None, wait=process)
+    with pytest.raises(ClientLeft):
+        await carry(RawStream(ours), session, Wanted())
+    assert give_back.called == (size > 10)

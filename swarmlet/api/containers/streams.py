@@ -11,6 +11,7 @@ import trio
 from swarmlet.api.calls.exchange import ApiError, RawStream
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 from swarmlet.docker.multiplexing import STDERR, STDOUT, encode_frame
+from swarmlet.files.heap import give_back_gaps
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
@@ -78,7 +79,10 @@ async def carry(
         ClientLeft: before the process has ended.
     """
     carrier = _Carrier(raw, session, wanted)
-    return await carrier.run(first, ended)
+    try:
+        return await carrier.run(first, ended)
+    finally:
+        carrier.close()
 
 
 class _Carrier:
@@ -96,7 +100,7 @@ class _Carrier:
         self._eased = Bell()  # something was sent, or there is more room
         self._all_read = trio.Event()
         self._open_outputs = self._read_bytes = 0
-        self._detached = self._has_ended = False
+        self._detached = self._has_ended = self._was_behind = False
         self._scope = trio.CancelScope()  # cancelled when the client is not there any more
 
     async def run(
@@ -138,6 +142,12 @@ class _Carrier:
             raise ClientLeft
         return None if self._detached else end
 
+    def close(self) -> None:
+        """Give back the memory in which output has waited."""
+        self._unsent.clear()
+        if self._was_behind:
+            give_back_gaps()
+
     async def _wait_for_output(self) -> None:
         """The time that a slow client takes does not count: it would lose the end of a backup."""
         bytes_max, seconds = self._read_bytes + LATE_BYTES_MAX, OUTPUT_SECONDS
@@ -173,6 +183,7 @@ class _Carrier:
         self._unsent_bytes += len(data)
         self._queued.ring()
         if self._is_full:
+            self._was_behind = True
             self._filled.ring()
 
     @property
