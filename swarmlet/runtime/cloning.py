@@ -245,14 +245,11 @@ def _open_namespace(name: str, path: str) -> int:
 def write_sysctls(sysctls: dict[str, str]) -> None:
     for name, value in sysctls.items():
         path = f"/proc/sys/{name.replace('.', '/')}"
-        fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         try:
-            os.write(fd, value.encode())
+            with open(os.open(path, os.O_WRONLY | os.O_CLOEXEC), "wb", buffering=0) as file:
+                file.write(value.encode())
         except OSError as failure:
-            failure.filename = path
-            raise
-        finally:
-            os.close(fd)
+            raise OSError(failure.errno, f"set sysctl {path}: {failure.strerror}", path) from None
 
 
 def map_trees(named: list[tuple[str, str]], trees: list[int], users: int) -> None:

@@ -24,6 +24,7 @@ from swarmlet.runtime.steps import (
     SetLimit,
     SetOomScore,
     SetRlimit,
+    SetSysctl,
     Step,
     WriteDocument,
     WriteSecret,
@@ -75,6 +76,12 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
     ),
     (BecomeUser, errno.EINVAL, UNMAPPED),
     (WriteSecret, errno.EINVAL, UNMAPPED),
+    (
+        SetSysctl,
+        errno.EACCES,
+        "a container with users of its own cannot set those of a namespace that it joins, nor "
+        "some others: use --userns host",
+    ),
     (SetOomScore, errno.EACCES, "only a daemon with CAP_SYS_RESOURCE may lower it"),
     (SetLimit, errno.EINVAL, "the kernel does not take this value: see the path and the limit"),
     (

@@ -513,3 +513,19 @@ async def test_failures_leave_nothing(lab: Lab, tmp_path: Path) -> None:
         assert await run(supervisor, lab.spec("true", namespaces=PRIVATE)) == (0, "")
     assert host_picture(lab) == before
     assert own_descriptors() == descriptors
+
+
+@pytest.mark.level4
+async def test_a_sysctl_that_cannot_be_set_is_named(lab: Lab) -> None:
+    async with lab.supervisor() as supervisor:
+        await supervisor.create("owner", lab.spec("sleep", "1000"), start=True)
+        folder = f"/proc/{supervisor.table.find('owner').state.pid}/ns"
+        joined = Namespaces(user="private", network=f"{folder}/net", ipc=f"{folder}/ipc")
+        for name, value, said in (
+            ("net.core.nosuch", "1", "net/core/nosuch: No such file"),
+            ("net.core.somaxconn", "many", "net/core/somaxconn: Invalid argument"),
+            ("kernel.shmmni", "9", "kernel/shmmni: .* that it joins.* --userns host"),
+        ):
+            with pytest.raises(RuntimeFailure, match=f"set sysctl /proc/sys/{said}"):
+                await run(supervisor, lab.spec("true", namespaces=joined, sysctls={name: value}))
+        await supervisor.remove("owner", force=True)
