@@ -346,8 +346,9 @@ class Child(Launcher):
         while left:
             left = left[self.kernel.write(fd, left) :]
         self.kernel.close(fd)
-        # The folders that it makes for mounts are for everyone in the container.
-        self.kernel.umask(0o022)
+        # The folders that it makes for mounts are for everyone in the container. For an exec it
+        # makes none, and runc 1.1.5 passes on its own umask in the place of the document's.
+        self.kernel.umask(process["user"].get("umask", 0o022) if process is document else 0o022)
 
     def set_sysctl(self, name: str, value: str) -> None:
         self._write_file(f"/proc/sys/{name.replace('.', '/')}", value.encode())

@@ -393,3 +393,21 @@ async def test_a_paused_container_is_stopped_and_removed(lab: Lab, program: str)
             await supervisor.remove("d", force=True)
             await trio.lowlevel.checkpoint()
         await supervisor.remove("c")
+
+
+@level4
+async def test_the_umask_of_an_exec_and_the_mode_of_a_tmpfs(lab: Lab, program: str) -> None:
+    mounts = (
+        Mount(target="/etc", type="tmpfs", options=("noexec",), flags=("noatime", "sync")),
+        Mount(target="/tmp", type="tmpfs", mode=0o710, data=("uid=7",), size_bytes=1 << 20),
+    )
+    script = "umask; stat -c '%a %u:%g' /etc /tmp"
+    script += "; grep -c ' /etc .*noexec\\| /tmp .*1024k' /proc/mounts"
+    process = lab.spec("sh", "-c", script, user=User(umask=0o077)).process
+    async with lab.supervisor() as supervisor:
+        await supervisor.create(
+            "c", lab.spec("sleep", "1000", runtime=program, mounts=mounts), start=True
+        )
+        async with await supervisor.exec("c", process) as session:
+            assert await read_all(session.stdout) == "0077\n1777 0:0\n710 7:0\n2\n"
+        await supervisor.remove("c", force=True)

@@ -21,6 +21,7 @@ from tests.runtime.test_others import (
     test_adopted_after_daemon_and_zygote_were_killed,
     test_exec_signals_limits_and_statistics,
     test_terminals,
+    test_the_umask_of_an_exec_and_the_mode_of_a_tmpfs,
 )
 from tests.runtime.test_users import (
     test_a_device_by_request,
@@ -48,6 +49,7 @@ __all__ = [
     "test_root_is_nobody_outside",
     "test_secrets_users_and_exec",
     "test_terminals",
+    "test_the_umask_of_an_exec_and_the_mode_of_a_tmpfs",
     "test_what_cannot_be_mapped_is_shown_as_it_is",
 ]
 

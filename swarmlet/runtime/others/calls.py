@@ -20,7 +20,7 @@ from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounts import SAFE
 from swarmlet.runtime.nullsteps import OpenNull, ReplaceNull
 from swarmlet.runtime.others import users
-from swarmlet.runtime.others.document import check, config_of, process_of
+from swarmlet.runtime.others.document import check, config_of, mounted_before, process_of
 from swarmlet.runtime.plan import Clone, Plan, check_host, prepare
 from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.spec import ContainerSpec, Process, User, validate
@@ -91,6 +91,11 @@ def create(
     ]
     if spec.shm_of:
         birth.append(PlaceTree("shm", "/dev/shm"))  # from where config.json binds it
+    before = mounted_before(spec, place)
+    for mount, path in before.items():
+        birth.append(
+            Mount("tmpfs", path, "tmpfs", mount.flags, users.with_host_ids(spec, mount.data))
+        )
     if spec.own_users:
         birth += users.birth(spec, place)
     else:
@@ -109,6 +114,7 @@ def create(
     steps = [step for step in prepare(spec, driver, place) if not isinstance(step, AllowDevices)]
     if spec.own_users:
         steps.append(MakeDirectory(users.folder(place)))
+    steps += map(MakeDirectory, before.values())
     return Plan(
         prepare=tuple(steps),
         clone=users.clone(spec, place) if spec.own_users else changed(CLONE, shm_of=spec.shm_of),

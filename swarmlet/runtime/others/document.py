@@ -20,6 +20,7 @@ from swarmlet.runtime.others import users
 from swarmlet.runtime.plan import device_rules, inner_sysctls
 from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.spec import ContainerSpec, IdMapping, Process, User
+from swarmlet.runtime.values import changed
 
 VERSION = "1.0.2"
 #: Where an init is seen: in memory, so that no layer has a file of it.
@@ -184,6 +185,22 @@ def _device_rules(spec: ContainerSpec) -> list[dict[str, Any]]:
     return rules
 
 
+def mounted_before(spec: ContainerSpec, place: Place) -> dict[MountPoint, str]:
+    """Return each tmpfs that the call mounts for the runtime to bind, and where.
+
+    runc 1.1.5 gives a tmpfs the mode of the folder below it, whatever `mode=` says: from the second
+    start on there always is one. It binds nothing in /proc, and needs to write to a read-only
+    tmpfs for the mounts in it.
+    """
+    if posixpath.basename(spec.runtime) != "runc":
+        return {}
+    return {
+        rootfs.tmpfs_of(mount): f"{place.workshop}/tmpfs{index}"
+        for index, mount in enumerate(spec.mounts)
+        if mount.type == "tmpfs" and not mount.readonly and not mount.target.startswith("/proc/")
+    }
+
+
 def _mounts(spec: ContainerSpec, place: Place, nested: Sequence[str]) -> list[dict[str, Any]]:
     """Return the mounts in the order in which they are made."""
     trees: dict[str, str] = {}  # that are there to be bound, with their options and owners
@@ -192,6 +209,10 @@ def _mounts(spec: ContainerSpec, place: Place, nested: Sequence[str]) -> list[di
         held += [slot for slot, _, _ in rootfs.made_by_zygote(spec)]
         trees = {slot: f"{users.folder(place)}/{slot}" for slot in held}
     mounts = [*rootfs.system_mounts(spec), *rootfs.user_mounts(spec, place)]
+    before = mounted_before(spec, place)
+    mounts = [
+        changed(m, bind=True, source=before[m], data="") if m in before else m for m in mounts
+    ]
     # Only where it is needed: with `rro` crun 1.8 cannot bind a file, nor make a mount point in it.
     if spec.own_users or posixpath.basename(spec.runtime) not in WITH_RRO:
         nested = ()
