@@ -30,6 +30,7 @@ def test_what_a_container_does_without_is_said() -> None:
     ]
     groups = {"Runtime": "vm", "DeviceCgroupRules": ["c 1:3 r"], "CgroupnsMode": "host"}
     assert said(groups) == ["--device-cgroup-rule", "--cgroupns host"]
+    assert said({"Runtime": "vm", "SecurityOpt": ["writable-cgroups"]}) == ["writable-cgroups"]
     assert said(host) == said({"Runtime": "vm", "SecurityOpt": ["seccomp=unconfined"]}) == []
 
 

@@ -36,6 +36,7 @@ def _discarded(
         asked |= {
             "--device-cgroup-rule": bool(container.device_rules),
             "--cgroupns host": container.cgroup == "host",
+            "writable-cgroups": bool(container.writable_cgroups),
         }
     warnings = [
         f"{what} discarded: it does not apply inside a virtual machine"
