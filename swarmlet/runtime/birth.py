@@ -88,14 +88,14 @@ class Container:
         if request["log"]:
             parameters = dict(request["log"])
             if parameters.pop("driver") == "journald":
-                self.log = JournalLog(**parameters, poller=poller)
+                self.log = JournalLog(**parameters, poller=poller, container=self.id)
             else:
                 compressed, server = parameters.pop("compress"), parameters.pop("server", None)
                 file = JsonFileLog(**parameters, compress=compress if compressed else None)
                 self.log = file  # first, so that `close` finds it
                 try:
                     if server:
-                        self.log = RemoteLog(file, **server, poller=poller)
+                        self.log = RemoteLog(file, **server, poller=poller, container=self.id)
                 except OSError as failure:  # the files for TLS, say
                     if not self.adopted:
                         raise
@@ -178,6 +178,8 @@ class Container:
             self.console = -1
         for pump in self.pumps.values():
             pump.finish()
+        if isinstance(self.log, RemoteLog):
+            self.log.finish()
         if self.folder:
             leave(f"{self.folder}/{EXIT_FILE}", {"wait_status": wait_status, "at": at})
 

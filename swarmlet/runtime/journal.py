@@ -25,9 +25,11 @@ PRIORITIES = {"stdout": 6, "stderr": 3}
 class JournalLog:
     """Send entries with *fields* to the journal that listens at *path*."""
 
-    def __init__(self, path: str, fields: Mapping[str, str], poller: Poller) -> None:
+    def __init__(
+        self, path: str, fields: Mapping[str, str], poller: Poller, container: str = ""
+    ) -> None:
         self._head = b"".join(field(name, value.encode()) for name, value in fields.items())
-        self._stream = LogStream(poller, path, self._entries)
+        self._stream = LogStream.of_container(container, poller, path, self._entries)
 
     def append(self, stream: str, lines: list[bytes], at_ns: int) -> None:
         """Send *lines* (LineSplitter's); the journal itself notes when it got them."""

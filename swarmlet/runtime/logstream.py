@@ -69,6 +69,30 @@ class LogStream:
         self._heard = b""
         self._next_try = 0.0
         self._ends_at = float("inf")
+        self._is_finished = False
+        self._container = ""
+
+    @classmethod
+    def of_container(
+        cls,
+        container: str,
+        poller: Poller,
+        address: tuple[str, int] | str,
+        render: Callable[[str, bytes, int], Iterator[tuple[bytes, bytes]]],
+        security: Security | None = None,
+    ) -> LogStream:
+        """Return the stream for a run of *container*: that of its last run, if lines wait there."""
+        waiting = (one for one in poller.minded if isinstance(one, cls) and one.blocked)
+        stream = next((one for one in waiting if container and one._container == container), None)
+        if stream is None:
+            stream = cls(poller, address, render, security)
+            stream._container = container
+            return stream
+        if address != stream._address:  # its name was looked up again
+            stream._disconnect()
+        stream._address, stream._render, stream._security = address, render, security
+        stream._ends_at, stream._is_finished = float("inf"), False
+        return stream
 
     def send(self, stream: str, texts: list[bytes], at_ns: int) -> None:
         """Send the lines of *texts* (LineSplitter's), now or when the server takes them."""
@@ -85,11 +109,16 @@ class LogStream:
             # As many as came: a server that keeps pace never has any waiting.
             self._flush(lines)
 
+    def finish(self) -> None:
+        """No more lines come. Hang up when all has been sent: servers limit their connections."""
+        self._is_finished = True
+        if not self.blocked:
+            self._disconnect()
+
     def close(self) -> None:
         """End it when all has been sent, or soon."""
         self._ends_at = time.monotonic() + LINGER_SECONDS
-        if not self.blocked:
-            self._disconnect()
+        self.finish()
 
     @property
     def blocked(self) -> bool:
@@ -209,7 +238,7 @@ class LogStream:
         except OSError:
             self._disconnect()
             return
-        if self._ends_at < float("inf") and not self.blocked:
+        if self._is_finished and not self.blocked:
             self._disconnect()
         else:
             self._watch()

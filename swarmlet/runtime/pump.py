@@ -58,7 +58,7 @@ class Poller:
     """
 
     def __init__(self) -> None:
-        self._blocked: set[Minded] = set()
+        self.minded: set[Minded] = set()
         self._epoll = select.epoll()
         self._outputs = select.epoll()  # polled by the other one: ready when a stream is
         self._epoll.register(self._outputs.fileno(), select.EPOLLIN)
@@ -106,20 +106,20 @@ class Poller:
 
     def mind(self, one: Minded) -> None:
         """Have `drop_stalled` watch *one*: a reader has not taken all that it was sent."""
-        self._blocked.add(one)
+        self.minded.add(one)
 
     def drop_stalled(self) -> None:
         """Let go of readers for which a container has waited too long."""
-        for one in list(self._blocked):
+        for one in list(self.minded):
             if one.blocked:
                 self.contain(one.tend, time.monotonic())
             else:
-                self._blocked.discard(one)
+                self.minded.discard(one)
 
     @property
     def blocked(self) -> bool:
         """Whether there may be such readers."""
-        return bool(self._blocked)
+        return bool(self.minded)
 
     def _handle(self, fd: int, events: int) -> None:
         handler = self._handlers.get(fd)

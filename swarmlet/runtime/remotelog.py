@@ -50,6 +50,7 @@ class RemoteLog:
         connects: bool = False,
         tls: Mapping[str, str] | None = None,
         poller: Poller | None = None,
+        container: str = "",
     ) -> None:
         self._file = file
         self._to = address if isinstance(address, str) else (str(address[0]), int(address[1]))
@@ -72,7 +73,9 @@ class RemoteLog:
         self._stream: LogStream | None = None
         if connects or isinstance(address, str):
             assert poller is not None
-            self._stream = LogStream(poller, self._to, self._messages, security)
+            self._stream = LogStream.of_container(
+                container, poller, self._to, self._messages, security
+            )
             return
         family = socket.AF_INET6 if ":" in str(address[0]) else socket.AF_INET
         flags = socket.SOCK_DGRAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
@@ -94,6 +97,11 @@ class RemoteLog:
                         self._socket.sendto(datagram, self._to)
                 except OSError:
                     self._lost += 1
+
+    def finish(self) -> None:
+        """The container has ended."""
+        if self._stream is not None:
+            self._stream.finish()
 
     def close(self) -> None:
         (self._stream or self._socket).close()

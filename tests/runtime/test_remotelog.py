@@ -19,10 +19,13 @@ import msgpack
 import pytest
 
 from swarmlet.runtime import logstream
+from swarmlet.runtime.birth import Container
 from swarmlet.runtime.journal import JournalLog
 from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
+from swarmlet.runtime.logrequest import log_request
 from swarmlet.runtime.pump import Poller
 from swarmlet.runtime.remotelog import RemoteLog
+from swarmlet.runtime.spec import LogConfig, LogServer
 from tests.images.registries import make_certificate
 
 SECOND = 1_000_000_000
@@ -332,6 +335,45 @@ def test_a_datagram_that_is_too_long_holds_up_no_other(
         log.append("stdout", [b"x" * size, b"next\n"], SECOND)
         log.close()
         assert take_all(poller, server) == [b"PRIORITY=6\nMESSAGE=next\n"]
+
+
+def ended_run(poller: Poller, id_: str, log: LogConfig, server: Path, line: bytes) -> Container:
+    request = log_request(id_, log, str(server.with_name(id_)), str(server))
+    container = Container(id_)
+    container.open_streams(poller, {"folder": "", "terminal": True, "log": request})
+    assert container.log is not None
+    container.log.append("stdout", [line], SECOND)
+    container.finish(0, 0)
+    return container
+
+
+@pytest.mark.parametrize("driver", ["journald", "syslog"])
+def test_lines_wait_beyond_a_restart_but_not_a_removal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, driver: str
+) -> None:
+    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(logstream, "LINGER_SECONDS", -1)
+    poller, path = Poller(), tmp_path / "server"
+    log = LogConfig(driver="journald")
+    if driver == "syslog":
+        log = LogConfig(server=LogServer(address=str(path), form="unix"))
+    for id_, line in (("gone", b"run0\n"), ("web", b"run1\n"), ("web", b"run2\n")):
+        ended_run(poller, id_, log, path, line).close(poller)
+    last = ended_run(poller, "web", log, path, b"run3\n")
+    with listening(path, socket.SOCK_DGRAM) as server:
+        assert re.findall(rb"run(\d)", b"".join(take_all(poller, server))) == [b"1", b"2", b"3"]
+    last.close(poller)
+
+
+def test_a_container_that_has_ended_keeps_no_connection(tmp_path: Path) -> None:
+    poller, path = Poller(), tmp_path / "server"
+    log = LogConfig(server=LogServer(address=str(path), form="unix"))
+    with listening(path, socket.SOCK_STREAM) as server:
+        container = ended_run(poller, "web", log, path, b"last\n")
+        with server.accept()[0] as client:
+            assert client.recv(1000).endswith(b"last\n")
+            assert client.recv(1000, socket.MSG_DONTWAIT) == b""
+    container.close(poller)
 
 
 def _event_time(code: int, data: bytes) -> int:
