@@ -67,8 +67,12 @@ class Child(Launcher):
         folder: str,
         layers: list[str],
         paths: list[str],
+        threads: int = 0,
     ) -> None:
         sys.path += packages
+        pools = {}
+        if 0 < threads < len(os.sched_getaffinity(0)):
+            pools = dict.fromkeys(("RAYON_NUM_THREADS", "TOKIO_WORKER_THREADS"), str(threads))
         # Both now: after pivot_root there is no library.
         if "/" not in program:
             try:
@@ -76,11 +80,14 @@ class Child(Launcher):
             except ImportError:
                 pass
             else:
+                os.environ.update(pools)
                 self.module = wasm.prepare(self.kernel, folder, layers, paths)
                 return
         from swarmlet.runtime import wasmprogram
 
-        self.program = wasmprogram.prepare(self.kernel, program, search, folder, layers, paths)
+        self.program = wasmprogram.prepare(
+            self.kernel, program, search, folder, layers, paths, pools
+        )
 
     def load_keeper(self) -> None:
         from swarmlet.runtime.machines import keeper  # noqa: F401 (as above)

@@ -14,7 +14,8 @@ class LoadModule:
 
     The engine is the package in one of the folders *packages*, or else *program*, a name to be
     looked for in the folders *search*. A path of a program goes before the package. *folder* of the
-    host keeps what modules were compiled to.
+    host keeps what modules were compiled to. Each of the engine's pools has a thread for each
+    processor, but at most *threads* unless that is 0.
     """
 
     packages: tuple[str, ...]
@@ -23,6 +24,7 @@ class LoadModule:
     folder: str
     layers: tuple[str, ...]
     paths: tuple[str, ...]
+    threads: int = 0
 
 
 @value

@@ -36,7 +36,6 @@ from swarmlet.runtime.spec import (
     LogConfig,
     Namespaces,
     Process,
-    Root,
     validate,
     validate_process,
 )
@@ -99,6 +98,9 @@ JOINED = ("pid", "network", "ipc", "uts", "cgroup", "time")
 TREES_MAX = 200
 #: What the name of a command ends in that is a WebAssembly module.
 MODULE_SUFFIX = ".wasm"
+#: Processes and threads that one needs: an init, itself, one of each of the engine's two pools, and
+#: one for files or a connection. The engine aborts if it cannot make a pool.
+MODULE_PIDS = 5
 #: Groups that may ping without a raw socket: all (the kernel takes no more).
 PING_GROUP_MAX = 2**31 - 1
 
@@ -257,7 +259,7 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
     # Limits first: v1 does not move a charge that was made before the join.
     joined = tuple(driver.joins(place.id, spec.resources, more=controllers(spec)))
     steps: list[BirthStep] = [JoinCgroup(path) for path in joined]
-    steps += module(spec.process, spec.root, host, place)
+    steps += module(spec.process, spec, host, place)
     if spec.namespaces.cgroup == "private":
         # After the join, or the namespace's root would be the zygote's group.
         steps.append(Unshare(linux.CLONE_NEWCGROUP))
@@ -326,13 +328,18 @@ def inner_sysctls(spec: ContainerSpec) -> dict[str, str]:
     }
 
 
-def module(process: Process, root: Root, host: Host, place: Place) -> list[BirthStep]:
+def module(process: Process, spec: ContainerSpec, host: Host, place: Place) -> list[BirthStep]:
     """Return what loads the module that *process* is, by the host's files: first of all."""
     if not (paths := module_paths(process)):
         return []
+    root, pids = spec.root, spec.resources.pids_max or 0
+    if 0 < pids < MODULE_PIDS:
+        text = f"a WebAssembly module needs {MODULE_PIDS} or more, for the threads of its engine"
+        raise SpecError("resources.pids_max", text)
+    threads = pids // MODULE_PIDS
     kept = f"{posixpath.dirname(posixpath.dirname(place.state))}/modules"
     layers = (root.upper or f"{place.state}/upper", *reversed(root.layers))
-    return [LoadModule(host.packages, host.wasmtime, host.search, kept, layers, paths)]
+    return [LoadModule(host.packages, host.wasmtime, host.search, kept, layers, paths, threads)]
 
 
 def module_paths(process: Process) -> tuple[str, ...]:
@@ -451,7 +458,7 @@ def exec_plan(
     )
     place = Place(container_id, state, "")
     joins = driver.joins(container_id, spec.resources, more=controllers(spec))
-    birth = module(process, spec.root, host, place) + entry(process, spec.namespaces, host, joins)
+    birth = module(process, spec, host, place) + entry(process, spec.namespaces, host, joins)
     if not process.stdin and not process.terminal:
         birth.append(OpenNull(as_input=True))
     return birth, launch(process, host, seccomp, modules=True)

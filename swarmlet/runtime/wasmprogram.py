@@ -52,7 +52,7 @@ from swarmlet.runtime.modulefiles import (
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
 #: Releases: the first with all options below, the first whose `serve` can leave its prefixes out of
 #: the log, and the first that has no sockets for modules of WASI 0.1 (`-S preview2=n`) any more.
@@ -84,9 +84,9 @@ PT_INTERP = 3  # <elf.h>
 class Program:
     """The engine as a container gets it, with the module that was compiled for it."""
 
-    def __init__(self, copy: str, tree: int) -> None:
-        """*tree* is a mount of the folder *copy*."""
-        self.copy, self.tree = copy, tree
+    def __init__(self, copy: str, tree: int, pools: Mapping[str, str] = {}) -> None:
+        """*tree* is a mount of the folder *copy*; *pools* are variables that limit its threads."""
+        self.copy, self.tree, self.pools = copy, tree, dict(pools)
         self.has_loader = os.path.exists(f"{copy}/{LOADER}")
         with open(f"{copy}/{RELEASE}", encoding="ascii") as file:
             self.release = int(file.read())
@@ -126,6 +126,7 @@ class Program:
             path = f"/proc/self/fd/{self.compiled}"
         rest = args[1:] if options[0] == "run" else ()
         inherited = {name: value for name, value in env.items() if not name.startswith(OF_ENGINE)}
+        inherited = self.pools | inherited
         return [*self.start(f"/proc/self/fd/{self.tree}"), *options, path, *rest], inherited
 
 
@@ -199,6 +200,7 @@ def prepare(
     folder: str,
     layers: Sequence[str],
     paths: Sequence[str],
+    pools: Mapping[str, str] = {},
 ) -> Program:
     """Return the engine, with the module that is at the first of *paths* in *layers*.
 
@@ -215,7 +217,7 @@ def prepare(
             )
         raise LaunchError(errno.ENOENT, text, paths[0])
     copy = copy_of(os.path.realpath(path), f"{os.path.dirname(folder)}/wasmtime")
-    engine = Program(copy, _show(kernel, copy))
+    engine = Program(copy, _show(kernel, copy), pools)
     data = look(layers, paths)
     if not data.startswith(MODULE):
         return engine
@@ -394,7 +396,7 @@ def compile_apart(kernel: Linux, engine: Program, data: bytes) -> bytes:
             kernel.setresuid(NOBODY, NOBODY, NOBODY)
             words = [*engine.start(""), "compile", "-C", "cache=n"]
             words += ["-o", f"/{WORK}/compiled", f"/{WORK}/module"]
-            kernel.execve(words[0], words, {})
+            kernel.execve(words[0], words, engine.pools)
         except BaseException as error:
             os.write(said, str(error).encode())
         finally:

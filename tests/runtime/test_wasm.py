@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from swarmlet.fields.errors import SpecError
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.spec import Namespaces, Resources, User
 from tests.runtime.lab import Lab, output, run, wait_for_output
@@ -79,6 +80,19 @@ async def test_a_module_accepts_connections(lab: Lab) -> None:
             assert await read_all(session.stdout) == "hello\n" * 3
         await wait_for_output(supervisor, "c", "hello")
         assert await output(supervisor, "c") == "hello\n"
+        await supervisor.remove("c", force=True)
+
+
+async def test_the_engine_keeps_within_a_limit_of_processes(lab: Lab) -> None:
+    (lab.layer / "loop.wasm").write_bytes(LOOP)
+    async with lab.supervisor() as supervisor:
+        with pytest.raises(SpecError, match="module needs 5 or more"):
+            await supervisor.create("c", lab.spec("/loop.wasm", resources=Resources(pids_max=4)))
+        spec = lab.spec("/loop.wasm", resources=Resources(pids_max=5))
+        await supervisor.create("c", spec, start=True)
+        await wait_for_output(supervisor, "c", "hello")
+        (used,) = await supervisor.stats()
+        assert used.group.pids == 3, "the init, the module and one thread, on any host"
         await supervisor.remove("c", force=True)
 
 
