@@ -141,6 +141,8 @@ class Streaming:
     ) -> None:
         request = offer.request
         options = {"stream": True, "stdin": request.stdin, "stdout": True, "stderr": True}
+        # As with containerd. The daemon does it, since it knows when all input is delivered.
+        options["detachAtEnd"] = True
         path = f"/containers/{offer.container}"
         stream = await self._daemon.upgrade(f"{path}/attach", **options)
         try:
@@ -155,8 +157,10 @@ class Streaming:
                 nursery.cancel_scope.cancel()
         finally:
             await trio.aclose_forcefully(stream)
-        if request.stdin and found["Config"]["Tty"]:
-            # The client may have typed the keys that detach: it is enough that the daemon is there.
+        config = found["Config"]
+        keeps_input = config.get("OpenStdin") and not config.get("StdinOnce")
+        if request.stdin and (config["Tty"] or keeps_input):
+            # Keys, or the end of its input, may have detached it: enough that the daemon is there.
             await self._daemon.ask("GET", "/version")
         else:
             await self._check_exit(offer.container)

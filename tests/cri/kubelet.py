@@ -257,6 +257,16 @@ def main(folder: str, step: str) -> None:
     streams.send(stdin, b"typed\n", is_last=True)
     streams.read(lambda: "error" in streams.ended)
     assert streams.data["stdout"] == b"typed\n"
+    # Without stdin_once a client leaves at the end of its input, and the next one can go on.
+    shell = create("shell", "sh", stdin=True)
+    for typed in (b"code=7\n", b"exit $code\n"):
+        streams = Streams(client.ask("Attach", container_id=shell, stdin=True, stdout=True).url)
+        stdin, _, _ = (streams.open(name) for name in ("stdin", "stdout", "error"))
+        streams.send(stdin, typed, is_last=True)
+        streams.read(lambda: "error" in streams.ended)  # noqa: B023 (called at once)
+        assert b'"Success"' in streams.data["error"]
+    wait(lambda: client.ask("ContainerStatus", container_id=shell).status.exit_code == 7)
+    client.ask("RemoveContainer", container_id=shell)
     listeners = {"container_id": web, "cmd": ["netstat", "-ltn"]}
     wait(lambda: b":80 " in client.ask("ExecSync", **listeners).stdout)
     streams = Streams(client.ask("PortForward", pod_sandbox_id=id_, port=[80]).url)

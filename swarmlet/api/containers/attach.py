@@ -59,6 +59,7 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
         stderr=query.flag("stderr"),
         # Others may go on typing, unless it was said that one input is all there is.
         ends_input=once and query.flag("stdin"),
+        detaches_at_end=query.flag("detachAtEnd"),  # our own, for swarmlet/cri
         keys=keys if found.config.tty else b"",
         framed=framed and not found.config.tty,
         only_watches=found.runs,

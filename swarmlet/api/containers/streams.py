@@ -44,6 +44,8 @@ class Wanted:
     stderr: bool = True
     #: The process reads the end of its input when the client's has ended.
     ends_input: bool = True
+    #: If it does not, the client is detached then.
+    detaches_at_end: bool = False
     #: Whether the client reads frames; None: if there is no terminal.
     framed: bool | None = None
     keys: bytes = b""  # that detach; none without a terminal
@@ -264,3 +266,5 @@ class _Carrier:
                 return
         if self._wanted.ends_input:
             await self._session.close_stdin()
+        elif self._wanted.detaches_at_end:
+            self._detached = True
