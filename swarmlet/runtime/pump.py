@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 
 #: Read at a time. In the shortest lines that is a millisecond of work, for which others wait.
 READ_BYTES = 16 * 1024
+#: Less is read at a time of a stream whose log takes more processor time than that for a chunk, as
+#: one does that sends each line to a server, or rotates many small files.
+CHUNK_SECONDS, READ_BYTES_MIN = 0.004, 128
 #: Seconds for output in one turn, after which requests are looked for again.
 OUTPUT_SECONDS = 0.001
 #: Seconds for which an attached reader may take nothing. A daemon that runs is never so slow.
@@ -183,6 +186,7 @@ class Pump:
         self._splitter = LineSplitter()
         self._readers: list[_Reader] = []
         self._ended = False
+        self._read_bytes = READ_BYTES
         os.set_blocking(fd, False)
         self._resume()
 
@@ -205,7 +209,7 @@ class Pump:
     def finish(self) -> None:
         """Take what is left in the pipe, end the log's last line, let the readers go."""
         for _ in range(FINISH_READS_MAX):
-            if not self._read():
+            if not self._read(READ_BYTES):
                 break
         self._ended = True
         self._poller.forget(self.fd)
@@ -244,19 +248,25 @@ class Pump:
             self._poller.watch_output(self.fd, self._on_readable)
 
     def _on_readable(self, events: int) -> None:
-        if not self._read() and events & (select.EPOLLHUP | select.EPOLLERR):
+        if not self._read(self._read_bytes) and events & (select.EPOLLHUP | select.EPOLLERR):
             # A terminal whose last user is gone: nothing will come, and HUP would not stop.
             self._poller.forget(self.fd)
 
-    def _read(self) -> bool:
+    def _read(self, size: int) -> bool:
         """Move one chunk; False when there is none."""
         try:
-            chunk = os.read(self.fd, READ_BYTES)
+            chunk = os.read(self.fd, size)
         except OSError:  # EAGAIN: empty; EIO: a terminal without a user
             return False
         if not chunk:
             return False
+        began = time.thread_time()
         self._note(self._splitter.feed(chunk))
+        seconds = time.thread_time() - began
+        if seconds > CHUNK_SECONDS:
+            self._read_bytes = max(int(len(chunk) * CHUNK_SECONDS / seconds), READ_BYTES_MIN)
+        elif seconds < CHUNK_SECONDS / 2:
+            self._read_bytes = min(2 * size, READ_BYTES)
         for reader in list(self._readers):
             self._send(reader, chunk)
         if self.blocked:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import os
 import select
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -153,3 +155,18 @@ def flood(poller: Poller, writer: int, limit: int = 1 << 20) -> int:
             idle += 1
         poller.turn(0)
     return written
+
+
+def test_a_costly_log_gets_smaller_chunks(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes: list[int] = []
+    log = Mock(append=lambda _, texts, __: sizes.append(sum(map(len, texts))))
+    monkeypatch.setattr(pump, "OUTPUT_SECONDS", 0)
+    monkeypatch.setattr(pump, "CHUNK_SECONDS", 1000)
+    monkeypatch.setattr(time, "thread_time", lambda: sum(sizes[:2]))  # then it costs nothing
+    pumped, writer = pipe_pump(poller, log)
+    os.write(writer, b"\n" * 2 * pump.READ_BYTES)
+    for _ in range(5):
+        poller.turn(1)
+    assert sizes == [pump.READ_BYTES, 1000, 1000, 2000, 4000]
+    pumped.close()
+    os.close(writer)
