@@ -9,6 +9,7 @@ inode, which stands where gzip has a time (logreader.py): files may begin with t
 from __future__ import annotations
 
 import os
+import signal
 import zlib
 from contextlib import suppress
 
@@ -53,6 +54,14 @@ class Compressions:
         os.close(pidfd)
         # Kept open: its inode is this file's as long as it is, also when it was rotated away.
         self._running[pid] = (log, source)
+
+    def give_up(self, folder: str) -> None:
+        """Leave the log in *folder* as it is: the daemon is about to move or remove its files."""
+        for pid, (log, source) in list(self._running.items()):
+            if os.path.dirname(log.path) == folder:
+                os.kill(pid, signal.SIGKILL)  # not reaped yet, so the pid is still its own
+                del self._running[pid]
+                os.close(source)
 
     def finish(self, pid: int, wait_status: int) -> bool:
         """Put what *pid* has made in its place, and go on; False if that was no compression."""

@@ -504,7 +504,8 @@ def reduction(driver: Driver, place: Place, log: LogConfig) -> list[HostStep]:
         for number in range(2, log.files_max + 1)
         for suffix in ("", ".gz")
     ]
-    return [*_removal_of_processes(driver, place), *layer, *older]
+    half_compressed = RemoveFile(f"{place.log}.new")
+    return [*_removal_of_processes(driver, place), *layer, *older, half_compressed]
 
 
 def _removal_of_processes(driver: Driver, place: Place) -> list[HostStep]:

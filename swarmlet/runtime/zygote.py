@@ -307,6 +307,7 @@ class Zygote:
             self._clients.fail(container.reply, errno.ECANCELED, "the container was removed")
             container.kill()
             container.close(self.poller)
+            self._compressions.give_up(container.folder)
         self._clients.answer(reply, {})
 
     def _do_keep(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:

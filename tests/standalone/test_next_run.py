@@ -13,8 +13,10 @@ from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.standalone.savedlog import SavedLog
 from swarmlet.api.containers.attach import attach_container
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.logreader import listing
 from tests.standalone.test_engine import create
 from tests.standalone.test_engine import engine as engine  # the fixture
 from tests.standalone.test_overlaps import call_about, run
@@ -138,3 +140,25 @@ async def test_the_client_of_a_start_that_failed_does_not_feed_the_next_run(engi
     assert not container.attachers
     with trio.fail_after(10):
         await attached.run(AsyncMock())
+
+
+async def test_no_file_of_a_log_is_compressed_while_a_start_moves_them(engine, monkeypatch):
+    config = ContainerConfig(
+        image="busybox",
+        command=("sh", "-c", "mkdir /once && seq 3000"),
+        network="none",
+        log_options={"max-size": "4k", "max-file": "60"},
+    )
+    container = await engine.create(config)
+    path, save, seen = engine.log_path(container.record), SavedLog.save, []
+
+    def save_slowly(log: SavedLog) -> None:
+        seen.append(listing(path))
+        trio.from_thread.run(trio.sleep, 0.2)
+        seen.append(listing(path))
+        save(log)
+
+    monkeypatch.setattr(SavedLog, "save", save_slowly)
+    await run_once(engine, container)
+    await run_once(engine, container)
+    assert seen[0] == seen[1]

@@ -287,6 +287,9 @@ class Loops:
             spec = changed(spec, files=container.files, process=process)
         log = self._own.starter.saved_log(record)
         if container.state is not None:
+            if container.state.exit is not None:
+                # First: until then the zygote may rename files of the log that it has compressed.
+                await self._own.supervisor.table.forget(container.id)
             await trio.to_thread.run_sync(log.save)
             await self._own.supervisor.remove(container.id, force=True)
         if log.exists():
