@@ -12,7 +12,7 @@ from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import PortRange
 from overlay.resources import Neighbour, Resource, Route, Rule, Sysctl
 from overlay.tables import FAMILY, Chain
-from overlay.topology import IPV6_EXTRA_BYTES, Attachment, Sandbox, Topology
+from overlay.topology import IPV6_EXTRA_BYTES, Attachment, Protocol, Sandbox, Topology
 
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
@@ -41,6 +41,24 @@ def host_rules(
         input=(refused, f"iifname {link} ct state {unasked} drop"),
         handshake=(refused, f"oifname {link} {clamp}", f"iifname {link} {clamp}"),
     )
+
+
+def node_chains(topology: Topology, mtu_bytes: int) -> tuple[Chain, ...]:
+    """Let the entry host fragment what other nodes send to published ports, whatever they ask.
+
+    A node that is told of the ingress network's MTU takes it for that of its path to this host,
+    also for VXLAN. All overlays between the two would lose full packets for ten minutes.
+    TCP is clamped, and needs no such rule.
+    """
+    nodes = {one.vtep for one in topology.ingress.gateways} if topology.ingress else set()
+    others = sorted(str(one) for one in nodes - {topology.underlay.address} if one.version == 4)
+    if not others or all(port.protocol is Protocol.TCP for port in topology.published_ports):
+        return ()
+    rule = (
+        f"ip daddr {topology.ingress_subnets[4]} meta l4proto != tcp ip length > {mtu_bytes} "
+        f"ip saddr {{ {', '.join(others)} }} ip frag-off set 0"
+    )
+    return (Chain("from_nodes", (rule,), "type filter hook prerouting priority filter"),)
 
 
 def _refusals(ports: Iterable[PortRange], version: int) -> Chain:

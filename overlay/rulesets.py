@@ -43,7 +43,7 @@ from itertools import product
 from overlay import internal, senders
 from overlay.balancing import REFUSAL
 from overlay.drafts import Drafts
-from overlay.mesh import CLAMP, HostRules, host_rules
+from overlay.mesh import CLAMP, HostRules, host_rules, node_chains
 from overlay.mesh import TCP_HEADERS_BYTES as TCP_HEADERS_BYTES
 from overlay.mesh import entry_chains as entry_chains
 from overlay.naming import STRANDED_MARK, Naming
@@ -99,6 +99,7 @@ def host_ruleset(
     return (
         _REFUSE,
         mesh.refusals,
+        *node_chains(topology, overlay_mtu_bytes),
         *(_port_chain(port, drafts) for port in ports if port.backends),
         Chain(
             "published",
