@@ -249,6 +249,9 @@ class NetCheck:
                     f"another route, as of a VPN, comes before ours (`ip route get {other}`): "
                     f"leave the subnet out of it, or `{ip} rule add to {subnet} lookup main`"
                 )
+                for bridge in (n for n in topology.networks if not (n.vni or n.parent)):
+                    if any(map(subnet.overlaps, bridge.subnets)):
+                        advice = f"network {bridge.name} overlaps it: give that another subnet"
                 self._fault("", str(subnet), "route", advice)
 
     def _check_tunnels(self) -> None:

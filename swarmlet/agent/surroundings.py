@@ -27,6 +27,7 @@ from swarmlet.agent.gateways import ports_without_address
 from swarmlet.agent.listeners import RELEASE, Memory
 from swarmlet.agent.protocols import missing_protocols
 from swarmlet.agent.vendordevices import read_registry
+from swarmlet.model.subnets import OF_BRIDGE
 from swarmlet.numerals import SHORT_ID
 from swarmlet.session import HeldPort, HostView
 from swarmlet.session import Surrounding as SurroundingView
@@ -69,6 +70,7 @@ class Surroundings:
         self._programs: dict[int, str] = {}
         self.containers: tuple[HostPort, ...] = ()  # of those run by hand: theirs like a program's
         self.sandboxes = 0  # how many of those have a network
+        self.bridges: frozenset[IPNetwork] = frozenset()  # of this host's own networks
         self._present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
         self.networks: frozenset[Surrounding] = frozenset()
@@ -211,7 +213,7 @@ class Surroundings:
         ]
         view = HostView(
             ports=tuple(ports[:PORTS_MAX]),
-            surroundings=_to_tell(self._gateway, self.networks, self._links_ipv6),
+            surroundings=_to_tell(self._gateway, self.bridges, self.networks, self._links_ipv6),
             disk_fault=self._disk_fault,
             devices=self._devices,
             lacks=self._lacks,
@@ -223,7 +225,9 @@ class Surroundings:
 
 
 @lru_cache(maxsize=1)
-def _to_tell(gateway: IPNetwork, *networks: frozenset[Surrounding]) -> tuple[SurroundingView, ...]:
+def _to_tell(
+    gateway: IPNetwork, bridges: frozenset[IPNetwork], *networks: frozenset[Surrounding]
+) -> tuple[SurroundingView, ...]:
     """Return those that a network of the swarm would most likely overlap: private and large."""
 
     def rank(one: Surrounding) -> tuple[bool, bool, int, str]:
@@ -232,6 +236,7 @@ def _to_tell(gateway: IPNetwork, *networks: frozenset[Surrounding]) -> tuple[Sur
         return is_public, not is_lan, one.subnet.prefixlen, str(one)
 
     ranked = sorted({Surrounding(gateway, NAMING.gateway_link)}.union(*networks), key=rank)
+    ranked += sorted((Surrounding(subnet, OF_BRIDGE) for subnet in bridges), key=rank)
     return tuple(
         SurroundingView(subnet=str(one.subnet), interface=one.interface, is_link=one.is_link)
         for one in ranked[:SURROUNDINGS_MAX]

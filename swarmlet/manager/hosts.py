@@ -15,6 +15,7 @@ from swarmlet.manager.addresses import parse_subnet
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Network,
+    NetworkSpec,
     Node,
     NodeId,
     PortConfig,
@@ -27,7 +28,7 @@ from swarmlet.model import (
     tunnel_port,
 )
 from swarmlet.model.devices import REQUEST
-from swarmlet.model.subnets import IPNetwork
+from swarmlet.model.subnets import OF_BRIDGE, IPNetwork
 from swarmlet.quickclass import dataclass
 from swarmlet.session import HeldPort, HostView
 from swarmlet.state import ClusterState, by_service
@@ -220,6 +221,10 @@ class Used:
     interface: str
     is_link: bool
 
+    def concerns(self, spec: NetworkSpec) -> bool:
+        """Only the ingress network meets a host's bridges: the host has routes to both."""
+        return spec.ingress or self.interface != OF_BRIDGE
+
     def __str__(self) -> str:
         by = f" ({self.interface})" if self.interface else ""
         return f"node {name_of(self.node)} has {str(self.subnet).removesuffix('/32')}{by}"
@@ -241,6 +246,6 @@ def address_faults(view: View, network: Network) -> list[Used]:
     found: dict[NodeId, Used] = {}
     for used in used_addresses(view.state, view.hosts):
         same_kind = (subnet for subnet in subnets if subnet.version == used.subnet.version)
-        if any(used.subnet.overlaps(subnet) for subnet in same_kind):
+        if used.concerns(network.spec) and any(map(used.subnet.overlaps, same_kind)):
             found.setdefault(used.node.id, used)
     return list(found.values())

@@ -82,9 +82,10 @@ def choose_subnet(
         for node in state.nodes.values()
         if node.facts.address
     ]
+    in_the_way = [] if spec.is_lan else [one for one in used if one.concerns(spec)]
     for position, asked in enumerate(spec.subnets):
         path = f"ipam.config[{position}].subnet"
-        _refuse_used(asked.subnet, () if spec.is_lan else used, path)
+        _refuse_used(asked.subnet, in_the_way, path)
         _refuse_shared(spec, asked, state.networks.values(), path)
     # Hosts are on no other overlay, so those may have a piece of a host's prefix of IPv6.
     if spec.ingress and spec.subnet_ipv6:

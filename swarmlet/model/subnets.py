@@ -23,6 +23,8 @@ IPNetwork: TypeAlias = IPv4Network | IPv6Network
 #: Containers with a network on one host. A bridge of Linux has 1,023 ports, and up to three of them
 #: are not for containers.
 SANDBOXES_MAX = 1020
+#: What a node tells as the interface of its own bridge networks. No real one has such a name.
+OF_BRIDGE = "a bridge network"
 
 
 def free_subnet(pool: IPNetwork, length: int, taken: Iterable[IPNetwork]) -> IPNetwork | None:

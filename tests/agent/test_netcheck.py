@@ -357,3 +357,13 @@ async def test_a_host_behind_a_router_is_told_what_to_install(monkeypatch, tmp_p
         host.detour.hear("198.51.100.9", "192.168.1.10")
         faults = await faults_with(monkeypatch, set(), host=host)
         assert any("install wireguard-go" in one.advice for one in faults) is not is_installed
+
+
+async def test_a_bridge_within_the_ingress_network_is_not_taken_for_a_vpn(monkeypatch):
+    monkeypatch.setattr(netcheck, "source_toward", lambda to: to)
+    host = Host()
+    networks = host.topology.networks
+    (yard,) = (replace(one, id="yard", name="yard", vni=0) for one in networks if one.id == INGRESS)
+    host.topology = replace(host.topology, networks=(*networks, yard))
+    faults = await faults_with(monkeypatch, set(), host=host)
+    assert [one.to for one in faults if "yard overlaps" in one.advice] == ["10.128.1.0/24"]

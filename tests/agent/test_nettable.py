@@ -12,6 +12,9 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone import nettable
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import Attachment, Pool
+from swarmlet.agent.surroundings import Surroundings
+from swarmlet.fields.errors import SpecError
+from swarmlet.manager.hosts import address_faults
 from swarmlet.model.specs import NetworkSpec, Subnet
 from tests.agent.test_lans import TOPOLOGY
 from tests.damage import DAMAGES, damage
@@ -109,3 +112,20 @@ async def test_an_overlay_is_left_by_its_name_or_any_beginning_of_its_id(
     assert table.disconnected(one, reference).config.attachments == (yard,)
     with pytest.raises(NoSuch):
         table.disconnected(one, "k3")
+
+
+async def test_the_ingress_network_keeps_clear_of_a_nodes_bridges(
+    table: nettable.NetworkTable, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Surroundings, "look_at_networks", AsyncMock())
+    table._host.surroundings = Surroundings(TOPOLOGY.gateway, tmp_path)
+    yard = await table.create("yard", subnet="10.128.0.0/24", labels={}, options={})
+    world, joined_later = World(1), World(1)
+    ingress = joined_later.add_network("ingress", ingress=True)
+    (node,) = world.state.nodes
+    world.hosts[node] = joined_later.hosts[node] = await table.look_around()
+    assert address_faults(joined_later.view, ingress)
+    with pytest.raises(SpecError, match="a bridge network"):
+        world.add_network("ingress", ingress=True, subnet=yard.subnet)
+    assert world.add_network("ingress", ingress=True).subnet == "10.128.16.0/20"
+    assert not address_faults(world.view, world.add_network("shop", subnet=yard.subnet))

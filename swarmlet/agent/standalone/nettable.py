@@ -110,10 +110,12 @@ class NetworkTable:
             found = None
         self.table = {network.id: network for network in found.networks} if found else {}
         self.configs = {config.name: config for config in found.configs} if found else {}
-        self._show_configs()
+        self._show()
 
-    def _show_configs(self) -> None:
+    def _show(self) -> None:
         self._host.set_configs({name: config.document for name, config in self.configs.items()})
+        bridges = [one for one in self.table.values() if one.driver not in LAN_MODES]
+        self._host.surroundings.bridges = frozenset(taken_by(bridges, ()))
 
     async def _keep(
         self,
@@ -128,7 +130,7 @@ class NetworkTable:
             self.damage = ""
         await trio.to_thread.run_sync(write_record, self._path, record)
         self.table, self.configs = table, configs
-        self._show_configs()
+        self._show()
 
     async def _store(self) -> None:
         async with self._changing:
