@@ -135,4 +135,6 @@ def connected(task: Sandbox, more: LocalSandbox, gateway: IPNetwork, offset: int
     attachments, port = (*task.attachments, *more.attachments), task.gateway
     if port is not None:
         port = replace(port, address_ipv6=way_out_6(attachments, gateway, offset))
+    else:  # its service's networks are internal, but one of these may lead out
+        port = local_sandbox(more, attachments, gateway, offset).gateway
     return replace(task, attachments=attachments, gateway=port, aliases=more.aliases)

@@ -34,6 +34,7 @@ from swarmlet.model import (
     ServiceSpec,
     Table,
 )
+from swarmlet.model.attachments import needs_ipv6
 from swarmlet.model.lans import flag_of
 from swarmlet.model.networkchecks import check_network_spec, has_small_mtu
 from swarmlet.model.specs import Subnet
@@ -241,7 +242,10 @@ def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
                 f"network {target} not found in the swarm, and services are not on those of one "
                 f"host; create it with `network create -d overlay {target}`",
             )
-        if state.networks[NetworkId(id_)].spec.ingress:
+        network = state.networks[NetworkId(id_)].spec
+        if not (network.has_ipv4 or spec.task.takes_ipv6(target)):
+            raise SpecError(path, needs_ipv6(network.name, f"service {spec.name}"))
+        if network.ingress:
             raise SpecError(path, "the ingress network is for published ports, not for services")
         if any(id_ == other.target for other in attachments):
             raise SpecError(path, f"network {target} is given twice")

@@ -42,3 +42,7 @@ def takes_ipv6(sysctls: Iterable[Mapping[str, str]], options: Mapping[str, str])
         own = {(folder, name): value for folder, name, value in endpoint_settings(options)}
     said = (*of_all, own.get(("ipv6/conf", "disable_ipv6"), ""))
     return not any(value.strip().lstrip("0") for value in said)  # the kernel reads 00 as 0
+
+
+def needs_ipv6(network: str, member: str) -> str:
+    return f"network {network} has only IPv6, which {member} turns off with the sysctl disable_ipv6"

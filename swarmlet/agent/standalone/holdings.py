@@ -45,6 +45,7 @@ from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.model.attachments import takes_ipv6
 from swarmlet.runtime.rootfs import MOUNTS
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
@@ -180,7 +181,9 @@ class Holdings:
         found: list[str] = []
         for a in record.config.attachments:
             is_bridge = a.network == DEFAULT_NETWORK
-            found += self.bridge_address_of(record.id) if is_bridge else a.address, a.address_ipv6
+            found.append(self.bridge_address_of(record.id) if is_bridge else a.address)
+            if takes_ipv6([record.config.sysctls], a.options):  # a swarm gives one in any case
+                found.append(a.address_ipv6)
         return tuple(dict.fromkeys(filter(None, found)))
 
     def address_of(self, record: ContainerRecord) -> str:

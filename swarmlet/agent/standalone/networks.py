@@ -49,7 +49,7 @@ from swarmlet.agent.standalone.records import (
     Pool,
 )
 from swarmlet.docker.switches import NO
-from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, takes_ipv6
+from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, needs_ipv6, takes_ipv6
 from swarmlet.model.lans import LAN_MODES, flag_of
 from swarmlet.model.subnets import ends_of, free_subnet
 from swarmlet.numerals import SHORT_ID
@@ -361,6 +361,8 @@ def attach(
             if (free := f"{prefix}{n}") not in named
             if all(free != other.interface for other in attachments)
         )
+        if a.swarm:
+            _check_on_swarm(record, a, networks)
         if a.network in BUILT_IN or a.swarm:  # the managers have given it its address
             attachments.append(replace(a, interface=interface))
             continue
@@ -375,10 +377,7 @@ def attach(
             continue  # it was connected to the new network of that name meanwhile
         is_off = not takes_ipv6([record.config.sysctls], a.options)
         if is_off and not network.has_ipv4:
-            raise Invalid(
-                f"network {network.name} has only IPv6, which container {record.name} turns off "
-                "with the sysctl disable_ipv6"
-            )
+            raise Invalid(needs_ipv6(network.name, f"container {record.name}"))
         if network.id != a.network:  # the new one may have another subnet
             for asked in filter(None, (a.asked_address, a.asked_ipv6)):
                 check_address(network, asked)
@@ -400,6 +399,24 @@ def attach(
     if has_sandbox(record) and (fault := fault_of(record, networks)):
         raise Invalid(fault)
     return record
+
+
+def _check_on_swarm(
+    record: ContainerRecord, on: Attachment, networks: Mapping[str, LocalNetwork]
+) -> None:
+    """Raises Invalid: the container would reach nobody *on* that network of the swarm."""
+    assert on.swarm
+    if ":" in on.swarm.subnet and not takes_ipv6([record.config.sysctls], on.options):
+        raise Invalid(needs_ipv6(on.name, f"container {record.name}"))
+    texts = on.swarm.subnet, on.swarm.subnet_ipv6, *on.swarm.more_subnets
+    subnets = [ipaddress.ip_network(text) for text in texts if text]
+    for own in _networks_of(record, networks).values():
+        for subnet in () if own.parent else _network(own).subnets:  # networks may share a LAN
+            if any(map(subnet.overlaps, subnets)):
+                raise Invalid(
+                    f"{subnet} of network {own.name} overlaps network {on.name}: container "
+                    f"{record.name} cannot be on both"
+                )
 
 
 def _wishes_of(attachment: Attachment) -> tuple[str, ...]:
