@@ -78,6 +78,8 @@ class Detour:
         self.fault = ""
         #: It was behind a router without a WireGuard when its session began: nobody reaches it.
         self.is_stranded = False
+        #: Begins another session, in which a manager says again where it sees this host.
+        self.dial_again: Callable[[], None] = lambda: None
 
     # What the node is told, and tells.
 
@@ -207,7 +209,10 @@ class Detour:
             await self._store()
             await self._see_to_device()
             await self._greet()
-            with trio.move_on_after(LOOK if self._tunnel is not None else float("inf")):
+            if self.is_stranded and await trio.to_thread.run_sync(can_encrypt):
+                self.is_stranded = False
+                self.dial_again()
+            with trio.move_on_after(LOOK if self._tunnel or self.is_stranded else math.inf):
                 await self._bell.wait_beyond(rung)
 
     async def _greet(self) -> None:

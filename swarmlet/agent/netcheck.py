@@ -260,7 +260,7 @@ class NetCheck:
         if fault not in ("", BEGINS) and any(network.encrypted for network in self._networks):
             self._fault("", "this host", "WireGuard", fault)
         if self._nodes and detour.is_stranded:
-            advice = f"it is behind a router, and {MISSING}; then restart the daemon"
+            advice = f"it is behind a router, and {MISSING}"
             self._fault("", "this host", "detour", advice)
         elif detour.fault and any(map(needs_detour, self._nodes.values())):
             self._fault("", "this host", "detour", detour.fault)

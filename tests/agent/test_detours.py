@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_address
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import trio
 
@@ -127,3 +127,18 @@ async def test_a_change_of_relay_that_failed_halfway_is_undone(
         with trio.move_on_after(1):
             await end._keep()
     assert (make.call_args, end.fault) == (make.call_args_list[0], "")
+
+
+async def test_a_host_behind_a_router_dials_again_once_it_has_wireguard(
+    tmp_path, monkeypatch, autojump_clock
+) -> None:
+    do_without_threads(monkeypatch)
+    monkeypatch.setattr(detour, "can_encrypt", lambda: trio.current_time() > 60)
+    monkeypatch.setattr(detour, "is_there", lambda _: False)
+    end = detour.Detour(tmp_path, lambda: None)
+    end.dial_again = Mock()
+    assert not end.hear("198.51.100.9", "192.168.1.10")
+    with trio.move_on_after(120):
+        await end._keep()
+    end.dial_again.assert_called_once()
+    assert end.hear("198.51.100.9", "192.168.1.10")
