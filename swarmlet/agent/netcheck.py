@@ -97,8 +97,10 @@ class NetCheck:
         self._silent: dict[str, str] = {}  # hosts whose daemons do not answer, and how
         self._undialled: set[str] = set()  # hosts that answer, but not by the detour
         self._misrouted: set[IPAddress] = set()  # this host's addresses that no route sends from
+        self._unready: list[EndpointView] = []  # perhaps without interfaces, as during a pull
+        self._unheard: set[str] = set()
 
-    async def run(self) -> Checked:
+    async def run(self, attached: Collection[str] = ()) -> Checked:
         await self._check_kernel()
         self._check_routes()
         self._check_tunnels()
@@ -107,6 +109,8 @@ class NetCheck:
         ways, of_hosts = self._ways, self._faults
         for _ in range(2):
             self._ways, self._faults = ways, []
+            told = self._host.assignment.all(Kind.ENDPOINT, EndpointView)
+            self._unready = [e for e in told if not (e.ready or e.opening or e.task in attached)]
             local = LocalCheck(self._host, self._topology, self._records, self._at_once)
             await self._check_networks(local)
             self._faults += local.faults
@@ -118,7 +122,9 @@ class NetCheck:
         once = dict.fromkeys(self._faults)  # a container may have an address of each version
         in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
         notes = *self._notes, *sorted(local.notes), *await self._notes_on_ipv6()
-        return Checked(self._ways, (*of_hosts, *in_order), notes, self._own_ipv6())
+        here = self._sandboxes().intersection(e.task for e in self._unready)
+        tasks = tuple(sorted(self._unheard)), tuple(sorted(here))
+        return Checked(self._ways, (*of_hosts, *in_order), notes, self._own_ipv6(), *tasks)
 
     def _own_ipv6(self) -> IPAddress | None:
         """None unless the mesh is made for clients of IPv6: else a firewall may be meant so."""
@@ -353,11 +359,7 @@ class NetCheck:
         if source is None:
             return
         macs = self._topology.mac_of
-        told = self._host.assignment.all(Kind.ENDPOINT, EndpointView)
-        # These may have an address and no interface, as while their image is fetched.
-        unready = {
-            e.mac for e in told if str(e.network) == network.id and not (e.ready or e.opening)
-        }
+        unready = {e.mac: e.task for e in self._unready if str(e.network) == network.id}
         lost: set[IPAddress] = set()
         by_tcp: set[str] = set()  # hosts where a task takes or refuses a connection
 
@@ -396,7 +398,8 @@ class NetCheck:
         if excused := {one for one in unsure if remote[one] not in cut_off}:
             who = in_short({self._name_of(network, address) for address in excused})
             note = f"{network.name}: no answer from {who}: {NOT_READY}"
-            if {remote[address] for address in excused} - heard - {self._own}:
+            if far := [one for one in excused if remote[one] not in {self._own, *heard}]:
+                self._unheard.update(unready[macs[network.id, one]] for one in far)
                 note += "; else check the UDP ports between the hosts"
             local.notes.add(note)
             remote = {address: at for address, at in remote.items() if address not in excused}
@@ -555,11 +558,15 @@ def _is_of_firewall(one: Resource) -> bool:
 
 
 async def check(
-    host: HostNetwork, only: str = "", records: Collection[ContainerRecord] = ()
+    host: HostNetwork,
+    only: str = "",
+    records: Collection[ContainerRecord] = (),
+    attached: Collection[str] = (),
 ) -> Checked:
     """Look from this host; *only* at the network of that name or id.
 
-    *records* are of the containers that were made by hand.
+    *records* are of the containers that were made by hand. Tasks that their nodes call
+    *attached* must answer, ready or not.
     """
     topology = host.topology
     if topology is None or not (topology.sandboxes or host.node):
@@ -572,7 +579,7 @@ async def check(
         only in (n.name, n.id) for n in topology.networks
     ):
         return Checked(0, ())  # nothing of this host is on it
-    return await NetCheck(host, topology, only, records).run()
+    return await NetCheck(host, topology, only, records).run(attached)
 
 
 async def check_by_ipv6(host: HostNetwork, address: IPAddress) -> Checked:

@@ -49,12 +49,17 @@ class Checked:
 
     *notes* say what it has not tried, or cannot judge. At *ipv6* another node can try this one's
     published ports (check_by_ipv6): no node knows that address of another.
+
+    *unheard* are tasks that are not ready, on hosts of which nothing answers. Only their own node
+    knows whether they have their interfaces yet: it names those that do as *attached*.
     """
 
     ways: int
     faults: tuple[Fault, ...]
     notes: tuple[str, ...] = ()
     ipv6: IPAddress | None = None
+    unheard: tuple[str, ...] = ()
+    attached: tuple[str, ...] = ()
 
 
 def write_checked(checked: Checked) -> Mapping[str, object]:
@@ -67,6 +72,8 @@ def write_checked(checked: Checked) -> Mapping[str, object]:
         ],
         "Notes": list(checked.notes),
         "IPv6": str(checked.ipv6 or ""),
+        "Unheard": list(checked.unheard),
+        "Attached": list(checked.attached),
     }
 
 

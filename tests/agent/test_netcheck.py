@@ -367,3 +367,13 @@ async def test_a_bridge_within_the_ingress_network_is_not_taken_for_a_vpn(monkey
     host.topology = replace(host.topology, networks=(*networks, yard))
     faults = await faults_with(monkeypatch, set(), host=host)
     assert [one.to for one in faults if "yard overlaps" in one.advice] == ["10.128.1.0/24"]
+
+
+async def test_a_task_that_is_not_ready_must_answer_if_its_node_has_attached_it(monkeypatch):
+    unready = endpoint("t5", "a", 5, ready=False), endpoint("t6", "b", 6, ready=False)
+    host = Host(*((Kind.ENDPOINT, f"{one.task}.shop1", one) for one in unready))
+    assert await faults_with(monkeypatch, {"10.128.0.6", "10.128.0.7"}, host=host) == ()
+    found = await netcheck.check(host, SHOP)
+    assert (found.unheard, found.attached) == (("t6", "t7"), ("t5",))
+    (fault,) = (await netcheck.check(host, SHOP, attached={"t6"})).faults
+    assert fault.hop == "VXLAN port"

@@ -1,6 +1,7 @@
 """/swarmlet/net: whether networks work, seen from one node, and what of a node the world can reach.
 
 GET /swarmlet/net/check?network=shop&node=ID
+GET /swarmlet/net/check?attached=TASK,TASK    these must answer, although they are not ready
 GET /swarmlet/net/check?ipv6=ADDRESS&node=ID  only the published ports of the node with that address
 GET /swarmlet/net/exposed?node=ID
 
@@ -46,7 +47,7 @@ def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) 
     async def handle(call: Call) -> Answer:
         query = call.request.query
         node = NodeId(query.text("node"))
-        asked = {name: query.text(name) for name in ("network", "ipv6")}
+        asked = {name: query.text(name) for name in ("network", "ipv6", "attached")}
         if node and node != call.node.status.node_id:
             if call.request.peer is not None:
                 raise ApiError(400, f"node {node} was asked for, and this is another one")
@@ -67,7 +68,8 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
             raise ApiError(400, f"ipv6: {exc}") from exc
         return write_checked(await check_by_ipv6(node.standalone.network, address))
     records = list(node.standalone.table.records())
-    checked = await check(node.standalone.network, asked["network"], records)
+    attached = set(asked["attached"].split(","))
+    checked = await check(node.standalone.network, asked["network"], records, attached)
     return {**write_checked(checked), "NodeID": node.status.node_id}
 
 
