@@ -46,3 +46,11 @@ async def test_finding_a_network_describes_none_of_its_members(api: Api, monkeyp
     monkeypatch.setattr(swarm, "write_status", describe)
     assert await asking.find_network("shop") == shop
     describe.assert_not_called()
+
+
+async def test_an_ingress_network_that_is_only_listed_is_found_by_its_short_id(api: Api) -> None:
+    await api.fake.cluster.remove_networks(list(api.fake.cluster.state.networks))
+    (listed,) = (row for row in (await api.call("GET", "/networks")).json if row["Ingress"])
+    path = f"/networks/{listed['Id'][:-1]}"
+    assert (await api.call("GET", path)).status == 200
+    assert (await api.call("DELETE", path)).status == 204

@@ -6,7 +6,7 @@ Ambiguous.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 from swarmlet.api.cluster.history import Row, ids_of, rows_of
@@ -24,8 +24,10 @@ def find_service(state: ClusterState, reference: str) -> Service:
     return _find(state.services, "service", reference, lambda service: [service.spec.name])
 
 
-def find_network(state: ClusterState, reference: str) -> Network:
-    return _find(state.networks, "network", reference, lambda network: [network.spec.name])
+def find_network(state: ClusterState, reference: str, shown: Iterable[Network] = ()) -> Network:
+    """Those that are *shown* need not be in the state."""
+    rows = {network.id: network for network in (*state.networks.values(), *shown)}
+    return _find(rows, "network", reference, lambda network: [network.spec.name])
 
 
 def find_node(state: ClusterState, reference: str) -> Node:

@@ -80,8 +80,7 @@ def _write(network: Network, view: View) -> dict[str, Any]:
 
 async def inspect_network(call: Call) -> Answer:
     view = call.view
-    known = (n for n in _networks(view) if call.params["id"] in (n.id, n.spec.name))
-    network = next(known, None) or find_network(view.state, call.params["id"])
+    network = find_network(view.state, call.params["id"], _networks(view))
     document = _write(network, view) | error_of(network, view)
     if call.request.query.flag("brief"):  # asked for each new container: nothing of the others
         return json_response(document)
@@ -106,11 +105,10 @@ async def _create(call: Call) -> list[str]:
 
 async def _remove(call: Call) -> None:
     view = call.view
-    network = next((n for n in _networks(view) if call.params["id"] in (n.id, n.spec.name)), None)
-    if network is not None and network.id not in view.state.networks:
+    network = find_network(view.state, call.params["id"], _networks(view))
+    if network.id not in view.state.networks:
         await call.control.unlist_ingress()
         return
-    network = network or find_network(view.state, call.params["id"])
     await call.control.remove_network(network.id)
 
 
