@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import ipaddress
 import itertools
+import math
 import random
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -283,7 +284,8 @@ class Allocator:
                 given = task.created_at, endpoint, task.outcome is None
                 found.setdefault(endpoint.network, []).append(given)
         for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
-            given = row.created_at, row.endpoint, True
+            # Never the newest: after `--ip` the next address is likely meant for another container.
+            given = -math.inf, row.endpoint, True
             found.setdefault(row.endpoint.network, []).append(given)
         for node in self._state.nodes.values():
             if node.ingress is not None:
@@ -321,7 +323,7 @@ class Allocator:
         taken = _set_aside(network).union(_stored([one for _, one, is_live in holders if is_live]))
         if network.spec.is_lan:
             taken.update(node.facts.address for node in self._state.nodes.values())
-        newest_at = max([at for at, _, _ in holders], default=0.0)
+        newest_at = max([0.0, *[at for at, _, _ in holders]])
         newest = list(map(packed, _stored([one for at, one, _ in holders if at == newest_at])))
         for subnets in filter(None, (network.subnets, network.pools_ipv6)):
             last = _last_of(newest, subnets)

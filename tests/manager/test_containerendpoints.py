@@ -120,7 +120,8 @@ def test_a_chosen_address_of_ipv6_is_nobody_elses() -> None:
     join(world, shop, CACHE, "n2", address="10.5.0.16", ipv6="fd00::12")
     join(world, shop, "e" * 64, "n2", address="10.5.0.9", ipv6="fd00::a")  # DB does not use it
     join(world, shop, "f" * 64, "n2", address="10.5.0.17")
-    assert join(world, shop, "a" * 64, "n2").endpoint.address == "10.5.0.19"
+    given = [join(world, shop, f"{n:a>64}", "n2").endpoint.address for n in range(13)]
+    assert given[-2:] == ["10.5.0.15", "10.5.0.19"]
     join(world, shop, "b" * 64, "n3", ipv6="fd00::1:0:0:1")
     for taken in ("fd00::", "fd00::1", "fd00::10", "fd00::11", "fd00::1:0:0:1"):
         with pytest.raises(SpecError, match="is taken"):
@@ -172,3 +173,9 @@ def test_the_containers_of_a_removed_node_are_forgotten() -> None:
     assert world.commit(draft.change())
     world.tick(2)
     assert not world.state.rows(Table.CONTAINER_ENDPOINT)
+
+
+def test_a_chosen_address_does_not_draw_the_free_ones_after_it() -> None:
+    world, shop = with_shop()
+    join(world, shop, DB, "n1", address="10.128.0.200")
+    assert join(world, shop, CACHE, "n1").endpoint.address == "10.128.0.2"
