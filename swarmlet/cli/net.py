@@ -13,6 +13,8 @@ if TYPE_CHECKING:
 
 #: Nodes that are asked at a time. Each takes seconds over a long line, or where a hop is broken.
 NODES_AT_ONCE = 8
+#: Tasks that one request names.
+ATTACHED_MAX = 100
 FAULTS = (
     ("FROM", "From"),
     ("NETWORK", "Network"),
@@ -45,7 +47,7 @@ def check(app: App, network: str | None, format_: str) -> None:
     if network:
         network = app.client.get(f"/networks/{network}")["Name"]  # or refuse it
     faults, with_ipv6 = [], []
-    for name, found in _ask_nodes(app, "check", network=network or None):
+    for name, found in _check_nodes(app, network or None):
         _tell(name, found, network)
         if found.get("IPv6"):
             with_ipv6.append((found["IPv6"], found["NodeID"], name))
@@ -56,6 +58,37 @@ def check(app: App, network: str | None, format_: str) -> None:
         show(faults, FAULTS, format_)
     if faults:
         raise Failure("not everything works: above is where each way ends")
+
+
+def _check_nodes(app: App, network: str | None) -> Any:
+    """Yield each node's name with what it has found.
+
+    A node excuses silent tasks that are not ready. If their own nodes say that they are on the
+    network, it is asked again.
+    """
+    from contextlib import suppress
+
+    from swarmlet.api.client import Refused
+
+    attached: set[str] = set()
+    unsure = []
+    for name, found in _ask_nodes(app, "check", network=network):
+        attached.update(found.get("Attached", ()))
+        if found.get("Unheard"):
+            unsure.append((name, found))
+        else:
+            yield name, found
+    queries = {
+        found["NodeID"]: {"network": network, "attached": ",".join(tasks[:ATTACHED_MAX])}
+        for _, found in unsure
+        if (tasks := sorted(attached.intersection(found["Unheard"])))
+    }
+    answers = _ask_each(app, "check", queries)
+    for name, found in unsure:
+        if again := answers.get(found["NodeID"]):
+            with suppress(Refused):  # its first answer stands
+                found.update(again.result())
+        yield name, found
 
 
 def _tell(name: str, found: Any, network: str | None = None) -> None:

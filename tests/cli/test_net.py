@@ -9,7 +9,7 @@ import pytest
 
 from swarmlet.api.client import Client, Refused
 from swarmlet.cli.app import App, Failure
-from swarmlet.cli.net import _ask_nodes
+from swarmlet.cli.net import _ask_nodes, _check_nodes
 
 STATES = {"h1": "unknown", "h2": "down", "h3": "ready", "h4": "disconnected"}
 
@@ -42,3 +42,15 @@ def test_no_node_waits_for_the_answer_of_another(
         monkeypatch.setitem(STATES, name, "down")
     with pytest.raises(Failure, match="no node could be asked"):
         list(_ask_nodes(App(), "check"))
+
+
+def test_a_node_is_asked_again_about_tasks_that_are_attached(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    first = {
+        "h1": {"NodeID": "h1", "Unheard": ["runs", "pulls"], "Faults": []},
+        "h2": {"NodeID": "h2", "Unheard": ["waits"], "Attached": ["runs"], "Faults": []},
+    }
+    monkeypatch.setattr("swarmlet.cli.net._ask_nodes", lambda *_, **__: first.items())
+    monkeypatch.setattr(Client, "get", lambda *_, attached, **__: {"Faults": [attached]})
+    assert [found["Faults"] for _, found in _check_nodes(App(), None)] == [["runs"], []]
