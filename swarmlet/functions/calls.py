@@ -106,6 +106,11 @@ class Function:
     def in_flight(self) -> int:
         return self.calls.total()
 
+    @property
+    def is_autoscaled(self) -> bool:
+        """Whether the swarm chooses its size, which a gateway would only undo."""
+        return bool((self.service["Spec"].get("Swarmlet") or {}).get("Autoscale"))
+
     def count(self, calls: int) -> None:
         """There are so many *calls* now."""
         self.used = self.scaling.used_by(calls, time.time(), self.used)
@@ -161,7 +166,8 @@ class Calls:
             now = trio.current_time()
             if function.is_stale:
                 await self._refresh(function, refused)
-            if 0 < replicas_of(function.service) < function.scaling.needed(function.in_flight):
+            needed = function.scaling.needed(function.in_flight)
+            if 0 < replicas_of(function.service) < needed and not function.is_autoscaled:
                 self._more.set()
             calls = function.calls
             await function.idle.close_old()
@@ -382,7 +388,8 @@ class Calls:
                 if function.is_unanswered:
                     await self._look_at_tasks(function)
                     function.is_unanswered = False
-                await self._adjust(function)
+                if not function.is_autoscaled:
+                    await self._adjust(function)
             except ClientError as exc:
                 logger.warning("function not scaled name=%s: %s", name, exc)
             except Exception as exc:  # a bug, which stays with this function

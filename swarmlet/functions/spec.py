@@ -87,6 +87,7 @@ def read_function(
         "TaskTemplate": template,
         "Mode": {"Replicated": {"Replicas": scaling.least}},
         "UpdateConfig": {"Parallelism": 1, "Order": "start-first"},
+        "RollbackConfig": {"Parallelism": 1, "Order": "start-first"},
         "Swarmlet": {"DrainConnections": round(max(DRAIN_SECONDS, seconds) * NANOSECONDS)},
     }
 

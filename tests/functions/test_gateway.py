@@ -343,3 +343,17 @@ async def test_a_busy_gateway_tells_its_need_whatever_another_has_just_said(
     with patch.object(gateway, "scale_elsewhere"):
         await gateway.keep_sizes()
     assert gateway.replicas == Used.read(gateway.changes[0][1]["Labels"]).tasks == 6
+
+
+async def test_a_rollback_leaves_calls_a_task() -> None:
+    gateway = Gateway()
+    await gateway.administer("PUT", service="web", image="fn:2")
+    assert gateway.changes[0][1]["RollbackConfig"]["Order"] == "start-first"
+
+
+async def test_a_size_that_the_swarm_chooses_is_left_alone(autojump_clock: MockClock) -> None:
+    gateway = Shared()
+    gateway.replicas, gateway.extension = 3, {"Autoscale": {"Min": 2, "Max": 4}}
+    await gateway.call()
+    await gateway.keep_sizes()
+    assert gateway.changes == []

@@ -21,6 +21,7 @@ class Pretended:
         self.name = "web"
         self.labels = {"com.openfaas.function": "web", "swarmlet.routes": "shop"}
         self.replicas = 1
+        self.extension: dict[str, Any] = {}  # Spec.Swarmlet
         self.tasks = {"old": "running"}  # their states
         self.error = ""  # of each task
         self.listening = {"old"}
@@ -39,6 +40,7 @@ class Pretended:
             return None
         mode = {"Replicated": {"Replicas": self.replicas}}
         spec = {"Name": self.name, "Labels": dict(self.labels), "Mode": mode}
+        spec["Swarmlet"] = self.extension
         service = {"ID": "abc", "Version": {"Index": 1}, "Spec": spec}
         if path == "/tasks":
             return [
