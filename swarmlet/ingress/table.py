@@ -9,9 +9,10 @@ from __future__ import annotations
 import logging
 import math
 import random
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
@@ -44,6 +45,7 @@ class Table:
         self._daemon = daemon
         self.routes: list[Route] = []
         self._tasks: dict[str, list[tuple[str, str]]] = {}  # by service: task and node
+        self._old_ports: dict[tuple[str, Route], int] = {}  # of tasks that await their update
         self._warned: dict[str, str] = {}  # of which label, by service
         self._is_known = False
         self._failure = ""  # of the last look
@@ -54,7 +56,7 @@ class Table:
     def places(self, routes: Iterable[Route]) -> list[Place]:
         """Where tasks run for *routes*, in any order."""
         places = [
-            Place(task, node, route.port, route.service)
+            Place(task, node, self._old_ports.get((task, route), route.port), route.service)
             for route in routes
             for task, node in self._tasks.get(route.service, ())
         ]
@@ -99,19 +101,34 @@ class Table:
 
     async def _look(self) -> None:
         routes: list[Route] = []
-        names = {}
+        names, moved = {}, {}
         for service in await self._daemon.ask("GET", "/services", filters={"label": [LABEL]}):
             name, label = service["Spec"]["Name"], service["Spec"]["Labels"][LABEL]
             names[service["ID"]] = name
-            routes += self._read(name, label)
+            routes += (own := self._read(name, label))
+            if ports := _ports_before(service, own):
+                moved[service["ID"]] = ports
+        running = await self._running(names)
+        updated = {task["ID"] for task in await self._running(moved, up_to_date=True)}
         tasks: dict[str, list[tuple[str, str]]] = {name: [] for name in names.values()}
-        filters = {"service": list(names), "desired-state": ["running"]}
-        for task in (
-            await self._daemon.ask("GET", "/tasks", brief=True, filters=filters) if names else ()
-        ):
-            if task["Status"]["State"] == "running":
-                tasks[names[task["ServiceID"]]].append((task["ID"], task["NodeID"]))
+        for task in running:
+            tasks[names[task["ServiceID"]]].append((task["ID"], task["NodeID"]))
         self.routes, self._tasks = routes, tasks
+        self._old_ports = {
+            (task["ID"], route): port
+            for task in running
+            if task["ID"] not in updated
+            for route, port in moved.get(task["ServiceID"], {}).items()
+        }
+
+    async def _running(self, services: Collection[str], *, up_to_date: bool = False) -> list[Any]:
+        if not services:
+            return []
+        # A task of a job is wanted as `complete` from its start.
+        filters = {"service": list(services), "desired-state": ["running", "complete"]}
+        filters |= {"_up-to-date": ["true"]} if up_to_date else {}
+        found = await self._daemon.ask("GET", "/tasks", brief=True, filters=filters)
+        return [task for task in found if task["Status"]["State"] == "running"]
 
     def _read(self, service: str, label: str) -> list[Route]:
         """Return the routes in *label*; what is wrong with it is logged once."""
@@ -127,3 +144,18 @@ class Table:
             logger.warning("%s", fault)
             self._warned[service] = label
         return routes
+
+
+def _ports_before(service: dict[str, Any], routes: Iterable[Route]) -> dict[Route, int]:
+    """Those of its *routes* that led to another port in the version before, each with that port."""
+    requests_of = attrgetter("host", "path", "is_exact")
+    labels = (service.get("PreviousSpec") or {}).get("Labels") or {}
+    before: dict[object, list[int]] = {}
+    with suppress(SpecError):
+        for old in read_routes("", labels.get(LABEL, "")):
+            before.setdefault(requests_of(old), []).append(old.port)
+    return {
+        route: ports[0]
+        for route in routes
+        if (ports := before.get(requests_of(route))) and route.port not in ports
+    }

@@ -17,7 +17,7 @@ from swarmlet.api.connector import AVOID_SECONDS, Connector
 from swarmlet.ingress import proxy
 from swarmlet.ingress.handshakes import Handshakes
 from swarmlet.ingress.proxy import Ingress
-from swarmlet.ingress.table import FRESH_SECONDS, PATIENCE_SECONDS
+from swarmlet.ingress.table import FRESH_SECONDS, PATIENCE_SECONDS, Table
 from tests.ingress.daemons import LOSS_SECONDS, Pretended
 
 
@@ -185,3 +185,24 @@ async def test_a_failure_names_the_service_that_was_asked(
     with patch.object(proxy, "relay", side_effect=failure):
         assert (await site.post())[0] == status
     assert site.refusal.startswith(b"service green did not answer")
+
+
+@pytest.mark.parametrize("desired", ["running", "complete"], ids=["service", "job"])
+@pytest.mark.parametrize(("before", "port"), [("shop 90", 90), ("other 90", 80), ("?", 80)])
+async def test_a_task_that_awaits_its_update_keeps_its_port(
+    nursery: trio.Nursery, desired: str, before: str, port: int
+) -> None:
+    class Updating(Pretended):
+        async def ask(self, method: str, path: str, document: Any = None, **query: Any) -> Any:
+            rows, filters = await super().ask(method, path), query["filters"]
+            if path == "/services":
+                return [rows[0] | {"PreviousSpec": {"Labels": {"swarmlet.routes": before}}}]
+            rows = rows[1:] if "_up-to-date" in filters else rows
+            return rows if desired in filters["desired-state"] else []
+
+    daemon = Updating()
+    daemon.tasks["new"] = "running"
+    table = Table(cast(Daemon, daemon))
+    nursery.start_soon(table.follow)
+    await table.refresh()
+    assert {one.task: one.port for one in table.places(table.routes)} == {"old": port, "new": 80}
