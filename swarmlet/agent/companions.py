@@ -304,8 +304,10 @@ class Companions:
             view = containers.part_of(filled, asked, _users_of(own))
             image = await self._making.image_of(view, lambda _: None)
             # Of one process with its other namespaces: so they have one owner, too.
-            is_own = partner and entry.netns.startswith("/")
-            netns = f"/proc/{partner}/ns/net" if is_own else entry.netns
+            holder = partner
+            if entry.netns == "private" and own.status.alive:
+                holder = own.pid  # the network `none` has no file
+            netns = f"/proc/{holder}/ns/net" if holder and entry.netns != "host" else entry.netns
             host = await self._making.host_of(view, netns, partner)
             life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
             container = companion_id(entry.container, companion.name, life)

@@ -7,9 +7,18 @@ from dataclasses import replace
 import pytest
 import trio
 
+from swarmlet.agent.container import part_of
 from swarmlet.agent.entry import companion_of
-from swarmlet.model import Companion, Healthcheck, Hook, RestartCondition, TaskState
+from swarmlet.model import (
+    Companion,
+    Healthcheck,
+    Hook,
+    NetworkAttachment,
+    RestartCondition,
+    TaskState,
+)
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.session import Kind, TaskAssignment
 from tests.agent.test_daemon_anywhere import running
 from tests.agent.test_next_daemon import (
     CHECKED,
@@ -145,3 +154,19 @@ async def test_one_that_cannot_be_executed_says_why_and_does_not_pile_up(autojum
     await run_daemon(host, with_one(PLAIN, companions=(SECOND,)), 600)
     assert len(host.runtime.containers) == 3
     assert all("command not found" in seen.error for seen in host.told[VICTIM] if seen.error)
+
+
+async def test_containers_without_a_network_share_their_loopback(autojump_clock, host):
+    none = (NetworkAttachment(target="none"),)
+    await run_daemon(host, with_one(PLAIN, companions=(SECOND,), networks=none))
+    own, second = map(host.runtime.state_of, host.runtime.starts)
+    assert second.spec.namespaces.network == f"/proc/{own.pid}/ns/net"
+
+
+@pytest.mark.parametrize(
+    ("image", "auth"), [("a.example/b", "login"), ("b.example/b", ""), ("b", "")]
+)
+def test_a_login_goes_to_no_other_registry(image, auth):
+    (task,) = with_one(replace(PLAIN, image="a.example/a")).all(Kind.TASK, TaskAssignment)
+    second = replace(SECOND, container=replace(PLAIN, image=image))
+    assert part_of(replace(task, registry_auth="login"), second, "host").registry_auth == auth
