@@ -119,6 +119,12 @@ def check_places(namespace: str, pod: Spot, known: Known) -> None:
         )
 
 
+def has_data_on_node(service: Mapping[str, Any]) -> bool:
+    """Whether it writes to a volume that outlasts its tasks, and that other nodes do not have."""
+    written = (one for one in _mounts(service) if not one.get("ReadOnly"))
+    return any(_place_of_mount(one).startswith(OF_NODE) for one in written)
+
+
 def _is_meant(key: Key, mounted: Document | None, part: str, known: Known) -> bool:
     """Whether the files say that the claim *key*, with the subPath *part*, replaces *mounted*."""
     if key not in known.settled:

@@ -110,7 +110,12 @@ def join(spec: Document, name: str, companion: Document, spot: Spot) -> None:
             spot.at(key).refuse(f"belongs to {mode}, whose network this is; write it there")
     own = spec.setdefault("Swarmlet", {})
     written = as_companion(name, companion["TaskTemplate"], companion.get("Swarmlet") or {})
-    restart = companion["TaskTemplate"].get("RestartPolicy", {}).get("Condition", "any")
+    policy = companion["TaskTemplate"].get("RestartPolicy", {})
+    restart = policy.get("Condition", "on-failure" if written.get("Init") else "any")
+    if policy.keys() - {"Condition"}:
+        (spot.at("deploy", "restart_policy") or spot.at("restart")).remark(
+            "only the condition holds: a side car has no delay or limit of restarts of its own"
+        )
     own.setdefault("Containers", []).append({**written, "Restart": restart})
     shared = {value for key, value in SHARED.items() if spot.at(key).text().startswith(SERVICE)}
     own["Shares"] = sorted(shared | set(own.get("Shares") or ()))

@@ -104,10 +104,10 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     for short, partner in partners.items():
         full, other = f"{name}_{short}", f"{name}_{partner}"
         join(services[other], short, services.pop(full), root.at("services", short))
-        waits[other] |= waits.pop(full)
+        _add_waits(waits[other], waits.pop(full))
         for known in waits.values():
             if full in known:
-                known.setdefault(other, known.pop(full))
+                _add_waits(known, {other: known.pop(full)})
     for short, partner in partners.items():
         spec = services[f"{name}_{partner}"]
         tell_left_out(root.at("services", short), root.at("services", partner), spec)
@@ -203,6 +203,8 @@ def _make_jobs(services: Spot) -> None:
                 other.remark(
                     f"lives in the tasks of {partner}, so {name} does not wait for its end"
                 )
+            elif other.at("x-swarmlet", "schedule"):
+                other.remark(f"runs by its schedule, so {name} does not wait for it")
             elif not other.at("deploy", "mode"):
                 # A new map: services that extend the same one share theirs.
                 job = Map({"mode": "replicated-job"}, other.place)
@@ -276,6 +278,11 @@ def _waits(stack: str, spot: Spot, services: Spot) -> dict[str, str]:
             continue
         found[f"{stack}_{short}"] = condition
     return found
+
+
+def _add_waits(known: dict[str, str], more: Mapping[str, str]) -> None:
+    """Of two conditions for one service, the one that is more than an order holds."""
+    known.update({name: how for name, how in more.items() if known.get(name, STARTED) == STARTED})
 
 
 def _check_order(waits: dict[str, dict[str, str]], services: Spot, stack: str) -> None:

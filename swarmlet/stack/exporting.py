@@ -210,7 +210,10 @@ class _Writer:
         }
         mode = f"service:{service}"
         shares = (spec.get("Swarmlet") or {}).get("Shares") or ()
-        return {**self.service(alone), "network_mode": mode, **dict.fromkeys(shares, mode)}
+        written = self.service(alone)
+        if companion.get("Init") and restart["Condition"] == "any":
+            written["restart"] = "always"
+        return {**written, "network_mode": mode, **dict.fromkeys(shares, mode)}
 
     def _networks(self, service: str, networks: Iterable[Document]) -> Document:
         found: Document = {}

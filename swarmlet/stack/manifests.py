@@ -21,7 +21,7 @@ from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import NAMESPACE
 from swarmlet.model.specs import ORDINAL, OUTSIDE
 from swarmlet.numerals import is_number
-from swarmlet.stack.claims import bind, find_settled
+from swarmlet.stack.claims import bind, find_settled, has_data_on_node
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import Backend, add_routes, certificate_in
@@ -296,6 +296,12 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     if ROUTES in spec["Labels"]:
         spec["Labels"][OWN_ROUTES] = spec["Labels"][ROUTES]
     own |= schedule
+    if "Replicated" in spec["Mode"]:
+        if has_data_on_node({**spec, "Swarmlet": own}):
+            own["Offline"] = "pin"  # on another node its claim would be empty
+        size = (running or {}).get("Mode", {}).get("Replicated")
+        if size and one.kind != "Pod" and not spot.at("replicas").is_given:
+            spec["Mode"] = {"Replicated": dict(size)}  # the file leaves it to whoever scales it
     if seconds := spot.at("minReadySeconds").number():
         spec.setdefault("UpdateConfig", {})["Monitor"] = seconds * NANOSECONDS
     return {**spec, **({"Swarmlet": own} if own else {})}, template
@@ -535,9 +541,10 @@ def _autoscale(one: Manifest, services: Mapping[str, Document]) -> None:
 
 
 def _part_of(spot: Spot, spec: Document, field: str) -> int:
-    """Percent of what the containers request."""
+    """Percent of what the containers request, without those that end before the pod runs."""
     others = (spec.get("Swarmlet") or {}).get("Containers") or ()
-    parts = (spec["TaskTemplate"].get("Resources") or {}, *others)
+    lasting = (one for one in others if not one.get("Init") or one.get("Restart", "any") == "any")
+    parts = (spec["TaskTemplate"].get("Resources") or {}, *lasting)
     total = sum((part.get("Reservations") or {}).get(field, 0) for part in parts)
     if not total:
         spot.refuse("is a part of what the containers request, and they request nothing")
