@@ -75,7 +75,7 @@ VOCABULARY = {
     "swarmlet.waiting",
 }
 MAY_IMPORT |= {
-    "swarmlet.manager": VOCABULARY | {"swarmlet.store", "swarmlet.identity"},
+    "swarmlet.manager": VOCABULARY | {"swarmlet.store", "swarmlet.identity", "swarmlet.docker"},
     "swarmlet.agent": VOCABULARY
     | {"swarmlet.files", "swarmlet.runtime", "swarmlet.images", "overlay"}
     | {"swarmlet", "swarmlet.docker"},

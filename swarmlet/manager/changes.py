@@ -253,6 +253,13 @@ def _roll_back(draft: Draft, decision: RollBack, allocator: Allocator, now: floa
     draft.put(dataclasses.replace(restored, previous_spec=None))
 
 
+def check_same_kind(current: Service, spec: ServiceSpec) -> None:
+    if spec.name != current.spec.name:
+        raise SpecError("name", "a service cannot be renamed; create another one")
+    if type(spec.mode) is not type(current.spec.mode):
+        raise SpecError("mode", "the mode of a service cannot be changed; create another one")
+
+
 def put_spec(
     draft: Draft,
     service: Service,

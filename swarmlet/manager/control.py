@@ -17,6 +17,7 @@ from typing import Any, Protocol, TypeVar
 import trio
 
 from swarmlet.codec import pack
+from swarmlet.docker.logins import registry_of
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     CertificateAuthority,
@@ -39,7 +40,7 @@ from swarmlet.manager import (
     rootrotation,
 )
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.changes import delete_service, new_id, put_size, put_spec
+from swarmlet.manager.changes import check_same_kind, delete_service, new_id, put_size, put_spec
 from swarmlet.manager.encrypting import NEW, may_yet_encrypt
 from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
@@ -214,7 +215,7 @@ class Control:
                 wanted: ServiceSpec = current.previous_spec
                 phase, message = UpdatePhase.ROLLBACK_STARTED, "manually requested rollback"
             else:
-                _check_unchangeable(current, spec)
+                check_same_kind(current, spec)
                 if autoscaled:
                     return put_size(draft, current, spec, now)
                 wanted = networks.with_ids(state, levels.as_kept(state, spec))
@@ -538,10 +539,11 @@ class Control:
     async def _pinned(
         self, spec: ServiceSpec, registry_auth: str, *, ask_registry: bool
     ) -> ServiceSpec:
-        images = {}
+        images, own = {}, registry_of(spec.task.container.image)
         for asked in dict.fromkeys(container.image for container in spec.task.containers):
             more = {} if ask_registry else {"ask_registry": False}  # 0.1.0's functions lack it
-            found = await self._pin_image(asked, registry_auth, **more)
+            auth = registry_auth if registry_of(asked) == own else ""
+            found = await self._pin_image(asked, auth, **more)
             pinned = Pinned(found) if isinstance(found, str) else found
             self.warnings.extend(filter(None, [pinned.warning]))
             images[asked] = pinned.image
@@ -558,13 +560,6 @@ def _with_new_root(cluster: Cluster, *, compromised: bool) -> Cluster:
         return rootrotation.begun(cluster, successor, now=now, compromised=compromised)
     except RotationRefused as exc:
         raise Conflicting(str(exc)) from exc
-
-
-def _check_unchangeable(current: Service, spec: ServiceSpec) -> None:
-    if spec.name != current.spec.name:
-        raise SpecError("name", "a service cannot be renamed; create another one")
-    if type(spec.mode) is not type(current.spec.mode):
-        raise SpecError("mode", "the mode of a service cannot be changed; create another one")
 
 
 def _refuse_losing_quorum(state: ClusterState, demoted: Node, view: View) -> None:

@@ -19,6 +19,7 @@ from swarmlet.manager.rows import cluster_of
 from swarmlet.model import (
     Availability,
     ClusterSpec,
+    Companion,
     ContainerTemplate,
     EndpointSpec,
     JoinToken,
@@ -336,3 +337,17 @@ async def test_a_constraint_on_a_malformed_address_is_taken_with_a_warning() -> 
         "every node meets 'node.ip!=10.0.0.*'",
         "no node meets 'node.ip==h1'",
     ] * 2
+
+
+async def test_the_registry_of_a_side_car_does_not_get_the_login_for_another() -> None:
+    shown = {}
+
+    async def note(image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
+        shown[image] = registry_auth
+        return Pinned(image)
+
+    control = Control(lead(World(1)), own=NodeId("n1"), pin_image=note, check_gossip=read_settings)
+    side = Companion(name="side", container=ContainerTemplate(image="b.example/b"))
+    spec = with_task(service_spec(image="a.example/a"), companions=(side,))
+    await control._pinned(spec, "login", ask_registry=True)
+    assert shown == {"a.example/a": "login", "b.example/b": ""}
