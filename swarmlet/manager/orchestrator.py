@@ -40,6 +40,7 @@ from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import advance_in_steps
 from swarmlet.manager.view import PlaceKey, View, is_wanted
 from swarmlet.model import (
+    ORDINAL,
     Desired,
     Global,
     GlobalJob,
@@ -117,6 +118,9 @@ def _replicated(
 ) -> Steps[Decisions]:
     decisions, removed = Decisions(), Desired.REMOVE
     used = {task.slot for task in tasks if task.desired < removed}
+    if ORDINAL in service.spec.task.container.hostname:  # others count on db-0 to db-N
+        decisions.extend(retire((task for task in tasks if task.slot > replicas), removed))
+        used = {slot for slot in used if slot <= replicas}
     slots: dict[int, list[Task]] = {
         slot: [] for slot in (used if len(used) > replicas else used - rests)
     }

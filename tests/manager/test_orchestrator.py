@@ -479,3 +479,17 @@ def test_the_short_id_of_a_tasks_container_is_hexadecimal():
     world.tick(2)
     form = re.compile("[0-9][acdf][0-9a-f]{10}[0-9a-z]{13}")
     assert len([*filter(form.fullmatch, world.state.tasks)]) == 20
+
+
+def test_scaling_down_takes_the_highest_of_tasks_that_are_named_by_number() -> None:
+    world, spec = World(2), service_spec(replicas=3)
+    named = dataclasses.replace(spec.task.container, hostname="db-{{.Task.Ordinal}}")
+    spec = with_task(spec, container=named)
+    db = world.add_service(spec)
+    world.tick(5)
+    first = min(world.tasks(db), key=lambda task: task.slot)
+    world.observe(first.id, TaskState.RUNNING, ready=False)
+    world.update(db, dataclasses.replace(spec, mode=Replicated(1)))
+    world.look()
+    world.tick(5)
+    assert [task.id for task in world.tasks(db)] == [first.id]
