@@ -384,7 +384,13 @@ def _before(service: Service, spec: ServiceSpec) -> ServiceSpec:
     previous, status = service.previous_spec, service.update
     if previous is None or status is None or status.phase not in {*UNDER_WAY, *RESUMED}:
         return service.spec
-    return dataclasses.replace(spec.with_task_of(previous), endpoint=previous.endpoint)
+    # Labels that came with the update go with it: a route names a port of its version.
+    had, has = service.spec.labels, spec.labels
+    labels = {key: text for key, text in previous.labels.items() if had.get(key) == has.get(key)}
+    labels |= {key: text for key, text in has.items() if had.get(key) != text}
+    return dataclasses.replace(
+        spec.with_task_of(previous), endpoint=previous.endpoint, labels=labels
+    )
 
 
 def _in_place(

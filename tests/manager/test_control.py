@@ -351,3 +351,13 @@ async def test_the_registry_of_a_side_car_does_not_get_the_login_for_another() -
     spec = with_task(service_spec(image="a.example/a"), companions=(side,))
     await control._pinned(spec, "login", ask_registry=True)
     assert shown == {"a.example/a": "login", "b.example/b": ""}
+
+
+async def test_a_rollback_takes_back_the_labels_of_an_update_and_no_later_ones() -> None:
+    control = control_of(lead(World(1)))
+    web = await control.create_service(dataclasses.replace(service_spec(), labels={"port": "80"}))
+    for labels in ({"port": "90"}, {"port": "90", "team": "a"}):
+        spec = dataclasses.replace(service_spec(image="busybox:2"), labels=labels)
+        web = await control.update_service(web.id, spec, version=web.version)
+    web = await control.update_service(web.id, spec, version=web.version, rollback=True)
+    assert web.spec.labels == {"port": "80", "team": "a"}
