@@ -234,12 +234,14 @@ class Control(Protocol):
         version: int,
         rollback: bool = False,
         autoscaled: bool = False,
+        if_changed: bool = False,
         registry_auth: str = "",
         ask_registry: bool = True,
     ) -> Service:
         """With *rollback* the service returns to its previous spec and *spec* is not looked at.
 
         *autoscaled*: only its size and labels are taken, and that does not count as an update.
+        *if_changed*: with the template that it has, only the login is taken.
         """
         ...
 

@@ -385,6 +385,7 @@ class Deployment:
             body = service_update(spec, current, resolves=resolves)
             if change.verb == KEEP:
                 body = image_update(body, current)
+                query["ifChanged"] = True  # else it would be what a rollback undoes
             query["version"] = current["Version"]["Index"]
             path = f"/services/{current['ID']}/update"
             answer = client.call("POST", path, body, query=query, headers=headers) or {}

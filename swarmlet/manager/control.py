@@ -192,6 +192,7 @@ class Control:
         version: int,
         rollback: bool = False,
         autoscaled: bool = False,
+        if_changed: bool = False,
         registry_auth: str = "",
         ask_registry: bool = True,
     ) -> Service:
@@ -206,7 +207,7 @@ class Control:
             spec = await self._pinned(spec, auth, ask_registry=ask_registry)
 
         def write(state: ClusterState, draft: Draft) -> Service:
-            current = find_row(state, Table.SERVICE, service)
+            current: Service = find_row(state, Table.SERVICE, service)
             check_version(current, version)
             now = self._leadership.now()
             if rollback:
@@ -227,6 +228,9 @@ class Control:
             update = UpdateStatus(phase=phase, started_at=now, message=message)
             if registry_auth:
                 current = dataclasses.replace(current, registry_auth=registry_auth)
+            if if_changed and wanted.task == current.spec.task:
+                draft.put(current)
+                return current
             return put_spec(draft, current, wanted, allocator, now, update=update)
 
         await networks.hear_hosts_for(spec, self._leadership)

@@ -361,3 +361,17 @@ async def test_a_rollback_takes_back_the_labels_of_an_update_and_no_later_ones()
         web = await control.update_service(web.id, spec, version=web.version)
     web = await control.update_service(web.id, spec, version=web.version, rollback=True)
     assert web.spec.labels == {"port": "80", "team": "a"}
+
+
+async def test_a_look_for_newer_images_that_finds_none_is_no_update() -> None:
+    control = control_of(lead(World(1)))
+    web = await control.create_service(service_spec())
+    for image, is_update in ("busybox:1", False), ("busybox:2", True):
+        web = await control.update_service(
+            web.id,
+            service_spec(image=image),
+            version=web.version,
+            if_changed=True,
+            registry_auth=image,
+        )
+        assert (web.previous_spec is not None, web.registry_auth) == (is_update, image)

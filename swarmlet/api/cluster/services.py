@@ -154,6 +154,7 @@ async def update_service(call: Call) -> Sequence[str]:
         version=version,
         rollback=is_rollback,
         autoscaled=query.flag("autoscaled"),  # ours, for the gateway of functions
+        if_changed=query.flag("ifChanged"),  # ours, for `stack deploy`
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
     )
