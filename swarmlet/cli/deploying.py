@@ -40,7 +40,8 @@ if TYPE_CHECKING:
 
 DONE = {CREATE: "Created", UPDATE: "Updated", REMOVE: "Removed"}
 #: depends_on: conditions for which the other service has to be there and well first.
-WAITED = ("service_healthy", "service_completed_successfully")
+COMPLETED = "service_completed_successfully"
+WAITED = ("service_healthy", COMPLETED)
 PAUSED = ("paused", "rollback_paused")
 IN_PART = "The deployment is not finished; deploy it again to go on."
 #: What the daemon says of a port that another service has.
@@ -421,10 +422,14 @@ class Deployment:
             self._watcher.add(id_, name, wants_rollback=wants_rollback)
 
     def _awaited_by(self, name: str) -> list[str]:
-        """By depends_on, before a service starts for the first time."""
-        if self._changes["service", name].verb != CREATE or self._options["detach"]:
+        """By depends_on. A later version waits for jobs alone, as for its database's migration.
+
+        Also one whose file is the same, since its image may be another.
+        """
+        if self._options["detach"]:
             return []
-        return [other for other, how in self._stack.waits[name].items() if how in WAITED]
+        waited = WAITED if self._changes["service", name].verb == CREATE else (COMPLETED,)
+        return [other for other, how in self._stack.waits[name].items() if how in waited]
 
     def _wait_for_others(self, name: str) -> None:
         for other in self._awaited_by(name):

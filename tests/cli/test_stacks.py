@@ -553,3 +553,15 @@ def test_what_has_just_taken_a_name_does_not_pass_for_the_stacks_own(
     overtake(monkeypatch, "/create", lambda: shell.type(f"swarmlet {other}"))
     code, _, said = deploy(shell, WITH_ALL)
     assert (code, words in said) == (1, True), said
+
+
+def test_a_new_version_waits_for_its_migration(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    text = """services: {job: {image: V},
+        web: {image: V, depends_on: {job: {condition: service_completed_successfully}}}}"""
+    deploy(shell, text.replace("V", "a"))
+    monkeypatch.setattr("swarmlet.cli.watching._Patience.ask", interrupt)
+    for _ in range(2):
+        code, out, _ = deploy(shell, text.replace("V", "b"), "shop")
+        assert (code, "shop_web" in out) == (130, False)
