@@ -222,3 +222,17 @@ async def test_small_files_are_not_sent_one_by_one(tmp_path: Path) -> None:
     await archives.send_volume(tmp_path, send)
     assert sum(sizes) > 2000 * 1024
     assert len(sizes) < 100
+
+
+def test_a_copy_is_kept_where_an_open_folder_shows_no_new_names(
+    target: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As on btrfs."""
+    listdir = os.listdir
+
+    def write(folder: int) -> None:
+        os.mkdir("db", dir_fd=folder)
+        monkeypatch.setattr(os, "listdir", lambda at: [] if at == folder else listdir(at))
+
+    assert volumefill.make_copy(target, write)
+    assert (target / volumefill.COPIED / "db").is_dir()

@@ -216,7 +216,8 @@ def _write_copy(data: Path, place: Path, write: Callable[[int], None]) -> bool:
     with _opened(place) as target:
         _dress_like(target, data.stat())
         write(target)
-        found, has_files = os.fstat(target), bool(os.listdir(target))
+        # Opened again: btrfs lists only the names that a folder had when it was opened.
+        found, has_files = os.fstat(target), bool(os.listdir(f"/proc/self/fd/{target}"))
     if has_files:
         sync_file_system(data)
     if not is_empty(data):
