@@ -9,9 +9,11 @@ import tarfile
 import tempfile
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -466,3 +468,13 @@ async def test_a_file_that_the_client_could_not_read_is_asked_for_again(yard: Ya
         async with client.connected() as connection:
             await client.build(connection, "shop:1")
         assert await yard.files(yard.images.resolve("shop:1")) == {"a": expected, "b": "2"}
+
+
+@pytest.mark.parametrize("name", ["D[1]", "D[", "D\\x", "!D", " D ", "Dockerfile"])
+async def test_a_file_is_asked_for_by_a_pattern_that_matches_its_name(name: str) -> None:
+    client = Mock(call=Mock(side_effect=EOFError))
+    with pytest.raises(EOFError):
+        await read_files(client, "dockerfile", [name])
+    pattern = dict(client.call.call_args.args[1])["followpaths"]
+    assert fnmatchcase(name, pattern)
+    assert not set(pattern) & set("[\\! ")

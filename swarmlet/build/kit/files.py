@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import os
 import posixpath
+import re
 import tarfile
 from collections.abc import (
     AsyncGenerator,
@@ -41,6 +42,8 @@ AHEAD_MAX, SMALL_BYTES = 64, 32 * 1024
 TEXT_BYTES_MAX = 8 << 20
 #: A tar says a file's size first. So much of a file is waited for, to say the size that it has now.
 HELD_BYTES = 1 << 20
+#: The client takes each path as a pattern. Escapes differ between systems, and "?" matches on all.
+NOT_LITERAL = re.compile(r"[][\\*^]|^[!\s]|\s$")
 
 
 class _File(NamedTuple):
@@ -73,7 +76,7 @@ async def send_folder(
         if (shown := os.fsencode(pattern).decode(errors="replace")) != pattern:
             raise BuildError(f".dockerignore: {shown} is not UTF-8; save the file as UTF-8")
     metadata = [("dir-name", name)]
-    metadata += [("followpaths", path) for path in only]
+    metadata += [("followpaths", NOT_LITERAL.sub("?", path)) for path in only]
     metadata += [("exclude-patterns", pattern) for pattern in besides]
     async with client.call(DIFF_COPY, metadata) as call:
         files = await _list(call)
