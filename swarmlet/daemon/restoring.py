@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 import trio
 
@@ -20,9 +20,11 @@ from swarmlet.daemon.joining import find_reach, open_journal
 from swarmlet.daemon.logkeys import keys_for_raft
 from swarmlet.daemon.manager import cluster_bytes, new_epoch
 from swarmlet.identity import Credentials, Role, Vault
+from swarmlet.identity.rotation import Phase
 from swarmlet.manager.rootrotation import authority_of, trust_of
+from swarmlet.model import Table
 from swarmlet.session import ManagerView
-from swarmlet.state import encode_snapshot
+from swarmlet.state import ClusterState, encode_snapshot
 
 
 async def restore_cluster(
@@ -30,7 +32,8 @@ async def restore_cluster(
 ) -> tuple[Membership, Credentials, None]:
     """Lay down what a Node begins its life with: the identity, the log, and its numbers."""
     reach = await find_reach(settings, listen, advertise, None)
-    cluster = backup.state.cluster
+    state = _signed_by_newest_root(backup.state)
+    cluster = state.cluster
     assert cluster is not None
     node = backup.node
 
@@ -54,8 +57,8 @@ async def restore_cluster(
             settings.state_dir / RAFT_FOLDER,
             keys_for_raft(vault),
             cluster_bytes(cluster.id),
-            encode_snapshot(backup.state),
-            index=index_after_restore(backup.state.index, time.time()),
+            encode_snapshot(state),
+            index=index_after_restore(state.index, time.time()),
             context=pack(view),
         )
         return credentials
@@ -63,3 +66,20 @@ async def restore_cluster(
     credentials = await trio.to_thread.run_sync(lay_down)
     membership = Membership(cluster=cluster.id, node=node, settings=settings.where, **asdict(reach))
     return membership, credentials, None
+
+
+def _signed_by_newest_root(state: ClusterState) -> ClusterState:
+    """Take the next step of a rotation whose new root did not sign yet when the backup was made.
+
+    The nodes may have retired the old root since. Those that know no other follow the cross.
+    """
+    cluster = state.cluster
+    if cluster is None or (roots := cluster.roots) is None or roots.phase != Phase.DISTRIBUTE:
+        return state
+    cluster = replace(
+        cluster,
+        ca_certificate=roots.active[-1],
+        ca_key=roots.successor_key,
+        roots=replace(roots, phase=Phase.REISSUE.value, since=time.time(), successor_key=b""),
+    )
+    return replace(state, tables={**state.tables, Table.CLUSTER: {cluster.id: cluster}})

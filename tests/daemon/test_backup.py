@@ -12,7 +12,7 @@ from swarmlet import model
 from swarmlet.daemon.backup import Backup, index_after_restore, read_backup_untrusted, write_backup
 from swarmlet.daemon.config import Settings
 from swarmlet.daemon.restoring import restore_cluster
-from swarmlet.identity import CertificateAuthority, KeyPair, Vault
+from swarmlet.identity import CertificateAuthority, KeyPair, TrustBundle, Vault
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.rootrotation import begun
 from swarmlet.model import ClusterId, NodeId
@@ -78,15 +78,17 @@ def test_the_later_restore_is_ahead_and_a_wrong_clock_does_no_harm() -> None:
         assert first + RESTORE_GAP < index_after_restore(first, wrong) < 2**53
 
 
-async def test_a_node_that_missed_a_new_root_trusts_the_restored_manager(tmp_path: Path) -> None:
+@pytest.mark.parametrize("signs", [True, False])
+async def test_a_node_that_missed_a_new_root_trusts_the_restored_manager(
+    tmp_path: Path, signs: bool
+) -> None:
     old = Cluster()
     root, new = old.authority, CertificateAuthority.create(old.id, now=NOW)
     row = model.Cluster(id=ClusterId(old.id), ca_certificate=root.certificate, ca_key=root.key.pem)
     world = World(nodes=0)
     world.state = ClusterState()
-    world.write(
-        replace(begun(row, new, now=NOW), ca_certificate=new.certificate, ca_key=new.key.pem)
-    )
+    row = begun(row, new, now=NOW)
+    world.write(replace(row, ca_certificate=new.certificate, ca_key=new.key.pem) if signs else row)
     _, credentials, _ = await restore_cluster(
         Backup(NodeId(KEY.node_id), KEY, 1, world.state),
         listen="",
@@ -94,6 +96,8 @@ async def test_a_node_that_missed_a_new_root_trusts_the_restored_manager(tmp_pat
         settings=Settings(state_dir=tmp_path, run_dir=tmp_path),
         vault=Vault(tmp_path / "identity"),
     )
+    # So does one that has seen the rotation to its end since the backup.
+    assert TrustBundle(roots=(new.certificate,)).vouches(credentials.certificate.der)
     async with serving(Node(old, credentials)) as address:
         stream = await worker_of(old).transport.connect(address, Protocol.CA)
         await stream.aclose()
