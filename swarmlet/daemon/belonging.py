@@ -309,8 +309,15 @@ class Belonging:
             self.node,
             folder=self._settings.state_dir / RAFT_FOLDER,
             keys=lambda: keys_for_raft(self._vault),
-            restart=self._restart_node,
+            restart=self._restart_alone,
         )
+
+    async def _restart_alone(self, work: Callable[[], None]) -> None:
+        await self._restart_node(work)
+        assert self.node is not None
+        # Clients ask next where to join, and only its session tells the state of a new address.
+        with trio.move_on_after(SESSION_PATIENCE):
+            await self.node.agent.link.wait_connected()
 
     def sharing(self, local: LocalNode) -> NodeSharing:
         pinner = self.node.pinner if self.node is not None else None
@@ -353,6 +360,8 @@ class Belonging:
     async def backup(self, phrase: str) -> tuple[bytes, str]:
         """Return a backup of the swarm that *phrase* opens, and why it may be old, if it may."""
         node = self.node
+        if node is not None and node.lock:
+            raise Conflicting(f"this manager cannot make a backup: {node.lock}")
         if node is None or node.manager is None or node.manager.store.state.cluster is None:
             raise Conflicting("only a manager of a swarm can make a backup of it")
         from swarmlet.daemon.backup import write_backup

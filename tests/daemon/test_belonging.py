@@ -139,3 +139,24 @@ async def test_leaving_can_be_repeated_after_it_has_failed(
             await host.leave(force=True)
         await host.leave(force=True)
         assert (forget.call_count, state_of(host)) == (2, ("inactive", ""))
+
+
+async def test_a_locked_manager_says_why_it_makes_no_backup(tmp_path, monkeypatch) -> None:
+    async with changing_role(tmp_path, monkeypatch) as host:
+        host.node.lock = "run `swarmlet unlock`"
+        with pytest.raises(Conflicting, match="swarmlet unlock"):
+            await host.backup("phrase")
+
+
+async def test_a_recovery_ends_when_the_node_has_told_its_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async with changing_role(tmp_path, monkeypatch) as host, trio.open_nursery() as nursery:
+        await trio.sleep(2)
+        monkeypatch.setattr(host, "_restart_node", AsyncMock())
+        nursery.start_soon(host.recovery._restart, Mock())
+        await wait_all_tasks_blocked()
+        assert nursery.child_tasks
+        host.node.session.set()
+        await wait_all_tasks_blocked()
+        assert not nursery.child_tasks
