@@ -11,6 +11,7 @@ import re
 import socket
 import struct
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import asdict, field, replace
 from pathlib import Path
 
@@ -24,6 +25,8 @@ from swarmlet.streams.addresses import format_address
 FORMAT = 1
 #: What a host in a cluster has in its state folder, beside Membership.
 IDENTITY_FOLDER, RAFT_FOLDER, JOURNAL = "identity", "raft", "agent.db"
+#: What Raft makes in its folder. A worker loads nothing of Raft, so it cannot ask.
+LOG_FILES = ("wal-*", "snap-*", "damaged-*", "spare", "spare.tmp", "incoming", "LOCK")
 DEFAULT_PORT = 7947
 #: Docker's default, so typing it means the same as not typing it.
 DOCKER_PORT = 2377
@@ -183,10 +186,25 @@ class Membership:
         remove_all(cls.path(state_dir))
 
 
+def log_files(state_dir: Path) -> list[Path]:
+    """The files of a manager's log. Its folder may be a disk, or a link to one, with others."""
+    return [path for name in LOG_FILES for path in (state_dir / RAFT_FOLDER).glob(name)]
+
+
+def remove_log(state_dir: Path) -> None:
+    """Remove a manager's log as far as the disk allows. A mount or a link in its place stays."""
+    folder = state_dir / RAFT_FOLDER
+    with suppress(OSError):
+        for path in log_files(state_dir):
+            remove_all(path)
+        if not folder.is_symlink():
+            remove_all(folder)
+
+
 def was_in_cluster(state_dir: Path) -> bool:
     """Whether this host belongs to a cluster, or has anything left of coming into one or out."""
     folder = state_dir / IDENTITY_FOLDER
-    files = Membership.path(state_dir), state_dir / JOURNAL, state_dir / RAFT_FOLDER
+    files = Membership.path(state_dir), state_dir / JOURNAL, *log_files(state_dir)
     return any(path.exists() for path in files) or (folder.is_dir() and any(folder.iterdir()))
 
 

@@ -9,6 +9,7 @@ import signal
 import stat
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
@@ -17,7 +18,8 @@ import trio
 from swarmlet.boundary import Boundary
 from swarmlet.daemon import malloc, sdnotify
 from swarmlet.daemon.config import Settings
-from swarmlet.daemon.daemon import Daemon
+from swarmlet.daemon.copies import check_copy
+from swarmlet.daemon.daemon import IMAGES_FOLDER, Daemon
 from swarmlet.daemon.garbage import look_at_all_seldom, look_at_what_is_new
 from swarmlet.daemon.gateway import settle_gateway
 from swarmlet.daemon.ground import check_file_systems, leave_private_namespaces
@@ -44,6 +46,7 @@ def main(settings: Settings) -> None:
     make_private(settings.state_dir)
     settings.run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     lock = _take_lock(settings)
+    check_copy(settings.state_dir / LOCK, settings.state_dir / IMAGES_FOLDER / "layers")
     boundary = Boundary(settings.run_dir)
     boundary.watch_signals()
     look_at_what_is_new()
@@ -81,6 +84,9 @@ def make_private(folder: Path) -> None:
     user of the host who reached one could run it as root.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # Every file of an image, a container or a volume would inherit it, and no umask would count.
+    with suppress(OSError):  # it has none
+        os.removexattr(folder, "system.posix_acl_default")
     found = folder.stat()
     try:
         if found.st_uid != os.geteuid():

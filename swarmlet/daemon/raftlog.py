@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import logging
-import shutil
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.daemon.config import RAFT_FOLDER
+from swarmlet.daemon.config import RAFT_FOLDER, remove_log
 from swarmlet.identity import Credentials, Role, Vault
 from swarmlet.session import ManagerView
 
@@ -37,7 +36,7 @@ async def see_to_log(
     """
     folder = state_dir / RAFT_FOLDER
     if credentials.role is not Role.MANAGER:
-        await trio.to_thread.run_sync(lambda: shutil.rmtree(folder, ignore_errors=True))
+        await trio.to_thread.run_sync(remove_log, state_dir)
         await trio.to_thread.run_sync(vault.forget_log_keys)
         return True
     servers: dict[str, int] = {m.node: m.raft_server for m in managers}
