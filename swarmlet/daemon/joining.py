@@ -22,12 +22,12 @@ from swarmlet.agent.journal import Journal, files_of
 from swarmlet.api.backend import JoinRequest
 from swarmlet.daemon.config import (
     JOURNAL,
-    RAFT_FOLDER,
     Membership,
     Reach,
     Settings,
     data_address_of,
     parse_address,
+    remove_log,
 )
 from swarmlet.daemon.doors import open_doors
 from swarmlet.files.trees import remove_all
@@ -166,8 +166,7 @@ async def forget_cluster(settings: Settings, vault: Vault) -> None:
         Membership.forget(state)
         for path in files_of(state / JOURNAL):
             remove_all(path)
-        with suppress(OSError):
-            remove_all(state / RAFT_FOLDER)
+        remove_log(state)
         vault.erase()
 
     await trio.to_thread.run_sync(forget)

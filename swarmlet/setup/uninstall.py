@@ -156,6 +156,8 @@ def remove_folder(
         return []
     for path in entries_in(folder.resolve(), names):
         if not any(is_within(mount, (f"{path}/",)) for mount in mounts):
+            if path.is_symlink():
+                report(f"kept {os.path.realpath(path)}, to which {path} was a link")
             with contextlib.suppress(OSError):  # what stays is named below
                 remove_all(path)
     if left := entries_in(folder, names):

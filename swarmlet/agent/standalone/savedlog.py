@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import shutil
 from pathlib import Path
 
 from swarmlet.agent.standalone.netfiles import NET_FILES
@@ -20,7 +22,7 @@ class SavedLog:
         for name in (f"{self.path.name}*", *NET_FILES):
             for path in self._of_run.glob(name):
                 self._safe.mkdir(mode=0o700, exist_ok=True)
-                path.rename(self._safe / path.name)
+                shutil.move(path, self._safe / path.name)  # each may be a disk of its own
 
     def exists(self) -> bool:
         """Whether an earlier run left one."""
@@ -35,10 +37,15 @@ class SavedLog:
         for path in self._safe.iterdir():
             target = self._of_run / path.name
             if path.name in NET_FILES:
-                path.rename(target)
+                shutil.move(path, target)
             else:
                 target.unlink(missing_ok=True)
-                target.hardlink_to(path)
+                try:
+                    target.hardlink_to(path)
+                except OSError as exc:
+                    if exc.errno != errno.EXDEV:
+                        raise
+                    shutil.copy2(path, target)
 
     def drop(self) -> None:
         """The next run is made, and has the log."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 import ctypes
 import json
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -106,7 +107,8 @@ def overlay(folder: str) -> None:
         parts = {name: os.path.join(scratch, name) for name in ("lower", "upper", "work", "merged")}
         for part in parts.values():
             os.mkdir(part)
-        layers = f"lowerdir={parts['lower']},upperdir={parts['upper']},workdir={parts['work']}"
+        at = re.sub(r"[\\,:]", r"\\\g<0>", scratch)  # overlayfs splits its options at these
+        layers = f"lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/work"
         mount("overlay", parts["merged"], "overlay", 0, layers)
         try:
             Path(parts["merged"], "file").write_text("written")
