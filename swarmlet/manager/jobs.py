@@ -139,7 +139,8 @@ def _earlier_runs(view: View, service: Service, tasks: list[Task], most: int) ->
 
     What fails in them is not tried again: a version that was mended since would fail for ever.
     """
-    decisions, mode = Decisions(), service.spec.mode
+    decisions, mode, schedule = Decisions(), service.spec.mode, service.spec.schedule
+    may_overlap = schedule is not None and schedule.overlap is Overlap.ALLOW
     runs: dict[int, dict[PlaceKey, list[Task]]] = {}
     for task, pause in paced(tasks):
         yield from pause
@@ -158,7 +159,8 @@ def _earlier_runs(view: View, service: Service, tasks: list[Task], most: int) ->
             if wanted := list(filter(is_wanted, mine)):
                 free -= 1
                 decisions.add(_earlier_place(view, service, wanted, ended))
-        if has_moved and isinstance(mode, ReplicatedJob):
+        goes_on = may_overlap or version == service.run_version
+        if has_moved and goes_on and isinstance(mode, ReplicatedJob):
             slots = range(reached + 1, min(reached + free, mode.completions) + 1)
             decisions.extend(NewTask(service=service, slot=n, spec_version=version) for n in slots)
     return decisions

@@ -112,7 +112,9 @@ def _beyond_history(state: ClusterState, id_: ServiceId, tasks: list[Task]) -> S
             key=lambda task: (task.completed and task.spec_version == run, history_key(task))
         )
         home = last_with_data(service, ended) if has_home(service) else None
-        found += (Forget(task) for task in ended[:-kept] if task is not home)
+        # Runs that overlap end in any order, and the latest must know that it has been here.
+        latest = max(reversed(ended), key=attrgetter("spec_version")) if run else None
+        found += (Forget(task) for task in ended[:-kept] if task is not home and task is not latest)
     return found
 
 

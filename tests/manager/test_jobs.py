@@ -240,6 +240,37 @@ def test_a_run_gets_all_its_tasks_though_the_next_is_due(overlap: Overlap, is_ch
     assert list(slots.values())[:2] == [[1, 2, 3, 4]] * 2
 
 
+@pytest.mark.parametrize("end", [World.complete, World.fail])
+def test_a_task_is_not_made_again_because_an_earlier_run_ends_after_it(end) -> None:
+    never = RestartPolicy(condition=RestartCondition.NONE)
+    spec = with_task(scheduled(history=1), restart=never)
+    spec = dataclasses.replace(spec, mode=ReplicatedJob(completions=2, concurrent=2))
+    world, one = in_its_first_run(spec)
+    world.tick(60)
+    if end is World.complete:
+        world.update(one, changed(spec))
+        world.tick()
+    _, earlier, beside, later = sorted(world.tasks(one), key=lambda t: (t.spec_version, t.slot))
+    known = set(world.state.tasks)
+    for task in (later, earlier, beside):
+        end(world, task.id)
+        world.tick(3)
+    assert world.state.tasks.keys() <= known
+
+
+def test_a_change_does_not_revive_a_run_that_was_replaced() -> None:
+    mode = ReplicatedJob(completions=4, concurrent=1)
+    spec = dataclasses.replace(scheduled(Overlap.FORBID), mode=mode)
+    world, one = in_its_first_run(spec)
+    world.update(one, changed(spec))
+    world.complete(world.running(one)[0].id)
+    for version in (changed(spec), spec):
+        world.tick(5)
+        world.update(one, with_task(version, force_update=1))
+    world.tick(5)
+    assert len(world.running(one)) == 1
+
+
 def test_a_job_that_is_given_a_schedule_finishes_its_run() -> None:
     spec = job(ReplicatedJob(completions=3, concurrent=1))
     world, one = in_its_first_run(spec)
