@@ -163,14 +163,12 @@ class Convergence:
         """A job is over when a task has ended well in each of its places."""
         if schedule := (service["Spec"].get("Swarmlet") or {}).get("Schedule"):
             return Look((Line("job", f"runs by its schedule: {schedule['Cron']}"),), done=True)
-        down = {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
-        drained = {node["ID"] for node in nodes if node["Spec"]["Availability"] == "drain"}
+        lost = {node["ID"] for node in nodes if node["Status"]["State"] == "down"}
+        lost |= {node["ID"] for node in nodes if node["Spec"]["Availability"] == "drain"}
         places: dict[str, Document] = {}
         for task in sorted(tasks, key=lambda task: str(task["CreatedAt"])):
             before = places.get(_place(task))
-            node = task.get("NodeID", "")
-            is_lost = node in down or (node in drained and not _is_complete(task))
-            away = _is_global(service) and is_lost
+            away = _is_global(service) and task.get("NodeID") in lost and not _is_complete(task)
             if not away and (before is None or not _is_complete(before)):
                 places[_place(task)] = task
         counts = service["Spec"]["Mode"].get("ReplicatedJob") or {}
@@ -314,7 +312,7 @@ def _current(tasks: Sequence[Document], up: set[str], service: Document) -> dict
     chosen: dict[str, Document] = {}
     for task in tasks:
         node = task.get("NodeID", "")
-        if node and node not in up:
+        if node and node not in up and not _is_finished(task, service):
             continue
         place = _place(task)
         other = chosen.get(place)

@@ -326,3 +326,11 @@ def test_the_turn_of_the_next_node_is_no_failure(state: str) -> None:
     core.step(row, on_nodes("running"), NODES, 0.0)
     look = core.step(row, on_nodes("running", state), NODES, 6.0)
     assert ("verify: Detected task failure" in texts(look)) is (state == "failed")
+
+
+@pytest.mark.parametrize("nodes", [[], [{**NODES[0], "Status": {"State": "down"}}]])
+@pytest.mark.parametrize("mode", ["Replicated", "Global", "ReplicatedJob", "GlobalJob"])
+def test_what_has_ended_well_stays_done_without_its_node(mode: str, nodes: Any) -> None:
+    row = service(policy={"Condition": "none"})
+    row["Spec"]["Mode"] = {mode: {"Replicas": 1, "TotalCompletions": 1}}
+    assert last_look(row, [task(1, "complete")], nodes).done
