@@ -82,10 +82,10 @@ def choose_subnet(
         for node in state.nodes.values()
         if node.facts.address
     ]
-    in_the_way = [] if spec.is_lan else [one for one in used if one.concerns(spec)]
+    concerning = [one for one in used if one.concerns(spec)]
     for position, asked in enumerate(spec.subnets):
         path = f"ipam.config[{position}].subnet"
-        _refuse_used(asked.subnet, in_the_way, path)
+        _refuse_used(asked.subnet, () if spec.is_lan else concerning, path)
         _refuse_shared(spec, asked, state.networks.values(), path)
     # Hosts are on no other overlay, so those may have a piece of a host's prefix of IPv6.
     if spec.ingress and spec.subnet_ipv6:
@@ -96,10 +96,10 @@ def choose_subnet(
     if pools == ClusterSpec().pools:
         pools += SPARE_POOLS  # a VPN may lead to all of the usual one
     bits, more = cluster.spec.subnet_bits, INGRESS_BITS if spec.ingress else 0
-    taken = (one.subnet for network in state.networks.values() for one in network.subnets)
-    everything = [*map(parse_subnet, taken), *(one.subnet for one in used)]
-    for pool in map(ipaddress.ip_network, pools):
-        subnet = roomy_subnet(pool, bits, more, everything)
+    taken = [parse_subnet(one.subnet) for row in state.networks.values() for one in row.subnets]
+    # Clear of the nodes' bridges too, while there is room: a container may be on both.
+    for avoided, pool in itertools.product((used, concerning), map(ipaddress.ip_network, pools)):
+        subnet = roomy_subnet(pool, bits, more, [*taken, *(one.subnet for one in avoided)])
         if subnet is not None:
             return str(subnet), str(subnet[1])
     raise Exhausted(

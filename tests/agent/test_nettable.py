@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
@@ -14,8 +15,12 @@ from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.fields.errors import SpecError
+from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.hosts import address_faults
+from swarmlet.model import ClusterSpec
 from swarmlet.model.specs import NetworkSpec, Subnet
+from swarmlet.model.subnets import OF_BRIDGE
+from swarmlet.session import HostView, Surrounding
 from tests.agent.test_lans import TOPOLOGY
 from tests.damage import DAMAGES, damage
 from tests.manager.test_levels import create_network
@@ -129,3 +134,16 @@ async def test_the_ingress_network_keeps_clear_of_a_nodes_bridges(
         world.add_network("ingress", ingress=True, subnet=yard.subnet)
     assert world.add_network("ingress", ingress=True).subnet == "10.128.16.0/20"
     assert not address_faults(world.view, world.add_network("shop", subnet=yard.subnet))
+
+
+def test_bridges_do_not_use_up_the_pools_of_overlays() -> None:
+    world = World(1)
+    (node,) = world.state.nodes
+    assert world.state.cluster
+    world.write(replace(world.state.cluster, spec=ClusterSpec(pools=("172.20.0.0/23",))))
+    bridge = Surrounding(subnet="172.20.0.0/24", interface=OF_BRIDGE)
+    world.hosts[node] = HostView(surroundings=(bridge,))
+    assert world.add_network("shop").subnet == "172.20.1.0/24"
+    with pytest.raises(Exhausted):
+        world.add_network("ingress", ingress=True)
+    assert world.add_network("blog").subnet == bridge.subnet
