@@ -13,6 +13,7 @@ import select
 import socket
 import time
 from collections import deque
+from contextlib import suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -70,6 +71,7 @@ class LogStream:
         self._next_try = 0.0
         self._ends_at = float("inf")
         self._is_finished = False
+        self._closes_at = 0.0  # while all is sent, and the server is yet to hang up
         self._container = ""
 
     @classmethod
@@ -82,7 +84,7 @@ class LogStream:
         security: Security | None = None,
     ) -> LogStream:
         """Return the stream for a run of *container*: that of its last run, if lines wait there."""
-        waiting = (one for one in poller.minded if isinstance(one, cls) and one.blocked)
+        waiting = (one for one in poller.minded if isinstance(one, cls) and one._has_lines)
         stream = next((one for one in waiting if container and one._container == container), None)
         if stream is None:
             stream = cls(poller, address, render, security)
@@ -113,7 +115,7 @@ class LogStream:
         """No more lines come. Hang up when all has been sent: servers limit their connections."""
         self._is_finished = True
         if not self.blocked:
-            self._disconnect()
+            self._hang_up()
 
     def close(self) -> None:
         """End it when all has been sent, or soon."""
@@ -123,11 +125,18 @@ class LogStream:
     @property
     def blocked(self) -> bool:
         """Whether something waits for the server."""
+        return self._has_lines or bool(self._closes_at)
+
+    @property
+    def _has_lines(self) -> bool:
         return bool(self._waiting or self._rendering or self._texts)
 
     def tend(self, now: float) -> None:
         """Do what is due by time: connect, or give up."""
-        if now > self._ends_at:
+        if self._closes_at:
+            if now >= self._closes_at:
+                self._disconnect()
+        elif now > self._ends_at:
             self._tell_loss()
             self._texts.clear()
             self._waiting.clear()
@@ -177,7 +186,19 @@ class LogStream:
         events |= select.EPOLLIN if self._unconfirmed or self._secured else 0
         self._poller.watch(self._socket.fileno(), events, self._on_event)
 
+    def _hang_up(self) -> None:
+        """With TLS the server closes first: tickets that come after our close cause a reset."""
+        if self._secured is None:
+            self._disconnect()
+            return
+        with suppress(OSError):  # the connection has ended, which its next event says
+            self._secured.shutdown(socket.SHUT_WR)
+        self._closes_at = time.monotonic() + LINGER_SECONDS
+        self._poller.mind(self)
+        self._watch()
+
     def _disconnect(self) -> None:
+        self._closes_at = 0.0
         self._sent = self._unconfirmed = 0  # the next connection begins with a whole message
         self._heard = b""
         if self._socket is not None:
@@ -239,7 +260,7 @@ class LogStream:
             self._disconnect()
             return
         if self._is_finished and not self.blocked:
-            self._disconnect()
+            self._hang_up()
         else:
             self._watch()
 

@@ -146,6 +146,7 @@ def test_a_syslog_server_may_ask_for_tls(tmp_path: Path, form: str, expected: by
             poller.turn(0.1)
         thread.join()
         log.close()
+    settle(poller)
     found = re.fullmatch(expected, heard[0])
     assert found, heard
     assert form == "unix" or int(found[1]) == len(found[2])
@@ -186,6 +187,7 @@ def test_a_fluentd_server_may_ask_for_tls(tmp_path: Path, confirms: bool) -> Non
             log.close()
             # A reset would throw away what is still on its way.
             assert client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
+    settle(poller)
 
 
 def test_what_fluentd_does_not_confirm_is_sent_again(
@@ -230,6 +232,12 @@ def test_what_fluentd_does_not_confirm_is_sent_again(
             poller.turn(0.1)
             poller.drop_stalled()
             assert not poller.blocked
+
+
+def settle(poller: Poller) -> None:
+    while poller.blocked:
+        poller.turn(0.01)
+        poller.drop_stalled()
 
 
 def listening(path: Path, kind: int) -> socket.socket:
@@ -374,6 +382,38 @@ def test_a_container_that_has_ended_keeps_no_connection(tmp_path: Path) -> None:
             assert client.recv(1000).endswith(b"last\n")
             assert client.recv(1000, socket.MSG_DONTWAIT) == b""
     container.close(poller)
+
+
+@pytest.mark.parametrize("server_closes", [True, False])
+def test_a_container_that_ends_amid_the_handshake_loses_no_line(
+    tmp_path: Path, server_closes: bool
+) -> None:
+    made = make_certificate(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(made.certificate, made.key)
+    file, poller = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1), Poller()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        tls = {"name": "127.0.0.1", "ca": str(made.certificate)}
+        options: Any = {"connects": True, "poller": poller, "tls": tls}
+        log = RemoteLog(file, server.getsockname(), "unix", 3, "box", "web", {}, **options)
+        log.append("stdout", [(b"x" * 999 + b"\n") * 200], SECOND)
+        log.finish()
+        accepted, _ = server.accept()
+    accepted.setblocking(False)
+    (stream,) = poller.minded
+    with context.wrap_socket(accepted, True, do_handshake_on_connect=False) as client:
+        heard, piece = b"", None
+        while piece != b"":
+            for _ in range(3):  # the server is the slower one
+                poller.turn(0)
+            with suppress(ssl.SSLWantReadError):
+                heard += (piece := client.recv(1 << 16))
+        assert heard.count(b"\n") == 200
+        if not server_closes:
+            stream.tend(time.monotonic() + logstream.LINGER_SECONDS)
+            assert not stream.blocked
+    settle(poller)
+    log.close()
 
 
 def _event_time(code: int, data: bytes) -> int:
