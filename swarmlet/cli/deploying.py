@@ -116,7 +116,10 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
     for name in (one.name for one in changes if (one.kind, one.verb) == ("service", KEEP)):
         # Its spec is what the file says, but its tasks may not be.
         if (present.service[name].get("UpdateStatus") or {}).get("State") in PAUSED:
-            progress(f"service {name}: its last update is paused; see `swarmlet service ps {name}`")
+            progress(
+                f"service {name}: its last update is paused; see `swarmlet service ps {name}`, "
+                f"and resume it with `swarmlet service update {name}`"
+            )
     return stack, changes
 
 

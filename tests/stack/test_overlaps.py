@@ -28,5 +28,6 @@ def test_an_update_that_stays_paused_is_named(monkeypatch, capsys) -> None:
     app = Mock()
     app.client.get = lambda path, **_: rows if path == "/services" else []
     survey(app, Mock(bound=(), services={}, external={}, secrets={}, configs={}), prune=False)
-    said = "service web: its last update is paused; see `swarmlet service ps web`\n"
+    said = "service web: its last update is paused; see `swarmlet service ps web`, "
+    said += "and resume it with `swarmlet service update web`\n"
     assert capsys.readouterr().err == said
