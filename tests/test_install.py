@@ -543,3 +543,15 @@ def test_a_unit_that_cannot_be_read_or_written_is_named(
     unit.write_bytes("# Küche\n".encode("latin-1"))
     assert run(["install"]) == 1
     assert "--force" in capsys.readouterr().err
+
+
+def test_a_purge_names_the_volumes_and_what_it_leaves_behind_links(tmp_path: Path) -> None:
+    state = tmp_path / "state"
+    for folder in ("state/volumes/.view", "state/volumes/db", "ssd"):
+        (tmp_path / folder).mkdir(parents=True)
+    places = Places(state_dir=state, run_dir=tmp_path / "run")
+    assert uninstall.inventory(places, purge=True)[-1].endswith("the volumes db")
+    (state / "images").symlink_to(tmp_path / "ssd")
+    said: list[str] = []
+    remove_folder(state, ["images"], [], said.append)
+    assert said[0].startswith(f"kept {tmp_path}/ssd")

@@ -102,15 +102,15 @@ def inventory(places: Places, *, purge: bool) -> list[str]:
         found.append(f"{places.run_dir}: sockets and networks")
     if purge and has_state(places):
         kept = "keys, log, images and the files of all containers"
-        volumes = names_in(places.state_dir / "volumes")
+        volumes = names_in(places.state_dir / "volumes", "[!.]*")
         what = f"{kept}, and the volumes {', '.join(volumes)}" if volumes else kept
         found.append(f"{places.state_dir}, for good: {what}")
     return found
 
 
-def names_in(folder: Path) -> list[str]:
+def names_in(folder: Path, pattern: str = "*") -> list[str]:
     """The names in *folder*, sorted; of many the first."""
-    names = sorted(path.name for path in folder.iterdir()) if folder.is_dir() else []
+    names = sorted(path.name for path in folder.glob(pattern))
     more = len(names) - NAMES_MAX
     return [*names[:NAMES_MAX], f"{more} more"] if more > 0 else names
 
