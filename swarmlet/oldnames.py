@@ -173,6 +173,7 @@ MOVES = (
     ("runtime.logs", "runtime.firstrelease", "LogLine read_logs parse_entry"),
     ("runtime.logs", "runtime.logreader", "ENTRY_BYTES_MAX"),
     ("runtime.oci.bundlechild", "runtime.child", "NULL_DEVICE"),
+    ("runtime.oci.bundlechild", "runtime.firstrelease", "STATE_BYTES_MAX"),
     ("runtime.oci.bundleplan", "runtime.rootfs", "KINDS"),
     ("runtime.oci.mounts", "runtime.mounts", "CGROUPS"),
     ("runtime.oci.steps", "runtime.steps", "EnsureLink=MakeLink EnsureNode=MakeNode"),

@@ -18,6 +18,7 @@ from swarmlet.runtime.logs import parse_time, read_pieces
 from swarmlet.runtime.table import ContainerTable
 
 CONTAINER_ID = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}")
+STATE_BYTES_MAX = 1 << 18
 
 
 @dataclass(frozen=True, slots=True)
