@@ -134,6 +134,7 @@ class ImagePinner:
         if own is not None:
             found.append((own.tagged_at, own.digest))
         found = found or list(self._named_by(Role.WORKER, name))
+        found = found or list(self._used_by_services(name, before=True))
         last = max((at for at, _ in found), default=0.0)
         newest = {digest for at, digest in found if at == last}
         return {own.digest} if own is not None and own.digest in newest else newest
@@ -162,10 +163,10 @@ class ImagePinner:
             if node in nodes and nodes[node].role is role:
                 yield image.tagged_at, image.digest
 
-    def _used_by_services(self, name: str) -> Iterator[tuple[float, str]]:
+    def _used_by_services(self, name: str, *, before: bool = False) -> Iterator[tuple[float, str]]:
         """What the name means to services that run already, where a node still has it.
 
-        Mostly it was a registry that said it.
+        Mostly it was a registry that said it. *before*: in their previous versions.
         """
         leadership = self._leadership()
         if leadership is None:
@@ -174,7 +175,8 @@ class ImagePinner:
         parse = cache(parse_reference)  # hundreds of services have a few images
         for service in leadership.store.state.services.values():
             at = service.image_at or service.spec_version_at or service.created_at
-            for container in service.spec.task.containers:
+            spec = service.previous_spec if before else service.spec
+            for container in spec.task.containers if spec is not None else ():
                 tagged, _, digest = container.image.partition("@")
                 if digest in holders and parse(tagged).familiar == name:
                     yield at, digest

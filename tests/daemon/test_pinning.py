@@ -249,3 +249,18 @@ async def test_a_name_that_many_services_have_is_read_once(tmp_path: Path, monke
     monkeypatch.setattr(pinning, "parse_reference", parse)
     assert ImagePinner(ImageStore(tmp_path), lambda: leadership).known(NAME) == {NEW}
     assert parse.call_count < 5
+
+
+async def test_the_image_before_an_update_is_known_if_nothing_else_has_its_name(
+    tmp_path: Path,
+) -> None:
+    world = World(1)
+    web = world.add_service(service_spec(image=f"{NAME}@{OLD}"))
+    world.update(web, service_spec(image=f"{NAME}.1@{NEW}"))
+    leadership = lead(world)
+    pinner = ImagePinner(ImageStore(tmp_path), lambda: leadership)
+    assert not pinner.known(NAME)
+    leadership.observations.hold_images(NodeId("n1"), [HeldImage(OLD)])
+    assert pinner.known(NAME) == {OLD}
+    leadership.observations.hold_images(NodeId("n1"), [HeldImage(OLD), HeldImage(PUSHED, (NAME,))])
+    assert pinner.known(NAME) == {PUSHED}
