@@ -39,6 +39,7 @@ async def test_a_node_that_uses_a_published_port_keeps_the_mtu_of_its_path(tmp_p
             async with answering(entry.sandbox(task.name), task.name, 80):
                 with client, trio.fail_after(PATIENCE):
                     await client.connect((str(entry.address), port.port))
-                    await client.send(bytes(1460))
-                    assert (await client.recv(100)).decode() == f"logs {sender.address}"
+                    for size in 1460, 8000:  # the second arrives in fragments
+                        await client.send(bytes(size))
+                        assert (await client.recv(100)).decode() == f"logs {sender.address}"
             assert "mtu" not in run_in(sender.namespace, "ip", "route", "get", str(entry.address))
