@@ -117,11 +117,12 @@ class HeldImage:
     digest: str
     references: tuple[str, ...] = ()
     tagged_at: float = 0.0  # 0.0 if unknown
+    lacks: tuple[str, ...] = ()  # architectures whose parts of it the node does not have
 
     @property
     def bytes_max(self) -> int:
         """No less than its encoded length."""
-        texts = (self.digest, *self.references)
+        texts = (self.digest, *self.references, *self.lacks)
         return 16 + 3 * len(texts) + len("".join(texts).encode())
 
 

@@ -56,7 +56,7 @@ class HeldImages:
             if (row := known.get(digest)) and row.source is record:
                 rows[digest] = row
             elif store.is_complete(digest):
-                image = HeldImage(digest, record.references, record.tagged_at)
+                image = HeldImage(digest, record.references, record.tagged_at, record.lacks)
                 rows[digest] = _Row(record, image, image.bytes_max)
         for key, entry in store.shelf.entries().items():
             if (row := known.get(key)) and row.source is entry:

@@ -17,6 +17,7 @@ class Shared:
 
     digest: str
     nodes: tuple[NodeView, ...]
+    lacks: tuple[str, ...] = ()  #: architectures whose parts of it none of them has
 
 
 class Sharing(Protocol):
@@ -36,9 +37,13 @@ class Sharing(Protocol):
         """
         ...
 
+    async def gather(self, name: str) -> None:
+        """Of an image for several platforms, fetch every part that some node gives."""
+        ...
+
 
 def write_shared(found: Shared) -> dict[str, Any]:
-    return {"Digest": found.digest, "Nodes": write_nodes(found.nodes)}
+    return {"Digest": found.digest, "Nodes": write_nodes(found.nodes), "Lacks": list(found.lacks)}
 
 
 def write_nodes(nodes: Iterable[NodeView]) -> list[dict[str, Any]]:
@@ -50,9 +55,10 @@ def read_shared_untrusted(document: Any) -> Shared | None:
     try:
         nodes = read_nodes_untrusted(document["Nodes"])
         digest = str(document["Digest"])
+        lacks = tuple(map(str, document.get("Lacks", ())))
     except (KeyError, TypeError, ValueError):
         return None
-    return Shared(digest, nodes) if is_digest(digest) else None
+    return Shared(digest, nodes, lacks) if is_digest(digest) else None
 
 
 def read_nodes_untrusted(document: Any) -> tuple[NodeView, ...]:

@@ -9,8 +9,9 @@ from urllib.parse import quote
 
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.sharing import Shared, read_shared_untrusted
-from swarmlet.images.errors import BadReference
-from swarmlet.images.reference import parse_reference
+from swarmlet.images.errors import BadReference, ImageNotFound
+from swarmlet.images.reference import Digest, parse_reference
+from swarmlet.images.whole import fetch_parts
 from swarmlet.model import Table
 from swarmlet.session import NodeView
 
@@ -56,13 +57,14 @@ class NodeSharing:
     def _find(self, name: str) -> Shared | None:
         if self._leadership is None or self._pinner is None:
             return None
-        if pinned := parse_reference(name).digest:
-            return Shared(pinned, self.holders([pinned]))
-        known = self._pinner.known(name)
+        pinned = parse_reference(name).digest
+        known = {str(pinned)} if pinned else self._pinner.known(name)
         if len(known) != 1:
             return None
         (digest,) = known
-        return Shared(digest, self.holders(known))
+        nodes, lacks = self.holders(known), self._leadership.observations.lacks
+        each = [set(lacks.get(node.id, {}).get(digest, ())) for node in nodes]
+        return Shared(digest, nodes, tuple(sorted(set.intersection(*each))) if each else ())
 
     def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
         if self._leadership is None:
@@ -86,7 +88,7 @@ class NodeSharing:
         if node is None:
             return False
         name = (reference if reference.digest else reference.tagged).familiar
-        found = await (self.find(name) if self._leadership else self._ask_leader(name))
+        found = await self._ask_leader(name)
         if found is None:
             return False
         if not await node.agent.images.bring(name, found.digest, found.nodes, runs=runs):
@@ -94,7 +96,28 @@ class NodeSharing:
         logger.info("image taken from another node name=%s digest=%s", name, found.digest)
         return True
 
+    async def gather(self, name: str) -> None:
+        if self._node is None:
+            return
+        images, new_name = self._node.agent.images, None
+        try:
+            own = images.store.resolve(name)
+        except ImageNotFound:
+            try:
+                asked = new_name = parse_reference(name).familiar
+            except BadReference:
+                return
+        else:
+            if own.digest == own.manifest_digest:
+                return
+            asked = f"image@{own.digest}"  # the name may mean another image elsewhere
+        if found := await self._ask_leader(asked):
+            sources = images.sources_of(found.nodes)
+            await fetch_parts(images.store, Digest(found.digest), sources, new_name, found.lacks)
+
     async def _ask_leader(self, name: str) -> Shared | None:
+        if self._leadership is not None:
+            return await self.find(name)
         if self._local is None:
             return None
         target = f"/swarmlet/images/{quote(name)}"

@@ -51,6 +51,7 @@ class ImageRecord:
         is_loaded: A name with a digest came from an archive, so there may be no other copy.
         former_names: Those with a digest that it has lost, which still tell a push where its blobs
             are. They are not stored.
+        lacks: The architectures for which the index has images, none of which is here.
     """
 
     target: Descriptor
@@ -65,6 +66,7 @@ class ImageRecord:
     kept_at: float = 0.0
     is_loaded: bool = False
     former_names: frozenset[Reference] = field(default=frozenset(), compare=False)
+    lacks: tuple[str, ...] = ()
 
     @property
     def digest(self) -> Digest:

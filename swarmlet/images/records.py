@@ -111,6 +111,7 @@ def _read_index(
     )
     (place, _), entry, manifest, config = best
     offered = [entry.platform for entry in index.manifests if entry.platform is not None]
+    kinds = {one.architecture for one in offered if one.os == host.os}
     return ImageRecord(
         target,
         entry.digest,
@@ -120,6 +121,7 @@ def _read_index(
         tuple(names),
         variants=whole,
         lacks_own=place == LAST and any(rank(host, one) is not None for one in offered),
+        lacks=tuple(sorted(kinds - {one.platform.architecture for one in whole})),
     )
 
 

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from swarmlet.images.catalog import ImageRecord
-from swarmlet.images.errors import BlobNotFound, ImageNotFound
+from swarmlet.images.errors import BlobNotFound, ImageNotFound, NoPlatform
+from swarmlet.images.manifest import Index, decode_manifest_untrusted, is_attestation
+from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.images.transfer import BlobSource
 
 
 async def find_image(store: ImageStore, name: str) -> ImageRecord:
@@ -42,3 +47,26 @@ async def complete_image(store: ImageStore, text: str) -> None:
                 f"{text} is not whole on this node, and no other node gives its layers; "
                 "`swarmlet pull` or `swarmlet image load` it again"
             )
+
+
+async def fetch_parts(
+    store: ImageStore,
+    digest: Digest,
+    sources: Sequence[BlobSource],
+    name: str | None,
+    without: Collection[str],
+) -> None:
+    """If *digest* is an index, fetch each platform's image that *sources* give, and *name* it.
+
+    They are not asked for the architectures *without*. Raises NoSpace, BadManifest.
+    """
+    try:
+        index = decode_manifest_untrusted(await store.read_document(digest, sources))
+    except BlobNotFound:
+        return
+    is_tag = name is not None and "@" not in name
+    for entry in index.manifests if isinstance(index, Index) else ():
+        one = entry.platform
+        if one and one.architecture not in without and not is_attestation(entry):
+            with suppress(BlobNotFound, NoPlatform):
+                await store.fetch(digest, *sources, reference=name, platform=one, by_hand=is_tag)

@@ -19,7 +19,7 @@ from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.codec import pack
-from swarmlet.manager.copies import cluster_items, find_keepers, images_of
+from swarmlet.manager.copies import Lacks, cluster_items, find_keepers, has_part, images_of, kind_of
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
 from swarmlet.manager.editions import Editions
 from swarmlet.manager.encrypting import can_encrypt
@@ -135,6 +135,7 @@ class Assignments:
         before: Assignments | None = None,
         leaving: Mapping[TaskId, bool] = MappingProxyType({}),
         roster: Roster | None = None,
+        lacks: Lacks = MappingProxyType({}),
     ) -> None:
         """*leaving*: tasks that are to stop; False: its node is not told yet (draining.py).
 
@@ -145,7 +146,8 @@ class Assignments:
         self._view = view
         self._state = view.state
         self._holders = holders
-        self._rings: dict[str, list[NodeId]] = {}  # the nodes that have an image, in order
+        self._lacks = lacks
+        self._rings: dict[tuple[str, str], list[NodeId]] = {}  # by digest and architecture
         self._readers: Readers = Readers(view, before._readers if before is not None else None)
         self._packer: Packer = Packer(view.state, before._packer if before else None)
         self._files: dict[int, Items] = {}  # secrets and configs, by id() of a template
@@ -159,7 +161,13 @@ class Assignments:
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
-        self._sources = holders, self._readers.answers, self._log_driver, self._editions.stamp
+        self._sources = (
+            holders,
+            lacks,
+            self._readers.answers,
+            self._log_driver,
+            self._editions.stamp,
+        )
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
         self._on_network: dict[NetworkId, dict[str, Tasks]] = defaultdict(dict)
@@ -225,11 +233,11 @@ class Assignments:
     def _keepers(self) -> Mapping[NodeId, list[str]]:
         """The images that nodes shall have for others."""
         tables = (Table.CLUSTER, Table.NODE, Table.SERVICE, Table.REVISION)
-        source = (self._holders, *(self._state.tables.get(table) for table in tables))
+        source = (self._holders, self._lacks, *(self._state.tables.get(table) for table in tables))
         return self._made.find(
             "keepers",
             source,
-            lambda: (find_keepers(self._state, self._images, self._holders), True),
+            lambda: (find_keepers(self._state, self._images, self._holders, self._lacks), True),
         )
 
     def _copy_items(self, digests: list[str], node: NodeId) -> Items:
@@ -253,8 +261,10 @@ class Assignments:
             ("tasks",), source, partial(self._placed, placed)
         )
         lacking: dict[ItemKey, Body] = {}
+        kind = kind_of(self._state, node)
         for digest, task in images.items():
-            if digest and node not in self._holders.get(digest, ()):
+            is_held = node in self._holders.get(digest, ())
+            if digest and not (is_held and has_part(self._lacks, node, digest, kind)):
                 found = self._attempt(task, partial(self._image_items, digest, node))
                 lacking.update(found or {})
                 is_whole &= found is not None
@@ -525,8 +535,8 @@ class Assignments:
 
     def _image_items(self, digest: str, node: NodeId) -> Items:
         """Where *node* can fetch an image from that it lacks."""
-        if self._holders.get(digest):
-            view = ImageView(digest=digest, nodes=self._places_of(digest, node))
+        if places := self._places_of(digest, node):
+            view = ImageView(digest=digest, nodes=places)
         elif (reader := self._readers.of(digest, node)) != node:
             view = ImageView(digest=digest, reader=reader)
         else:
@@ -539,9 +549,11 @@ class Assignments:
         A few places, from its own on in a ring of all nodes: so the load is shared, and not every
         node is told of, and writes to its disk, each other one that has fetched the image.
         """
-        if digest not in self._rings:
-            self._rings[digest] = sorted(self._holders[digest])
-        ring = self._rings[digest]
+        key = digest, kind_of(self._state, node)
+        if key not in self._rings:
+            holders = self._holders.get(digest, ())
+            self._rings[key] = sorted(one for one in holders if has_part(self._lacks, one, *key))
+        ring = self._rings[key]
         start = bisect(ring, node)
         return tuple(
             [*ring[start : start + SOURCES_MAX], *ring[: min(start, SOURCES_MAX)]][:SOURCES_MAX]

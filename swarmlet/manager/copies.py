@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
+from types import MappingProxyType
+from typing import TypeAlias
 
 from swarmlet.codec import pack
 from swarmlet.model import Availability, NodeId, NodeState
@@ -25,27 +27,42 @@ DIGESTS_AN_ITEM = 10_000
 #: A spec may name anything; no node has an image with a longer digest.
 DIGEST_BYTES_MAX = len("sha256:") + 64
 
+#: By node and digest: the architectures whose parts of an image its holder does not have.
+Lacks: TypeAlias = Mapping[NodeId, Mapping[str, tuple[str, ...]]]
+
+
+def has_part(lacks: Lacks, holder: NodeId, digest: str, kind: str) -> bool:
+    """Whether a *holder* of an image has what nodes of the architecture *kind* need of it."""
+    return holder not in lacks or kind not in lacks[holder].get(digest, ())
+
+
+def kind_of(state: ClusterState, node: NodeId) -> str:
+    """Return the architecture of *node*; "" if it was removed."""
+    row = state.nodes.get(node)
+    return row.facts.architecture if row is not None else ""
+
 
 def find_keepers(
-    state: ClusterState, images: Mapping[str, str], holders: Mapping[str, frozenset[NodeId]]
+    state: ClusterState,
+    images: Mapping[str, str],
+    holders: Mapping[str, frozenset[NodeId]],
+    lacks: Lacks = MappingProxyType({}),
 ) -> dict[NodeId, list[str]]:
     """Say which of *images*, names by their digests, a node shall fetch for a copy.
 
-    *holders* have them whole. Of the other nodes an image always gets the same ones: some that
-    follow it in a ring.
+    *holders* have them whole, but for their *lacks*. Of the other nodes an image always gets the
+    same ones: some that follow it in a ring.
     """
     wanted = state.cluster.spec.image_copies if state.cluster is not None else 1
     found: dict[NodeId, list[str]] = {}
-    scarce = [digest for digest in images if 0 < len(holders.get(digest, ())) < wanted]
+    scarce = list(_scarce(state, images, holders, lacks, wanted))
     nodes = state.nodes
     ring = sorted(
         (_position(node.id), node.id, node.facts.architecture)
         for node in (nodes.values() if scarce else ())
         if node.state is NodeState.READY and node.spec.availability is not Availability.DRAIN
     )
-    for digest in scarce:
-        having = holders[digest]
-        kinds = {nodes[id_].facts.architecture for id_ in having if id_ in nodes}
+    for digest, having, kinds in scarce:
         start = bisect(ring, (_position(digest),))
         around = (ring[at] for at in range(start - len(ring), start))
         others = (id_ for _, id_, kind in around if kind in kinds and id_ not in having)
@@ -53,6 +70,28 @@ def find_keepers(
         for _, id_ in near[: wanted - len(having)]:
             found.setdefault(id_, []).append(digest)
     return found
+
+
+def _scarce(
+    state: ClusterState,
+    digests: Iterable[str],
+    holders: Mapping[str, frozenset[NodeId]],
+    lacks: Lacks,
+    wanted: int,
+) -> Iterator[tuple[str, frozenset[NodeId], set[str]]]:
+    """Yield a digest, the too few nodes with a part of it, and the architectures that it is for."""
+    alike: dict[str, set[NodeId]] = {}
+    for node in state.nodes.values():
+        alike.setdefault(node.facts.architecture, set()).add(node.id)
+    for digest in filter(holders.__contains__, digests):
+        parts: dict[frozenset[NodeId], set[str]] = {}
+        for kind, nodes in alike.items():
+            found = (id_ for id_ in holders[digest] if has_part(lacks, id_, digest, kind))
+            if not nodes.isdisjoint(holders[digest]):
+                parts.setdefault(frozenset(islice(found, wanted)), set()).add(kind)
+        for having, kinds in parts.items():
+            if 0 < len(having) < wanted:
+                yield digest, having, kinds
 
 
 def _position(text: str) -> bytes:

@@ -403,10 +403,13 @@ class Dispatcher:
             followed, draining = self._followed.rung, self._draining
             try:
                 before, holders = self._assignments, leadership.observations.holders
+                lacks = leadership.observations.lacks
                 roster = await in_turns(roster_of(view, before.roster if before else None))
                 positions = [session.position for session in self._sessions.values()]
                 draining.step(view, roster.stopping.values(), positions, trio.current_time())
-                assignments = Assignments(view, holders, attempts, before, draining.leaving, roster)
+                assignments = Assignments(
+                    view, holders, attempts, before, draining.leaving, roster, lacks
+                )
                 await in_turns(assignments.prepare())
                 self._assignments = assignments
             except Exception as exc:  # outside of any one object: the nodes go on as they were told

@@ -10,6 +10,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 
 from swarmlet.codec import BadMessage
+from swarmlet.manager.copies import Lacks
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
 from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, HostView, Report
@@ -33,6 +34,8 @@ class Observations:
         self._images_bytes: dict[NodeId, int] = {}
         self._images_away: dict[NodeId, tuple[HeldImage, ...]] = {}  # of nodes without a session
         self._holders: dict[str, frozenset[NodeId]] | None = None  # None: to be worked out
+        #: The parts that holders do not have: the same object until that changes.
+        self.lacks: Lacks = {}
         self._hosts: dict[NodeId, HostView] = {}
         self._connections: Mapping[NodeId, Connection] = {}
         self._explanations: Mapping[TaskId, str] = {}
@@ -122,7 +125,15 @@ class Observations:
         self._images[node], self._images_bytes[node] = (*kept, *came), size
         self._images_away.pop(node, None)
         self._correct_holders(node, {one.digest for one in gone}, {one.digest for one in came})
+        self._correct_lacks(node)
         self._change()
+
+    def _correct_lacks(self, node: NodeId) -> None:
+        images = self._images.get(node, ())
+        whole = {one.digest for one in images if not one.lacks}  # its registry may have it, too
+        own = {one.digest: one.lacks for one in images if one.digest not in whole}
+        if own != self.lacks.get(node, {}):
+            self.lacks = {id_: some for id_, some in {**self.lacks, node: own}.items() if some}
 
     def _correct_holders(self, node: NodeId, had: set[str], has: set[str]) -> None:
         if self._holders is None or had == has:
@@ -175,6 +186,7 @@ class Observations:
             self._images.pop(node, None)
             self._images_bytes.pop(node, None)
             self._images_away.pop(node, None)
+            self._correct_lacks(node)
             self._holders = None
         for node in self._hosts.keys() - state.nodes.keys():
             del self._hosts[node]

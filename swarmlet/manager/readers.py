@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TypeAlias
 
+from swarmlet.manager.copies import kind_of
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NodeId, Task
 
@@ -32,7 +33,7 @@ class Readers:
 
     def of(self, digest: str, node: NodeId) -> NodeId:
         """The reader from which *node* takes the image; it may be that node itself."""
-        key = digest, self._kind_of(node)
+        key = digest, kind_of(self._view.state, node)
         if key not in self._chosen:
             if key not in self._first:
                 return node
@@ -47,7 +48,7 @@ class Readers:
             if self._reads(task) and (template := state.template_of(task)) is not None:
                 for container in template.containers:
                     digest = container.image.partition("@")[2]
-                    found.setdefault((digest, self._kind_of(task.node)), task)
+                    found.setdefault((digest, kind_of(state, task.node)), task)
         return found
 
     def _reads(self, task: Task) -> bool:
@@ -58,7 +59,3 @@ class Readers:
     def _still_reads(self, then: Task) -> bool:
         task = self._view.state.tasks.get(then.id)
         return task is not None and task.node == then.node and self._reads(task)
-
-    def _kind_of(self, node: NodeId) -> str:
-        row = self._view.state.nodes.get(node)
-        return row.facts.architecture if row is not None else ""

@@ -213,6 +213,9 @@ class FakeSharing:
     async def bring(self, name: str, *, runs: bool = False) -> bool:
         return False
 
+    async def gather(self, name: str) -> None:
+        pass
+
 
 class FakeNode:
     """One daemon of the cluster, or one that is in no swarm yet."""

@@ -346,3 +346,16 @@ def test_a_node_that_is_down_gives_up_its_address_to_a_later_one() -> None:
     assert addresses_after("n2", "10.9.0.1", NodeState.READY) == ["", "10.9.0.1"]
     assert addresses_after("n2", "10.9.0.1", NodeState.DOWN) == ["", "10.9.0.1"]
     assert addresses_after("n2", "10.9.0.2", NodeState.READY) == ["10.9.0.1", "10.9.0.2"]
+
+
+def test_a_node_hears_of_those_that_have_the_part_for_its_processor() -> None:
+    world = settled()
+    node = NodeId(web_nodes(world)[0])
+    *others, box = (NodeId(f"h{number:02}") for number in range(40))
+    holders = {DIGEST: frozenset([*others, box, node])}
+    before = Assignments(world.view, holders)
+    before.of(node)
+    kind = world.state.nodes[node].facts.architecture
+    lacks = {one: {DIGEST: (kind,)} for one in (*others, node)}
+    items = Assignments(world.view, holders, before=before, lacks=lacks).of(node).items()
+    assert unpack_untrusted(ImageView, items[ItemKey(Kind.IMAGE, DIGEST)]).nodes == (box,)

@@ -64,3 +64,17 @@ def test_a_few_nodes_get_even_shares() -> None:
     images = {f"sha256:{number}": "web" for number in range(400)}
     found = find_keepers(state_of(*nodes), images, dict.fromkeys(images, frozenset({nodes[0].id})))
     assert [70 < len(share) < 130 for share in found.values()] == [True] * 4
+
+
+def test_each_part_of_an_image_has_copies_of_its_own() -> None:
+    x1, x2, a1, a2 = nodes = (
+        node("x1", "amd64"),
+        node("x2", "amd64"),
+        node("a1", "arm"),
+        node("a2", "arm"),
+    )
+    state, held = state_of(*nodes), {"sha256:a": frozenset({x1.id, a1.id})}
+    lacks = {a1.id: {"sha256:a": ("amd64",)}}
+    assert find_keepers(state, IMAGES, held, lacks).keys() == {x2.id}
+    lacks[x1.id] = {"sha256:a": ("arm",)}
+    assert find_keepers(state, IMAGES, held, lacks).keys() == {x2.id, a2.id}

@@ -431,6 +431,7 @@ async def save_bundle(call: Call) -> Answer:
     if not 1 <= len(names) <= IMAGES_SAVED_MAX:
         raise ApiError(400, f"names: give one to {IMAGES_SAVED_MAX} images to save")
     for name in names:
+        await call.node.sharing.gather(name)
         try:
             is_here = store.is_complete(store.resolve(name).digest)
         except ImageNotFound:

@@ -1,0 +1,30 @@
+"""The parts of an image for several platforms, which different nodes have."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from swarmlet.agent.heldimages import HeldImages
+from swarmlet.images.manifest import OCI_INDEX, Platform
+from swarmlet.images.store import ImageStore
+from swarmlet.images.whole import fetch_parts
+from swarmlet.manager.observations import Observations
+from swarmlet.model import NodeId
+from tests.images.making import make_image, make_index, oci_archive, stream, tar_of
+
+KINDS = "amd64", "riscv64", "s390x"
+IMAGE = make_index(*((make_image(tar_of((one, b"")), architecture=one), one) for one in KINDS))
+
+
+async def test_parts_are_gathered_and_the_leader_knows_which_are_missing(tmp_path: Path) -> None:
+    *others, store = [ImageStore(tmp_path / one, platform=Platform("linux", one)) for one in KINDS]
+    await store.open()
+    for other in others:
+        await other.open()
+        await other.load(stream(oci_archive(IMAGE, "x:1", media_type=OCI_INDEX)), [other.platform])
+    leader, node, held = Observations(), NodeId("n1"), HeldImages(store)
+    for without in ("riscv64",), ():
+        await fetch_parts(store, IMAGE.digest, others, "x:1", without)
+        leader.hold_images(node, held.current())
+        assert leader.lacks == {node: {IMAGE.digest: (*without, "s390x")}}
+    assert len(store.resolve("x:1").variants) == 2
