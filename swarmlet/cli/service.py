@@ -89,11 +89,8 @@ def create(
     swarmlet service create --name web --replicas 3 --publish 8080:80 nginx
     """
     spec: dict[str, Any] = {"Name": options["name"], "Mode": _mode(options)}
-    if image.endswith(".wasm"):
-        from swarmlet.cli.modules import image_of
-
-        image = image_of(app, image)
-    put(spec, f"{CONTAINER}.Image", image)
+    options |= _image_options(app, image)
+    put(spec, f"{CONTAINER}.Image", options["image"])
     if command:
         put(spec, f"{CONTAINER}.Args", list(command))
     if options["entrypoint"]:
@@ -111,6 +108,16 @@ def create(
     print(id_, flush=True)
     if not detach:
         _watch(app, {id_: options["name"]}, quiet=quiet)
+
+
+def _image_options(app: App, image: str | None) -> dict[str, Any]:
+    """A module's file becomes an image, which no registry knows."""
+    if image and image.endswith(".wasm"):
+        from swarmlet.cli.modules import image_of
+
+        if (made := image_of(app, image)) != image:
+            return {"image": made, "no_resolve_image": True}
+    return {"image": image}
 
 
 def _words(flag: str, text: str) -> list[str]:
@@ -221,6 +228,7 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
         options["network_rm"] = _ids_of_networks(app, names)
         typed = dict(zip(options["network_rm"], names, strict=True))
         options["log_driver"] = options["log_driver"] or None  # "" keeps it, as with Docker
+        options |= _image_options(app, options["image"])
         missed = _change_spec(spec, options)
         add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
         _update(app, current, spec, _resolution(options), headers=_auth_header(spec, options))

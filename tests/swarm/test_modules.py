@@ -31,7 +31,8 @@ async def test_a_module_runs_by_hand_and_as_a_service(tmp_path: Path) -> None:
         assert missing.stderr == "swarmlet: ./none.wasm: there is no such file\n"
 
         create = ("service", "create", "--name", "all", "--mode", "global")
-        await h1.run("swarmlet", *create, str(tmp_path / "loop.wasm"))
+        made = await h1.run("swarmlet", *create, str(tmp_path / "loop.wasm"))
+        assert "registry" not in made.stderr
         assert await s.hosts_of("all") == ["h1", "h2"]
         # Each node compiles it first.
         logs = partial(h1.run, "swarmlet", "service", "logs", "--raw", "all")
@@ -39,6 +40,9 @@ async def test_a_module_runs_by_hand_and_as_a_service(tmp_path: Path) -> None:
         (image,) = {task["Spec"]["ContainerSpec"]["Image"] for task in await s.tasks("all")}
         told = await h1.run("docker", "image", "inspect", "-f", "{{.Os}}/{{.Architecture}}", image)
         assert told.stdout == "wasi/wasm\n"
+        other = str(tmp_path / "Hello World.wasm")
+        await h1.run("swarmlet", "service", "update", "-d", "--image", other, "all")
+        assert "hello-world.wasm:" in (await h1.run("swarmlet", "service", "ls")).stdout
 
 
 async def test_the_program_wasmtime_serves_a_published_port(tmp_path: Path) -> None:
