@@ -37,6 +37,8 @@ async def test_bundle_of_a_service_starts_it_at_another_site() -> None:
 
         loaded = await other.run("swarmlet", "image", "bundle", "load", site)
         assert "localhost/shop:2" in loaded.stdout
+        refused = await other.run(*made[:5], "-o", f"{site}.2", check=False)
+        assert "for a service ask a manager" in refused.stderr
         await other.run("swarmlet", "init")
         pinned = (await h1.run("swarmlet", "service", "inspect", "shop", "--format",
             "{{.Spec.TaskTemplate.ContainerSpec.Image}}")).stdout.strip()  # fmt: skip

@@ -437,7 +437,7 @@ async def save_bundle(call: Call) -> Answer:
         except ImageNotFound:
             is_here = False
         if not is_here and not await call.node.sharing.bring(name):
-            raise ImageNotFound(f"{name}: no node has it; `swarmlet pull` it first")
+            raise ImageNotFound(f"{name}: no node has it; pull it, or for a service ask a manager")
     return await _save(call, names, whole=True)
 
 
