@@ -244,8 +244,10 @@ class Worker:
         if task is None:
             await self._clear(entry)
             return
-        if entry.has_files and task.log_only:
-            await self._keep_logs(entry, task.service)
+        if task.log_only and entry.progress.phase is Phase.ENDED:
+            if entry.has_files:
+                await self._keep_logs(entry, task.service)
+            await filling.clear_volumes(self._volumes, entry.id)
         operation = next_operation(
             task.desired,
             entry.progress,

@@ -37,7 +37,9 @@ async def test_jobs_end_well_and_run_again_when_they_are_told_to() -> None:
         tasks = await s.tasks("one")
         assert [task["Status"]["State"] for task in tasks] == ["complete"] * 3
         said = ("sh", "-c", "seq 1000")
-        await s.create("count", "--mode", "replicated-job", "--replicas", "2", command=said)
+        twice = ("--mode=replicated-job", "--replicas=2", "--mount=type=volume,target=/scratch")
+        await s.create("count", *twice, command=said)
+        (volume,) = (await h1.run("docker", "volume", "ls", "-q")).stdout.split()
         logs = await h1.run("docker", "service", "logs", "--raw", "count")
         assert len(logs.stdout.splitlines()) == 2000, "all that it wrote is kept when it is over"
         first = (await h1.run("docker", "ps", "-aqfname=count")).stdout.split()[0]
@@ -49,6 +51,9 @@ async def test_jobs_end_well_and_run_again_when_they_are_told_to() -> None:
         )
         logs = await h1.run("docker", "service", "logs", "--raw", "count")
         assert len(logs.stdout.splitlines()) == 4000
+        await eventually(
+            lambda: h1.run("docker", "volume", "ls"), until=lambda said: volume not in said.stdout
+        )
         await h1.run("swarmlet", "service", "rm", "count")
         again = await h1.run("swarmlet", "service", "update", "--force", "one")
         assert "job: complete" in again.stdout
