@@ -81,17 +81,29 @@ async def _flushed_local_routes_come_back(s: Swarm, host: Host) -> None:
 
 
 async def test_no_subnet_of_ipv6_is_given_twice() -> None:
-    async with swarm(1, 0) as s:
+    async with swarm(1, 1, image=False) as s:
         create = partial(s.first.run, "swarmlet", "network", "create", "--ipv6", check=False)
         await s.first.run("sh", "-ec", GIVE_IPV6.format(link="eth0", address=ipv6_of("h1")))
         await create("-d", "overlay", "--subnet=fd02::/64", "shop")
         await create("-d", "bridge", "--subnet=fd01::/80", "early")
-        for subnet, why in ("fd02::/48", "network shop"), ("fd77::/80", "h1 has fd77::/64 (eth0)"):
+        for subnet, why in (
+            ("fd02::/48", "network shop"),
+            ("fd77::/80", "h1 has fd77::/64 (eth0)"),
+            (SUBNET, "h1 has fd01::/80 (a bridge network)"),
+        ):
             done = await create("-d", "overlay", "--ingress", f"--subnet={subnet}", "ingress")
             assert why in done.stderr
-        await create("-d", "overlay", "--ingress", f"--subnet={SUBNET}", "ingress")
+        await s.first.run("swarmlet", "network", "rm", "early")
+        await create("-d", "overlay", "--ingress", f"--subnet={SUBNET}", "ingress", check=True)
+        # A host that joins can still bring such a bridge.
+        h2 = s.hosts[1]
+        await h2.run("swarmlet", "leave")
+        await h2.run(
+            "swarmlet", "network", "create", "-d", "bridge", "--ipv6", "--subnet=fd01::/80", "early"
+        )
+        await s.join(h2, "worker")
         await eventually(
-            partial(s.first.run, "swarmlet", "network", "inspect", "early"),
+            partial(h2.run, "swarmlet", "network", "inspect", "early"),
             until=lambda said: f"{SUBNET} (network ingress)" in said.stdout + said.stderr,
         )
         done = await create("-d", "bridge", "--subnet=fd01::1:0:0:0/80", "late")
