@@ -11,7 +11,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarmlet.files.boots import boot_id
-from swarmlet.runtime.host import HostError
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.state import read_state
 
@@ -19,8 +18,8 @@ from swarmlet.runtime.state import read_state
 ATTRIBUTE = "trusted.swarmlet"
 
 
-def check_copy(lock: Path, layers: Path) -> None:
-    """Raise HostError if the folder of *lock* is such a copy. *layers* are its unpacked images."""
+def check_copy(lock: Path, layers: Path) -> str:
+    """Return a warning if the folder of *lock* is such a copy. *layers*: its unpacked images."""
     folder = lock.parent
     with suppress(OSError):  # a full or damaged disk must not keep the daemon from starting
         found = folder.stat()
@@ -28,12 +27,12 @@ def check_copy(lock: Path, layers: Path) -> None:
         has_attribute = ATTRIBUTE in os.listxattr(lock)
         match lock.read_text(errors="replace").split():
             case [boot, place, _] if boot == boot_id() and place != here and _any_runs(folder):
-                raise HostError(
+                return (
                     f"{folder} was copied while containers ran, and they still write to the "
                     "original: run `systemctl disable swarmlet`, reboot, and copy it again"
                 )
             case [_, _, "marked"] if not has_attribute and any(layers.glob("*")):
-                raise HostError(
+                return (
                     f"{folder} was copied without extended attributes, so files that images and "
                     "containers had removed would be back: copy it again with `cp -a` or `rsync "
                     f"-aHAX`; if the original is gone, remove {layers} and create the containers "
@@ -41,6 +40,7 @@ def check_copy(lock: Path, layers: Path) -> None:
                 )
         is_marked = has_attribute or _mark(lock)
         lock.write_text(f"{boot_id()} {here} {'marked' if is_marked else 'plain'}\n")
+    return ""
 
 
 def _mark(lock: Path) -> bool:

@@ -46,7 +46,8 @@ def main(settings: Settings) -> None:
     make_private(settings.state_dir)
     settings.run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     lock = _take_lock(settings)
-    check_copy(settings.state_dir / LOCK, settings.state_dir / IMAGES_FOLDER / "layers")
+    if flaw := check_copy(settings.state_dir / LOCK, settings.state_dir / IMAGES_FOLDER / "layers"):
+        logger.warning("state folder badly copied reason=%s", flaw)
     boundary = Boundary(settings.run_dir)
     boundary.watch_signals()
     look_at_what_is_new()

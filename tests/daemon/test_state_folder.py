@@ -16,12 +16,11 @@ from swarmlet.daemon.config import was_in_cluster
 from swarmlet.daemon.main import make_private
 from swarmlet.daemon.raftlog import see_to_log
 from swarmlet.identity import Role
-from swarmlet.runtime.host import HostError
 from swarmlet.runtime.pids import start_ticks
 
 
-def start(folder: Path) -> None:
-    copies.check_copy(folder / "lock", folder / "layers")
+def start(folder: Path) -> str:
+    return copies.check_copy(folder / "lock", folder / "layers")
 
 
 @pytest.fixture
@@ -30,34 +29,32 @@ def used(tmp_path: Path) -> Path:
     for name in ("layers/a", "containers/a"):
         (folder / name).mkdir(parents=True)
     (folder / "lock").touch()  # as the first release left it
-    start(folder)
+    assert not start(folder)
     return folder
 
 
 @pytest.mark.level4  # trusted attributes are root's
-def test_a_copy_without_attributes_is_refused_until_its_layers_are_gone(used: Path) -> None:
-    start(shutil.copytree(used, used.with_name("whole")))
+def test_a_copy_without_attributes_is_warned_of_until_its_layers_are_gone(used: Path) -> None:
+    assert not start(shutil.copytree(used, used.with_name("whole")))
     copy = shutil.copytree(used, used.with_name("new"), copy_function=shutil.copy)
     for _ in range(2):
-        with pytest.raises(HostError, match="without extended attributes"):
-            start(copy)
+        assert "without extended attributes" in start(copy)
     shutil.rmtree(copy / "layers")
-    start(copy)
+    assert not start(copy)
     (copy / "layers/a").mkdir(parents=True)
-    start(copy)
+    assert not start(copy)
 
 
-def test_a_copy_is_refused_while_containers_run_in_the_original(
+def test_a_copy_is_warned_of_while_containers_run_in_the_original(
     used: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = Mock(pid=os.getpid(), start_ticks=start_ticks(os.getpid()))
     monkeypatch.setattr(copies, "read_state", lambda _: state)
     copy = shutil.copytree(used, used.with_name("new"))
-    start(used.rename(used.with_name("renamed")))
-    with pytest.raises(HostError, match="still write to the original"):
-        start(copy)
+    assert not start(used.rename(used.with_name("renamed")))
+    assert "still write to the original" in start(copy)
     state.start_ticks -= 1  # the pid is another process's now
-    start(copy)
+    assert not start(copy)
 
 
 def test_nothing_inherits_the_default_acl_of_the_folder_above(tmp_path: Path) -> None:

@@ -31,6 +31,7 @@ async def test_containers_end_start_and_go_on_a_full_disk() -> None:
         await host.run("sh", "-c", f"{script} && mount --move /mnt {host.state_dir}")
         await host.start_daemon()
         await host.wait_ready()
+        assert "was copied while containers ran" in host.last_words(200)
         await b.docker("run", "-d", "--name", "short", "busybox", "sleep", "1000")
         policy = ("--restart", "unless-stopped")
         await b.docker("run", "-d", "--name", "hog", *policy, "busybox", "sleep", "1000")
