@@ -42,6 +42,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
+from swarmlet.model.replicas import Replica
 from swarmlet.quickclass import dataclass
 
 R = TypeVar("R")
@@ -254,6 +255,7 @@ class HostView:
     devices: tuple[str, ...] = ()  # that its vendors' files name, and how many: model/devices.py
     lacks: tuple[str, ...] = ()  # protocols that its kernel does not speak
     bridge_ports: int = 0  # of SANDBOXES_MAX, those that tasks cannot have
+    replicas: tuple[Replica, ...] = ()  # whose named volumes it has
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -18,7 +18,8 @@ The life of an assignment
        (listeners.py) are left to them, and the leader hears of those and of the host's addresses.
        detours.py says how nodes are reached that can only dial out, pathmtu.py with what MTU.
        room.py raises limits of the kernel that many containers would run into.
-    7. What becomes of it is reported, batched. Nothing of that is written here.
+    7. What becomes of it is reported, batched. Nothing of that is written here, but for which
+       replicas have their volumes on this node (replicas.py).
 
 After a reboot the same begins at 4, from the journal: no manager is asked. After a restart of the
 daemon the worker finds the containers that run, and adopts them (adoption.py), as ready as they

@@ -10,6 +10,7 @@ import logging
 import os
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
 
 import trio
 
@@ -21,6 +22,7 @@ from swarmlet.agent.journal import Journal
 from swarmlet.agent.link import Link, ReachNode
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.remains import by_task
+from swarmlet.agent.replicas import Replicas
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.storing import Storing
@@ -113,7 +115,7 @@ class Agent:
             position=lambda: (self.assignment.epoch, self.assignment.index),
             observations=self._observations,
             images=HeldImages(images).current,
-            host=lambda: self.network.surroundings.view,
+            host=lambda: replace(self.network.surroundings.view, replicas=self._replicas.told),
             applied=lambda: self.network.applied,
             assign=self.assign,
             begin=welcomed,
@@ -122,6 +124,7 @@ class Agent:
             hear_time=hear_time,
             boundary=boundary,
         )
+        self._replicas: Replicas = Replicas(journal, volumes, self.link.poke)
 
     @property
     def assignment(self) -> Assignment:
@@ -140,6 +143,7 @@ class Agent:
                 nursery.start_soon(self._work_when_told)
             nursery.start_soon(self.link.run)
             nursery.start_soon(self._boundary.keep_up, self._storing.run)
+            nursery.start_soon(self._boundary.keep_up, self._replicas.run)
             nursery.start_soon(self._tell_of_images)
             nursery.start_soon(
                 keep_copies,
@@ -176,6 +180,7 @@ class Agent:
         await self.link.wait_connected()
 
     def _report(self, task: TaskId, seen: Observation) -> None:
+        self._replicas.see(task, seen, self.assignment)
         self.network.serve(task, seen.ready)
         self.network.mesh_servers.report(task, seen)
 

@@ -5,7 +5,7 @@ worker thread. A row per object, so a small change costs a page or two. Nothing 
 nothing changes.
 
     meta      name -> value       epoch, index, boot, floor
-    item      kind, id -> body    the assignment
+    item      kind, id -> body    the assignment, and the node's own notes
 
 Bodies are sealed with the node's storage key, bound to their table and id.
 
@@ -50,6 +50,8 @@ _OF_THE_HOST = (*_REFUSALS, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY, sqlite
 _POSITION = ("epoch", "index")
 
 _KINDS = {kind.value for kind in Kind}
+#: The kind of notes. No assignment has it.
+_NOTE = "note"
 
 
 class Seal(Protocol):
@@ -76,6 +78,7 @@ class Journal:
         self._seal = seal
         # What a new file is to get if this one turns out damaged.
         self._numbers: dict[str, int] = {}
+        self._notes: dict[str, bytes] = {}
         self._assignment = Assignment()
         self._damage: Exception | None = None  # until that is done
         #: One transaction at a time: assignments are stored in a thread, numbers where they arise.
@@ -144,6 +147,8 @@ class Journal:
             with _Transaction(self._db):
                 for name, value in list(self._numbers.items()):
                     self._set(name, value)
+                for name in list(self._notes):
+                    self._put_note(name)
                 self._put(self._assignment, Difference(self._assignment.items, frozenset()))
         except (sqlite3.DatabaseError, JournalRefused) as exc:
             remove_all(path)
@@ -159,8 +164,10 @@ class Journal:
         items: dict[ItemKey, bytes] = {}
         try:
             for kind, id_, body in self._db.execute("SELECT kind, id, body FROM item"):
-                if kind in _KINDS:  # else a newer release stored it
-                    context = f"item/{kind}/{id_}".encode()
+                context = f"item/{kind}/{id_}".encode()
+                if kind == _NOTE:
+                    self._notes[id_] = self._seal.open_untrusted(body, context)
+                elif kind in _KINDS:  # else a newer release stored it
                     items[ItemKey(Kind(kind), id_)] = self._seal.open_untrusted(body, context)
             epoch, index = map(self.number, _POSITION)
         except (ValueError, TypeError, sqlite3.DatabaseError) as exc:  # another key's, or damaged
@@ -209,6 +216,19 @@ class Journal:
             self._write(lambda: self._set(name, value))
         except JournalRefused as exc:
             logger.warning("number not stored name=%s value=%d reason=%s", name, value, exc)
+
+    def note(self, name: str) -> bytes:
+        """Empty if there is none. Notes are read together with the assignment."""
+        return self._notes.get(name, b"")
+
+    def set_note(self, name: str, body: bytes) -> None:
+        """Raises JournalRefused."""
+        self._notes[name] = body
+        self._write(lambda: self._put_note(name))
+
+    def _put_note(self, name: str) -> None:
+        sealed = self._sealed(f"item/{_NOTE}/{name}", self._notes[name])
+        self._db.execute("INSERT OR REPLACE INTO item VALUES (?, ?, ?)", (_NOTE, name, sealed))
 
     def next_boot(self) -> int:
         """Count this start: gossip's incarnations and nonces must never come again."""

@@ -1,18 +1,20 @@
 """The node that a slot belongs to: with `--offline pin` its tasks stay there, with their data.
 
 Other slots with a volume of their node only prefer it. Pure. It is not stored, but read from the
-slot's tasks; the reaper keeps the one that tells it.
+slot's tasks; the reaper keeps the one that tells it. For a slot that has no tasks any more, the
+nodes tell who has its volumes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Container, Iterable
 
-from swarmlet.manager.view import is_wanted
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Desired,
     Mount,
     MountType,
+    NodeId,
     OfflinePolicy,
     Replicated,
     ReplicatedJob,
@@ -20,9 +22,21 @@ from swarmlet.model import (
     Task,
     TaskState,
 )
+from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
+from swarmlet.quickclass import dataclass
 
-#: Seconds after which a task is taken to have left data, even if it fails or is rejected then.
-RAN_AFTER = 300.0
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    node: NodeId
+    last: Task | None  # the slot's last task there; None: it is forgotten
+    #: Whether the slot was scaled away or its service removed, so that nothing waits for *last*.
+    was_given_up: bool = False
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether *last* has not ended yet."""
+        return self.last is not None and self.last.outcome is None
 
 
 def is_pinned(service: Service | None) -> bool:
@@ -49,6 +63,41 @@ def _is_local_volume(mount: Mount) -> bool:
     device = mount.driver_options.get("device", "/")
     is_local = device.startswith("/") and not device.startswith("//")
     return mount.type is MountType.VOLUME and bool(mount.source) and is_local
+
+
+def told_replicas(view: View, names: Container[str]) -> dict[str, list[tuple[NodeId, Replica]]]:
+    """Which nodes have volumes of the services with these *names*."""
+    found: dict[str, list[tuple[NodeId, Replica]]] = {}
+    for node, host in view.hosts.items():
+        for replica in host.replicas:
+            if replica.service in names:
+                found.setdefault(replica.service, []).append((node, replica))
+    return found
+
+
+def former_homes(
+    view: View,
+    service: Service,
+    slots: Iterable[int],
+    told: Iterable[tuple[NodeId, Replica]],
+    used: Iterable[NodeId],
+) -> dict[int, Home]:
+    """Where *slots* that have no earlier task left their volumes.
+
+    Replicas that would share all files do not join others, as on the *used* nodes: they spread.
+    """
+    template = service.spec.task
+    marks = set(volume_marks(template))
+    by_age = sorted(told, key=lambda one: (one[1].since, one[0]))
+    latest = {its.slot: (node, its) for node, its in by_age if not marks.isdisjoint(its.marks)}
+    have_own = any(".Task." in m.source for one in template.containers for m in one.mounts)
+    taken, homes = set(used), {}
+    for slot in sorted(latest.keys() & slots):
+        node, replica = latest[slot]
+        if have_own or node not in taken:
+            taken.add(node)
+            homes[slot] = Home(node, view.state.tasks.get(replica.task), was_given_up=True)
+    return homes
 
 
 def last_with_data(service: Service | None, tasks: Collection[Task]) -> Task | None:

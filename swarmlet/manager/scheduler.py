@@ -41,7 +41,14 @@ from swarmlet.manager.fitting import (
     why_full,
     why_unfit,
 )
-from swarmlet.manager.homes import has_home, is_pinned, predecessor_at_home
+from swarmlet.manager.homes import (
+    Home,
+    former_homes,
+    has_home,
+    is_pinned,
+    predecessor_at_home,
+    told_replicas,
+)
 from swarmlet.manager.hosts import bridge_ports_of, devices_of, ports_in_use, swarm_ports
 from swarmlet.manager.placement import NodeIndex, may_keep
 from swarmlet.manager.view import View, is_wanted
@@ -68,6 +75,8 @@ PLACED_A_STEP = 10
 TRIES_BEFORE_MOVING = 3
 #: Seconds for which a task is recent after it was made.
 STREAK_WINDOW = 3600.0
+#: Seconds for which a task waits until a new leader has heard which node has its volumes.
+HOSTS_PATIENCE = 10.0
 _FAILED = TaskState.FAILED, TaskState.REJECTED
 
 #: Decisions, and why the other tasks have no place.
@@ -137,17 +146,21 @@ def schedule_in_steps(
             t.service not in pinned or t.id not in homes,
             not t.only_node,
             t.id not in homes,
-            t.id in homes and homes[t.id].outcome is None,
+            t.id in homes and homes[t.id].is_taken,
             t.created_at,
             t.service,
             t.id,
         )
     )
+    unheard = {id_ for id_ in asked if has_home(services.get(id_))} if view.awaits_hosts() else ()
     for number, task in enumerate(waiting, 1):
         if number % PLACED_A_STEP == 0:
             yield
-        last = homes.get(task.id)
-        match attempt(task, partial(_place, view, places, misfits, task, last)):
+        home, heard_by = homes.get(task.id), task.created_at + HOSTS_PATIENCE
+        if task.service in unheard and (home is None or home.was_given_up) and view.now < heard_by:
+            decisions.wake(heard_by)
+            continue
+        match attempt(task, partial(_place, view, places, misfits, task, home)):
             case Place() as place:
                 decisions.append(place)
             case str(explanation):
@@ -157,13 +170,14 @@ def schedule_in_steps(
 
 def _homes(
     view: View, attempt: Attempt, places: _Places, waiting: list[Task]
-) -> Steps[dict[TaskId, Task]]:
-    """For each of the *waiting* tasks that is to go back to a node, its predecessor there."""
+) -> Steps[dict[TaskId, Home]]:
+    """The nodes that some of the *waiting* tasks are to go back to."""
     services = view.state.services
     homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
     if not homed:
         return {}
-    homes: dict[TaskId, Task] = {}
+    homes: dict[TaskId, Home] = {}
+    told = told_replicas(view, {services[id_].spec.name for id_ in homed})
     for id_, tasks in by_service(
         [t for t in view.state.tasks.values() if t.service in homed]
     ).items():
@@ -178,23 +192,24 @@ def _homes(
             yield from pause
             if last := predecessor_at_home(service, its):
                 lasts[slot] = last
+        found: dict[int, Home] = {}
+        if (new := slots.keys() - lasts) and service.spec.name in told:
+            used = [task.node for task in (*lasts.values(), *filter(is_wanted, tasks))]
+            found = former_homes(view, service, new, told[service.spec.name], used)
         if not is_pinned(service):
             steps = places.returning(service, homed[id_][0], lasts, tasks)
             lasts = (yield from attempt_steps(attempt, service, steps)) or {}
-        homes.update((task.id, lasts[task.slot]) for task in homed[id_] if task.slot in lasts)
+        found.update((slot, Home(last.node, last)) for slot, last in lasts.items())
+        homes.update((task.id, found[task.slot]) for task in homed[id_] if task.slot in found)
     return homes
 
 
 def _place(
-    view: View, places: _Places, misfits: Misfits, task: Task, last: Task | None
+    view: View, places: _Places, misfits: Misfits, task: Task, home: Home | None
 ) -> Place | str | None:
-    """The placement of *task*, or why there is none. *last* tells the node of its slot."""
-    if last is not None:
-        go_home = (
-            places.at_home if is_pinned(view.state.services[task.service]) else places.at_volume
-        )
-        if (at_home := go_home(task, last)) is not None:
-            return at_home
+    """The placement of *task*, or why there is none."""
+    if home is not None and (at_home := places.go_home(task, home)) is not None:
+        return at_home
     candidates = places.candidates_for(task)
     if candidates is None:
         return None  # the orchestrator retires it
@@ -339,10 +354,23 @@ class _Places:
     def _in_use_somewhere(self) -> set[HostPort]:
         return {port for node in self._loads for port in ports_in_use(self._view, node)}
 
-    def at_home(self, task: Task, last: Task) -> Place | str | None:
-        """Put *task* on the node of *last*, or say why it waits; None: it has to go elsewhere."""
-        load, version = self._loads.get(last.node), self._version_of(task)
-        if load is None or version is None or not may_keep(version.template, load.node):
+    def go_home(self, task: Task, home: Home) -> Place | str | None:
+        """Put *task* on its node, or say why it waits; None: it has to go elsewhere."""
+        load, version = self._loads.get(home.node), self._version_of(task)
+        if load is None or version is None:
+            return None
+        is_able = not why_unfit(self._view, load.node, version.needs)
+        leaving = home.last if home.last and home.is_taken and not is_wanted(home.last) else None
+        if leaving and home.was_given_up and is_able:
+            return _waiting_for(load, "an earlier task still uses its volume")
+        if is_pinned(self._view.state.services[task.service]):
+            return self._at_pin(task, load, version, is_soon_free=leaving is not None)
+        return self._at_volume(task, load, version, leaving) if is_able else None
+
+    def _at_pin(
+        self, task: Task, load: Load, version: Version, *, is_soon_free: bool
+    ) -> Place | str | None:
+        if not may_keep(version.template, load.node):
             return None
         reason = why_away(self._view, load.node)
         if reason is None and why_unfit(self._view, load.node, version.needs):
@@ -355,7 +383,6 @@ class _Places:
             if reason is None:
                 load.take(version)
                 return self.settle(task, load, version)
-            is_soon_free = last.outcome is None and not is_wanted(last)
             if not is_soon_free and reason != BRIDGE_FULL:  # any container's end makes room there
                 return None
         return _waiting_for(load, reason)
@@ -392,16 +419,15 @@ class _Places:
                 lasts.pop(claims[index].slot, None)
         return lasts
 
-    def at_volume(self, task: Task, last: Task) -> Place | str | None:
-        """Put *task* on the node of *last*, if it fits and has not failed there too often."""
-        version = self._version_of(task)
-        load = self._pool_for(version.needs).able.get(last.node) if version else None
-        if version is None or load is None or load.failures.get(version.id, 0) >= FAILURES_MAX:
+    def _at_volume(
+        self, task: Task, load: Load, version: Version, leaving: Task | None
+    ) -> Place | str | None:
+        """Put *task* on that node, if it fits and has not failed there too often."""
+        if load.failures.get(version.id, 0) >= FAILURES_MAX:
             return None
         if reason := why_full(load, version):
             # The port or the room may be its predecessor's, whose end it waits for anyway.
-            waits = last.outcome is None and task.desired is Desired.READY
-            old = self._version_of(last) if waits else None
+            old = self._version_of(leaving) if leaving and task.desired is Desired.READY else None
             is_soon_free = old is not None and not why_full(load.without(old), version)
             return _waiting_for(load, reason) if is_soon_free else None
         load.take(version)

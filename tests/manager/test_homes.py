@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.manager.homes import RAN_AFTER
 from swarmlet.model import (
     Availability,
     ContainerTemplate,
@@ -15,10 +14,13 @@ from swarmlet.model import (
     Placement,
     PortConfig,
     PublishMode,
+    Replicated,
     Resources,
     UpdateOrder,
     UpdatePhase,
 )
+from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
+from swarmlet.session import HostView
 from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import GIB, World, service_spec, with_task
 
@@ -180,3 +182,98 @@ def test_the_room_of_a_task_goes_to_its_own_successor(monkeypatch, slow, offline
     old, act, until = world.running(db)[slow], world._agent, world.now + 8
     monkeypatch.setattr(world, "_agent", lambda t: (t.id == old.id and world.now < until) or act(t))
     assert updated(world, db, "db:2") == {1: "n1", 2: "n1"}
+
+
+def tell_of_volumes(world, db):
+    for task in world.running(db):
+        marks, since = volume_marks(world.state.template_of(task)), (1, world.state.index)
+        known = world.hosts.get(task.node, HostView()).replicas
+        replica = Replica("db", task.slot, task.id, marks, since)
+        world.hosts[task.node] = HostView(replicas=(*known, replica))
+
+
+def removed(world, db, seconds=5):
+    """Remove the service, and return its spec."""
+    tell_of_volumes(world, db)
+    spec = world.state.services[db].spec
+    world.remove_service(db)
+    world.tick(seconds)
+    return spec
+
+
+def made(world, spec):
+    db = world.add_service(spec)
+    world.tick(8)
+    return places(world, db)
+
+
+@pytest.mark.parametrize("offline", [OfflinePolicy.KEEP, OfflinePolicy.PIN])
+def test_a_replica_that_was_scaled_away_finds_its_volume_again(offline):
+    world, db = on_a_busy_node()
+    tell_of_volumes(world, db)
+    for count in (0, 1):
+        spec = world.state.services[db].spec
+        world.update(db, replace(spec, mode=Replicated(replicas=count), offline=offline))
+        world.tick(8)
+        assert len(world.tasks(db)) == count
+    assert places(world, db) == {1: "n1"}
+
+
+@pytest.mark.parametrize(("source", "node"), [("data", "n1"), ("other", "n2")])
+def test_so_does_that_of_a_service_made_again_with_the_same_volume(source, node):
+    world, db = on_a_busy_node()
+    removed(world, db)
+    assert places(world, start(world, mount=replace(DATA, source=source))) == {1: node}
+
+
+@pytest.mark.parametrize(("source", "second"), [("data-{{.Task.Slot}}", "n1"), ("data", "n2")])
+def test_replicas_come_back_together_only_if_each_has_its_own_volume(source, second):
+    world, db = on_a_busy_node(replicas=2, mount=replace(DATA, source=source))
+    assert made(world, removed(world, db)) == {1: "n1", 2: second}
+
+
+def test_of_two_volumes_a_replica_gets_the_one_that_it_used_last():
+    world = World(2)
+    world.drain("n1")
+    db = start(world)
+    tell_of_volumes(world, db)
+    world.drain("n1", Availability.ACTIVE)
+    world.drain("n2")
+    made(world, service_spec())
+    world.drain("n2", Availability.ACTIVE)
+    assert made(world, removed(world, db)) == {1: "n1"}
+
+
+def test_it_waits_until_the_removed_task_has_left_the_volume(monkeypatch):
+    world, db = on_a_busy_node(ports=HOST_PORTS)
+    (old,), act = world.running(db), world._agent
+    with monkeypatch.context() as slow:
+        slow.setattr(world, "_agent", lambda task: task.id == old.id or act(task))
+        db = world.add_service(removed(world, db, 0))
+        world.tick(8)
+        assert [*world.explanations.values()] == [
+            "waits for its node n1 (an earlier task still uses its volume)"
+        ]
+    world.tick(8)
+    assert places(world, db) == {1: "n1"}
+
+
+@pytest.mark.parametrize(
+    ("offline", "found"), [(OfflinePolicy.KEEP, {1: "n2"}), (OfflinePolicy.PIN, {})]
+)
+def test_only_a_pinned_one_waits_for_a_former_node_that_is_away(offline, found):
+    world, db = on_a_busy_node()
+    spec = removed(world, db)
+    world.lose("n1")
+    assert made(world, replace(spec, offline=offline)) == found
+
+
+@pytest.mark.parametrize(("seconds", "node"), [(5, "n1"), (15, "n2")])
+def test_a_new_leader_waits_a_while_to_hear_who_has_the_volume(seconds, node):
+    world, db = on_a_busy_node()
+    db = world.add_service(removed(world, db))
+    hosts, world.hosts, world.unheard = world.hosts, {}, {"n1"}
+    world.tick(seconds)
+    world.hosts, world.unheard = hosts, set()
+    world.tick(8)
+    assert places(world, db) == {1: node}

@@ -273,3 +273,14 @@ async def test_each_container_of_a_task_has_new_volumes_where_its_image_says() -
         assert set(await said("volume", "ls", "--quiet")) == set(second.values())
         await said("service", "rm", "db")
         await eventually(lambda: said("volume", "ls", "-q"), until=lambda names: names == ["kept"])
+
+
+async def test_a_service_that_is_made_again_goes_to_the_node_with_its_data() -> None:
+    options = ("--mount", "type=volume,src=data,dst=/data")
+    on_h2 = ("--constraint", "node.hostname==h2")
+    async with swarm(1, 1) as s:
+        await s.create("db", *options, *on_h2)
+        await s.create("other", *on_h2)
+        await s.first.run("swarmlet", "service", "rm", "--detach", "db")
+        await s.create("db", *options)
+        assert await s.hosts_of("db") == ["h2"]

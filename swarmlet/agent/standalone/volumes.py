@@ -80,13 +80,15 @@ class Volumes:
                     with contextlib.suppress(OSError):
                         remove_all(path)
 
+    def names(self) -> set[str]:
+        found = os.listdir(self.folder) if self.folder.is_dir() else ()
+        return {name for name in found if not name.endswith(GOING)}
+
     def all(self, prefix: str = "") -> dict[str, VolumeRecord]:
         """Every volume whose name begins with *prefix*, by name."""
-        if not self.folder.is_dir():
-            return {}
         found = {}
-        for name in sorted(name for name in os.listdir(self.folder) if name.startswith(prefix)):
-            if not name.endswith(GOING) and (record := self.find(name)) is not None:
+        for name in sorted(name for name in self.names() if name.startswith(prefix)):
+            if (record := self.find(name)) is not None:
                 found[name] = record
         return found
 
