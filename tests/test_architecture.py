@@ -262,6 +262,7 @@ PURE = {
     "swarmlet/manager/liveness.py",
     "swarmlet/manager/membership.py",
     "swarmlet/manager/changes.py",
+    "swarmlet/manager/logins.py",
     "swarmlet/manager/clock.py",
     "swarmlet/manager/gossipkeys.py",
     "swarmlet/manager/gossippreset.py",

@@ -29,7 +29,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.templates import Place, fill_in
 from swarmlet.agent.volumeoptions import check_driver, read_options
-from swarmlet.docker.logins import registry_of
+from swarmlet.docker.logins import login_for
 from swarmlet.fields.paths import plain_path
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
@@ -97,9 +97,7 @@ def part_of(task: TaskAssignment, companion: Companion, users: Users) -> TaskAss
         reservations=companion.reservations,
         companions=(),
     )
-    # The login is for the registry of the task's own image: no other may see it.
-    is_same = registry_of(companion.container.image) == registry_of(task.template.container.image)
-    auth = task.registry_auth if is_same else ""
+    auth = login_for(companion.container.image, task.registry_auth, task.template.container.image)
     return replace(task, template=template, part=companion.name, registry_auth=auth)
 
 

@@ -1,4 +1,4 @@
-"""This user's logins at registries.
+"""This user's logins at registries, and which registry may see that of a service.
 
 Kept where Docker's client keeps it, $DOCKER_CONFIG/config.json or ~/.docker/config.json, so that
 one login serves both: in clear under "auths", or with a program (credsStore, credHelpers) that is
@@ -22,6 +22,9 @@ HUB_NAMES = ("", "docker.io", "index.docker.io", "registry-1.docker.io")
 #: What a helper calls a user that stands for a token.
 TOKEN_USER = "<token>"
 HELPER_SECONDS = 30.0
+#: In the login of a service whose image has been at several registries: the one that it is for.
+#: Docker's `serveraddress` will not do, since programs leave it out or write anything there.
+GIVEN_FOR = "givenfor"
 
 
 def registry_of(image: str) -> str:
@@ -35,6 +38,35 @@ def server_name(address: str) -> str:
     """How logins name a server that a person writes as host[:port], with or without scheme."""
     host = (address.partition("://")[2] or address).partition("/")[0]
     return HUB if host in HUB_NAMES else host
+
+
+def login_for(image: str, login: str, own: str) -> str:
+    """Return *login* (X-Registry-Auth) if the registry of *image* may see it, else "".
+
+    It is for the registry of its service's *own* image, unless it names another.
+    """
+    if login and registry_of(image) == _fields_of(login).get(GIVEN_FOR, registry_of(own)):
+        return login
+    return ""
+
+
+def carry_login(login: str, old: str, new: str) -> str:
+    """Return the *login* of a service with the image *old*, to be kept beside the image *new*.
+
+    It stays one for the same registry, which a rollback needs.
+    """
+    if not login or registry_of(old) == registry_of(new):
+        return login
+    fields = {GIVEN_FOR: registry_of(old)} | _fields_of(login)
+    return base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()
+
+
+def _fields_of(login: str) -> dict[str, Any]:
+    try:
+        fields = json.loads(base64.urlsafe_b64decode(f"{login}=="))
+    except (ValueError, RecursionError):
+        return {}
+    return fields if isinstance(fields, dict) else {}
 
 
 class LoginError(Exception):

@@ -26,6 +26,7 @@ from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.fitting import version_id
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.keptlogs import kept_for_their_logs
+from swarmlet.manager.logins import login_of
 from swarmlet.manager.memo import Memo
 from swarmlet.manager.packing import Body, Packer
 from swarmlet.manager.readers import Readers
@@ -528,7 +529,7 @@ class Assignments:
             ports=of_mode(self._state.ports_of(task), PublishMode.HOST),
             service_labels=service.spec.labels if service is not None else {},
             node=task.node,
-            registry_auth=service.registry_auth if service is not None else "",
+            registry_auth=login_of(service, template),
             drained=bool(drained),
             log_only=is_over and is_earlier_run,
         )

@@ -13,6 +13,7 @@ from functools import partial
 from string import digits
 from typing import TypeAlias
 
+from swarmlet.docker.logins import carry_login
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator
@@ -302,6 +303,7 @@ def put_spec(
         update=update if replaces else _in_place(service, spec, update),
         spec_version_at=now if replaces else service.spec_version_at,
         image_at=service.image_at if _image(spec) == _image(service.spec) else now,
+        registry_auth=carry_login(service.registry_auth, _image(service.spec), _image(spec)),
         # Another schedule, or the end of a pause, makes up for nothing.
         due_at=service.due_at if spec.schedule == service.spec.schedule else now,
         updated_at=now,

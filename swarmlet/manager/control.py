@@ -17,7 +17,7 @@ from typing import Any, Protocol, TypeVar
 import trio
 
 from swarmlet.codec import pack
-from swarmlet.docker.logins import registry_of
+from swarmlet.docker.logins import login_for
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     CertificateAuthority,
@@ -46,6 +46,7 @@ from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, Too
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hosts import port_faults, usable_host
 from swarmlet.manager.leadership import Leadership, new_gossip_key
+from swarmlet.manager.logins import login_of, with_login
 from swarmlet.manager.payloads import P
 from swarmlet.manager.placement import address_faults
 from swarmlet.manager.rows import check_version, cluster_of, find_row, refuse_taken_name
@@ -203,7 +204,7 @@ class Control:
         known: Service | None = self._leadership.store.state.services.get(service)
         if not rollback:
             self._check(spec)
-            auth = registry_auth or (known.registry_auth if known else "")
+            auth = registry_auth or login_of(known, spec.task)
             spec = await self._pinned(spec, auth, ask_registry=ask_registry)
 
         def write(state: ClusterState, draft: Draft) -> Service:
@@ -226,8 +227,8 @@ class Control:
             allocator = self._allocator(state)
             networks.see_to_ingress(state, draft, wanted, allocator, self._leadership)
             update = UpdateStatus(phase=phase, started_at=now, message=message)
-            if registry_auth:
-                current = dataclasses.replace(current, registry_auth=registry_auth)
+            # With a rollback, Docker's client sends the login for the image that is left.
+            current = with_login(current, registry_auth, current.spec if rollback else wanted)
             if if_changed and wanted.task == current.spec.task:
                 draft.put(current)
                 return current
@@ -543,11 +544,10 @@ class Control:
     async def _pinned(
         self, spec: ServiceSpec, registry_auth: str, *, ask_registry: bool
     ) -> ServiceSpec:
-        images, own = {}, registry_of(spec.task.container.image)
+        images, own = {}, spec.task.container.image
         for asked in dict.fromkeys(container.image for container in spec.task.containers):
             more = {} if ask_registry else {"ask_registry": False}  # 0.1.0's functions lack it
-            auth = registry_auth if registry_of(asked) == own else ""
-            found = await self._pin_image(asked, auth, **more)
+            found = await self._pin_image(asked, login_for(asked, registry_auth, own), **more)
             pinned = Pinned(found) if isinstance(found, str) else found
             self.warnings.extend(filter(None, [pinned.warning]))
             images[asked] = pinned.image
