@@ -51,7 +51,7 @@ class ImageRecord:
         is_loaded: A name with a digest came from an archive, so there may be no other copy.
         former_names: Those with a digest that it has lost, which still tell a push where its blobs
             are. They are not stored.
-        lacks: The architectures for which the index has images, none of which is here.
+        lacks: The architectures of nodes whose image in the index is not here.
     """
 
     target: Descriptor

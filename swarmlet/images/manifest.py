@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import field
 from typing import Any
 
@@ -335,6 +336,20 @@ def is_attestation(entry: Descriptor) -> bool:
     kind = entry.annotations.get("vnd.docker.reference.type", "")
     unknown = entry.platform is not None and entry.platform.os == "unknown"
     return kind == "attestation-manifest" or unknown
+
+
+def parts_of(index: Index) -> dict[str, Digest]:
+    """Return the manifest that nodes take of *index*, by the architecture that they report.
+
+    Of the 32-bit ARM machines only v7 reports "arm"; the others go by their uname.
+    """
+    hosts = {name: host_platform(name) for name in ("armv5tel", "armv6l", "armv8l")}
+    hosts |= {name: Platform("linux", name) for name, _ in MACHINES.values()}
+    parts = {}
+    for name, host in hosts.items():
+        with suppress(NoPlatform):
+            parts[name] = select_platform(index, host).digest
+    return parts
 
 
 def select_platform(index: Index, host: Platform) -> Descriptor:

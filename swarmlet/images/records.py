@@ -27,6 +27,7 @@ from swarmlet.images.manifest import (
     Platform,
     decode_manifest_untrusted,
     is_attestation,
+    parts_of,
     rank,
 )
 from swarmlet.images.reference import Digest, Reference
@@ -111,7 +112,7 @@ def _read_index(
     )
     (place, _), entry, manifest, config = best
     offered = [entry.platform for entry in index.manifests if entry.platform is not None]
-    kinds = {one.architecture for one in offered if one.os == host.os}
+    here = {one.digest for one in whole}
     return ImageRecord(
         target,
         entry.digest,
@@ -121,7 +122,7 @@ def _read_index(
         tuple(names),
         variants=whole,
         lacks_own=place == LAST and any(rank(host, one) is not None for one in offered),
-        lacks=tuple(sorted(kinds - {one.platform.architecture for one in whole})),
+        lacks=tuple(sorted(kind for kind, part in parts_of(index).items() if part not in here)),
     )
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BlobNotFound, ImageNotFound, NoPlatform
-from swarmlet.images.manifest import Index, decode_manifest_untrusted, is_attestation
+from swarmlet.images.manifest import Index, decode_manifest_untrusted, is_attestation, parts_of
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import BlobSource
@@ -64,9 +64,12 @@ async def fetch_parts(
         index = decode_manifest_untrusted(await store.read_document(digest, sources))
     except BlobNotFound:
         return
+    if not isinstance(index, Index):
+        return
+    absent = {part for kind, part in parts_of(index).items() if kind in without}
     is_tag = name is not None and "@" not in name
-    for entry in index.manifests if isinstance(index, Index) else ():
+    for entry in index.manifests:
         one = entry.platform
-        if one and one.architecture not in without and not is_attestation(entry):
+        if one and entry.digest not in absent and not is_attestation(entry):
             with suppress(BlobNotFound, NoPlatform):
                 await store.fetch(digest, *sources, reference=name, platform=one, by_hand=is_tag)

@@ -20,6 +20,7 @@ POSING = """
 import os, platform, runpy, sys
 from swarmlet.cli.main import main
 from swarmlet.images import manifest
+manifest.MACHINES["of the other hosts"] = manifest.MACHINES[platform.machine()]
 manifest.MACHINES[platform.machine()] = ("riscv64", "")
 platform.machine = lambda: "riscv64"
 def run(_, words, *rest):
