@@ -88,10 +88,12 @@ def deploy(app: App, name: str, image: str, **options: Any) -> None:
 
     swarmlet function deploy --image functions/nodeinfo nodeinfo
     """
+    target = "/system/functions"
     if image.endswith(".wasm"):
         from swarmlet.cli.modules import image_of
 
-        image = image_of(app, image)
+        if (made := image_of(app, image)) != image:  # no registry knows it
+            image, target = made, f"{target}?queryRegistry=false"
     document = {
         "service": name,
         "image": image,
@@ -103,7 +105,7 @@ def deploy(app: App, name: str, image: str, **options: Any) -> None:
         "network": options["network"],
     }
     gateway = _Gateway(options)
-    gateway.ask("POST", "/system/functions", document)
+    gateway.ask("POST", target, document)
     emit(f"{gateway.url}/function/{name}")
 
 

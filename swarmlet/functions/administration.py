@@ -51,8 +51,8 @@ class Administration:
         match request.method, kind:
             case "GET", "functions":
                 return await self._list()
-            case "POST" | "PUT" as method, "functions":
-                return await self._deploy(await request.body.json(), is_update=method == "PUT")
+            case "POST" | "PUT", "functions":
+                return await self._deploy(request)
             case "DELETE", "functions":
                 fields = Fields(await request.body.json())
                 check_namespace(fields.text("namespace"))
@@ -83,8 +83,10 @@ class Administration:
         await self._calls.look(function)
         return self._write(function.service, sum(p.runs for p in function.tasks.values()))
 
-    async def _deploy(self, document: Any, *, is_update: bool) -> Answer:
+    async def _deploy(self, request: Request) -> Answer:
         """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""
+        document, is_update = await request.body.json(), request.method == "PUT"
+        asks = request.query.flag("queryRegistry", default=True)  # ours, for a module's file
         secrets, networks = await self._ids("secrets"), await self._ids("networks")
         wanted = read_function(document, secrets, networks, self._calls.seconds)
         name = wanted["Name"]
@@ -92,9 +94,9 @@ class Administration:
         if not current:
             if is_update:
                 raise CallFailed(404, f"there is no function {name}; deploy it first")
-            await self._daemon.ask("POST", "/services/create", wanted)
+            await self._daemon.ask("POST", "/services/create", wanted, queryRegistry=asks)
             return Response(202)
-        await self._calls.update(current, partial(_with_size, wanted))
+        await self._calls.update(current, partial(_with_size, wanted), queryRegistry=asks)
         return Response(200 if is_update else 202)
 
     async def _ids(self, kind: str) -> dict[str, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, cast
 from unittest.mock import AsyncMock, patch
 
@@ -16,6 +17,7 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.clients import CLIENTS_PER_USER_MAX
 from swarmlet.api.calls.exchange import Body, Query, Relayed, Request, Response
 from swarmlet.api.client import Refused, Unreachable
+from swarmlet.cli.main import run
 from swarmlet.functions.administration import Administration
 from swarmlet.functions.calls import FRESH_SECONDS, LOOK_SECONDS, Calls
 from swarmlet.functions.errors import CallFailed
@@ -357,3 +359,19 @@ async def test_a_size_that_the_swarm_chooses_is_left_alone(autojump_clock: MockC
     await gateway.call()
     await gateway.keep_sizes()
     assert gateway.changes == []
+
+
+@pytest.mark.parametrize("name", ["new", "web"])
+@pytest.mark.parametrize("is_file", [True, False])
+async def test_no_registry_is_asked_for_the_file_of_a_module(
+    tmp_path: Path, name: str, is_file: bool
+) -> None:
+    (module := tmp_path / "site.wasm").write_bytes(b"\0asm")
+    words = ["function", "deploy", "--image", str(module) if is_file else "site.wasm", name]
+    with patch("swarmlet.cli.function._Gateway.ask") as ask, patch("swarmlet.cli.modules._has"):
+        assert run(["-H", f"unix://{tmp_path}/none", *words]) == 0
+    method, target, document = ask.call_args.args
+    path, _, query = target.partition("?")
+    request, gateway = replace(request_of(method, path, **document), query=Query(query)), Gateway()
+    await Administration(cast(Daemon, gateway), gateway.calls).respond(request, "functions")
+    assert gateway.changes[0][2].get("queryRegistry", True) is not is_file
