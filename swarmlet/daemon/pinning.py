@@ -26,7 +26,7 @@ from swarmlet.images.reference import NO_REGISTRY, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.control import Pinned
 from swarmlet.manager.errors import ControlError
-from swarmlet.model import NodeState, Role, Table
+from swarmlet.model import ImageTag, NodeState, Role, Table
 
 if TYPE_CHECKING:
     from swarmlet.manager.leadership import Leadership
@@ -61,6 +61,28 @@ class ImagePinner:
             SpecError: it is not the name of an image.
             ControlError: neither a registry nor a node has it; the text says what to do.
         """
+        pinned = await self._choose(image, registry_auth, ask_registry=ask_registry)
+        if not await self._is_lost(pinned.image):
+            return pinned
+        return Pinned(
+            pinned.image,
+            f"image {image.partition('@')[0]}: the node that it was pushed to is down or removed, "
+            "and no other has a copy; bring that node back, or push it again",
+        )
+
+    async def _is_lost(self, image: str) -> bool:
+        """Whether *image* is what a tag of the swarm's registry means, and no node gives it."""
+        name, _, digest = image.partition("@")
+        leadership, tag = self._leadership(), self._pushed(name)
+        if leadership is None or tag is None or tag.digest != digest:
+            return False
+        node = leadership.store.state.nodes.get(tag.node)
+        if node is not None and node.state is NodeState.READY:
+            return False  # its report of the image may still be on its way
+        await leadership.hear_nodes(until=lambda: digest in leadership.observations.holders)
+        return digest not in leadership.observations.holders
+
+    async def _choose(self, image: str, registry_auth: str, *, ask_registry: bool) -> Pinned:
         try:
             reference = parse_reference(image)
         except BadReference as exc:
@@ -129,7 +151,7 @@ class ImagePinner:
         by any name, and it would run wherever the service does.
         """
         if pushed := self._pushed(name):
-            return {pushed}
+            return {pushed.digest}
         found = [*self._named_by(Role.MANAGER, name), *self._used_by_services(name)]
         if own is not None:
             found.append((own.tagged_at, own.digest))
@@ -139,11 +161,10 @@ class ImagePinner:
         newest = {digest for at, digest in found if at == last}
         return {own.digest} if own is not None and own.digest in newest else newest
 
-    def _pushed(self, name: str) -> str:
-        """What the swarm's own registry says that *name* is; "" if it does not say that."""
+    def _pushed(self, name: str) -> ImageTag | None:
+        """What the swarm's own registry says that *name* is; None if it does not say that."""
         leadership, tag = self._leadership(), self._store.shelf.tag_in(parse_reference(name))
-        row = leadership.store.state.find(Table.IMAGE_TAG, tag) if leadership and tag else None
-        return str(row.digest) if row is not None else ""
+        return leadership.store.state.find(Table.IMAGE_TAG, tag) if leadership and tag else None
 
     def _own(self, image: str) -> ImageRecord | None:
         """What this node's store has, where *image* may also be an id."""

@@ -19,7 +19,15 @@ from swarmlet.images.reference import Digest, Reference, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import REPORTS_PATIENCE, Leadership
-from swarmlet.model import Companion, Connection, ContainerTemplate, NodeId, Role
+from swarmlet.model import (
+    Companion,
+    Connection,
+    ContainerTemplate,
+    ImageTag,
+    NodeId,
+    NodeState,
+    Role,
+)
 from swarmlet.session import HeldImage
 from tests.images.making import make_image, oci_archive, stream, tar_of
 from tests.manager.leading import lead
@@ -264,3 +272,20 @@ async def test_the_image_before_an_update_is_known_if_nothing_else_has_its_name(
     assert pinner.known(NAME) == {OLD}
     leadership.observations.hold_images(NodeId("n1"), [HeldImage(OLD), HeldImage(PUSHED, (NAME,))])
     assert pinner.known(NAME) == {PUSHED}
+
+
+@pytest.mark.parametrize("end", ["", f"@{PUSHED}"], ids=["by us", "by Docker's client"])
+@pytest.mark.parametrize("node", ["n1", "n2", "removed"])
+async def test_a_pushed_image_that_went_with_its_node_gets_a_warning(
+    tmp_path: Path, node: str, end: str, autojump_clock: MockClock
+) -> None:
+    world, store = World(2), ImageStore(tmp_path)
+    world.write(ImageTag(id="web:1", digest=PUSHED, node=NodeId(node)))
+    world.edit_node("n2", state=NodeState.DOWN)
+    leadership, store.shelf.port = lead(world), 1
+    pinner = ImagePinner(store, lambda: leadership)
+    pinned = await pinner.choose(NAME + end, "", ask_registry=False)
+    assert pinned.image == f"{NAME}@{PUSHED}"
+    assert ("push it again" in pinned.warning) == (node != "n1")
+    hold(leadership, "n1", PUSHED, 1.0)
+    assert not (await pinner.choose(NAME + end, "", ask_registry=False)).warning
