@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import trio
@@ -31,6 +32,7 @@ async def collect_images(
     is_alone: Callable[[], bool],
     registry: NodeRegistry,
     boundary: Boundary,
+    prune_builds: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
 ) -> None:
     """Remove images that no user asked for and that are not *needed*; None: not known now.
 
@@ -40,7 +42,7 @@ async def collect_images(
     collected_at = trio.current_time()
     while True:
         await trio.sleep(LOOK_INTERVAL)
-        try:
+        with _contained(boundary):
             store.uploads.cancel_idle()
             is_full = await is_nearly_full(root)
             if not is_full and trio.current_time() - collected_at < COLLECT_INTERVAL:
@@ -48,21 +50,37 @@ async def collect_images(
             if (pins := needed()) is None and not is_alone():
                 continue
             collected_at = trio.current_time()
-            if is_full and pins is not None:
+            with _contained(boundary):
+                await _collect(store, root, pins, registry)
+            # What hurts least goes first: without internet an image cannot be pulled again.
+            if pins is not None and await is_nearly_full(root):
+                with _contained(boundary):
+                    await prune_builds()
                 await relieve(store, root, pins)
-            if damaged := await trio.to_thread.run_sync(_damaged_tables, root):
-                # Its images have lost their names, and may be the only copies.
-                logger.warning("images not collected while there is file=%s", damaged[0])
-            elif pins is None:
-                await store.shelf.collect(store.in_use())
-                await store.sweep()
-            else:
-                await store.shelf.collect(pins, registry.swarm, await registry.current())
-                await store.collect(pins, by_hand=False)
-        except (ImageError, ApiError, OSError) as exc:
-            logger.warning("images not collected reason=%s", exc)
-        except Exception as exc:
-            boundary.explain("images", exc)
+
+
+async def _collect(
+    store: ImageStore, root: Path, pins: Collection[Digest] | None, registry: NodeRegistry
+) -> None:
+    if damaged := await trio.to_thread.run_sync(_damaged_tables, root):
+        # Its images have lost their names, and may be the only copies.
+        logger.warning("images not collected while there is file=%s", damaged[0])
+    elif pins is None:
+        await store.shelf.collect(store.in_use())
+        await store.sweep()
+    else:
+        await store.shelf.collect(pins, registry.swarm, await registry.current())
+        await store.collect(pins, by_hand=False)
+
+
+@contextmanager
+def _contained(boundary: Boundary) -> Iterator[None]:
+    try:
+        yield
+    except (ImageError, ApiError, OSError) as exc:
+        logger.warning("images not collected reason=%s", exc)
+    except Exception as exc:
+        boundary.explain("images", exc)
 
 
 def _damaged_tables(root: Path) -> list[Path]:

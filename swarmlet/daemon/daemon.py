@@ -138,6 +138,7 @@ class Daemon:
                 lambda: self.node is None and not was_in_cluster(self.settings.state_dir),
                 self.registry,
                 self.boundary,
+                self._prune_builds,
             )
             async with trio.open_nursery() as work:
                 self._nursery = work
@@ -233,6 +234,12 @@ class Daemon:
         from swarmlet.build.builder import Builder  # most hosts build nothing
 
         return Builder(self.images, self.standalone, self.settings.state_dir, self.start_soon)
+
+    async def _prune_builds(self) -> None:
+        from swarmlet.build.usage import FOLDER
+
+        if await trio.Path(self.settings.state_dir, FOLDER).exists():  # else no builder is loaded
+            await self.builder.prune()
 
     def start_soon(self, act: Callable[..., Awaitable[None]], *arguments: object) -> None:
         async def contained() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -121,3 +122,32 @@ async def test_a_host_in_no_swarm_keeps_its_images_and_clears_its_registry(
     assert not any(map(store.has, old.blobs))
     assert all(map(store.has, new.blobs | fetched.blobs))
     assert list((tmp_path / "ingest").iterdir()) == []
+
+
+@pytest.mark.parametrize("filler", ["old version", "build cache", "other files"])
+async def test_on_a_full_disk_images_with_a_tag_go_last(
+    filler: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    store = ImageStore(tmp_path)
+    await store.open()
+    old, new, pulled = (make_image(tar_of((name, b"1"))) for name in "abc")
+    for image in (old, new):
+        await store.load(stream(oci_archive(image, "shop:1")))
+    await store.fetch(pulled.digest, Shelf(pulled.blobs), reference="db:1", by_hand=True)
+    around: Any = Around()
+    around.pins, prune = [], AsyncMock(side_effect=OSError("no room for the list of steps"))
+    if filler == "other files":
+        around.fault = ApiError(503, "no leader")
+
+    async def free(_: Path) -> float:
+        gone = {"old version": not store.has(old.digest), "build cache": prune.called}
+        return 0.5 if gone.get(filler) else 0.0
+
+    monkeypatch.setattr("swarmlet.images.pressure._free", free)
+    monkeypatch.setattr("swarmlet.images.pressure.SPARED", -1.0)
+    monkeypatch.setattr(collecting, "LOOK_INTERVAL", 0.005)
+    monkeypatch.setattr(collecting, "COLLECT_INTERVAL", 0.0)
+    arguments = store, tmp_path, around.needed, lambda: False, around, around
+    nursery.start_soon(collecting.collect_images, *arguments, prune)
+    await around.has_looked()
+    assert store.has(pulled.digest) == (filler != "other files")
