@@ -32,6 +32,9 @@ KEYS_MAX = 3
 PATIENCE = 600.0
 #: The same while a removed node knows the keys.
 PATIENCE_REVOKED = 10.0
+#: Seconds for which a routine rotation waits for a node that is away, if a network is encrypted.
+#: The tunnels' keys change too, and its containers would be cut off until it is back.
+PATIENCE_ENCRYPTED = 7 * 86400.0
 
 
 def next_step(view: View, new_key: Callable[[], bytes]) -> Step:
@@ -48,9 +51,17 @@ def next_step(view: View, new_key: Callable[[], bytes]) -> Step:
     if not life:
         return Step()
     due = cluster.gossip_keys[-1].made_at + life
+    if view.now >= due and _would_cut_off(view):
+        due += min(life, PATIENCE_ENCRYPTED)
     if view.now < due:
         return Step(wake_at=due)
     return _step(rotated(cluster, view.now, new_key), "handed out")
+
+
+def _would_cut_off(view: View) -> bool:
+    state = view.state
+    is_one_away = not state.nodes.keys() <= view.acknowledged.keys()
+    return is_one_away and any(network.spec.encrypted for network in state.networks.values())
 
 
 def rotated(cluster: Cluster, now: float, new_key: Callable[[], bytes]) -> Cluster:

@@ -21,6 +21,7 @@ from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, ClusterId, ClusterSpec, Node, NodeId, NodeSpec, NodeState, Role
 from swarmlet.state import Applied, ClusterState, Draft, apply
+from tests.manager.world import World
 from tests.seeds import run_seed
 
 LIFE = 3600.0
@@ -195,3 +196,18 @@ def test_every_node_opens_what_any_other_seals_whenever_each_of_them_hears() -> 
                 opened = {key.epoch for key in receiver.gossip_keys}
                 assert sender.gossip_epoch in opened, f"seed {seed}"
     assert stepped > 100, "of all rounds: a single one may make no step"
+
+
+@pytest.mark.parametrize("comes_back", [True, False])
+def test_with_encrypted_networks_a_routine_change_waits_for_a_node_that_is_away(log, comes_back):
+    network = World(1).add_network("private")
+    spec = dataclasses.replace(network.spec, options={"encrypted": ""})
+    log.put(dataclasses.replace(network, spec=spec, version=0))
+    del log.acknowledged["b"]
+    log.now = LIFE
+    assert log.step() == Step(wake_at=2 * LIFE)
+    if comes_back:
+        log.acknowledge("b")
+    else:
+        log.now = 2 * LIFE
+    assert "handed out" in log.step().did
