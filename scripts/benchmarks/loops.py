@@ -35,6 +35,8 @@ from swarmlet.model import (
     Desired,
     FileReference,
     Global,
+    Mount,
+    MountType,
     Network,
     NetworkAttachment,
     NetworkId,
@@ -69,6 +71,8 @@ from swarmlet.model import (
     UpdateStatus,
     revision_id,
 )
+from swarmlet.model.replicas import Replica, volume_marks
+from swarmlet.session import HostView
 from swarmlet.state import SCHEMA, ClusterState, apply
 
 Loop: TypeAlias = Callable[[View, Attempt], Steps[Decisions]]
@@ -109,6 +113,7 @@ class Scene:
             state=ClusterState(1, tables),
             connections=dict.fromkeys(tables[Table.NODE], Connection.READY),  # type: ignore[arg-type]
             reported=frozenset(tables[Table.NODE]),  # type: ignore[arg-type]
+            hosts={node.id: HostView() for node in nodes},
             now=NOW,
         )
 
@@ -382,6 +387,28 @@ def _with_secrets(nodes: int) -> list[Service]:
     return [_with_task(row, container=container(row)) for row in _many(nodes)]
 
 
+def _with_volumes(nodes: int) -> list[Service]:
+    (row,) = _one(nodes)
+    mount = Mount(type=MountType.VOLUME, source="data-{{.Task.Slot}}", target="/data")
+    container = dataclasses.replace(row.spec.task.container, mounts=(mount,))
+    return [_with_task(row, container=container)]
+
+
+def _tell_of_volumes(scene: Scene) -> None:
+    """And place all tasks again, as if they had been scaled away."""
+    state = scene.view.state
+    replicas: dict[NodeId, list[Replica]] = {}
+    for task in state.tasks.values():
+        spec = state.services[task.service].spec
+        replica = Replica(spec.name, task.slot, TaskId("gone"), volume_marks(spec.task), (1, 1))
+        replicas.setdefault(task.node, []).append(replica)
+    hosts = {node: HostView(replicas=tuple(its)) for node, its in replicas.items()}
+    scene.view = running = dataclasses.replace(scene.view, hosts=hosts)
+    scene.put(dataclasses.replace(task, node=NodeId("")) for task in state.tasks.values())
+    scene.place("all tasks back: placed")
+    scene.view = running
+
+
 def _lose_half(scene: Scene) -> None:
     nodes = list(scene.view.state.nodes.values())[::2]
     scene.put(dataclasses.replace(node, state=NodeState.DOWN, state_since=NOW) for node in nodes)
@@ -441,6 +468,7 @@ OTHERS: dict[str, tuple[Shape, *tuple[Callable[[Scene], None], ...]]] = {
     "reserving": (_reserving,),
     "host ports": (_on_host_ports,),
     "secrets": (_with_secrets,),
+    "volumes": (_with_volumes, _tell_of_volumes),
 }
 
 

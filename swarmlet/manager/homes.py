@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable
 
+from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Desired,
@@ -20,6 +21,7 @@ from swarmlet.model import (
     ReplicatedJob,
     Service,
     Task,
+    TaskId,
     TaskState,
 )
 from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
@@ -78,25 +80,29 @@ def told_replicas(view: View, names: Container[str]) -> dict[str, list[tuple[Nod
 def former_homes(
     view: View,
     service: Service,
-    slots: Iterable[int],
+    slots: Container[int],
     told: Iterable[tuple[NodeId, Replica]],
     used: Iterable[NodeId],
-) -> dict[int, Home]:
+) -> Steps[dict[int, Home]]:
     """Where *slots* that have no earlier task left their volumes.
 
     Replicas that would share all files do not join others, as on the *used* nodes: they spread.
     """
     template = service.spec.task
     marks = set(volume_marks(template))
-    by_age = sorted(told, key=lambda one: (one[1].since, one[0]))
-    latest = {its.slot: (node, its) for node, its in by_age if not marks.isdisjoint(its.marks)}
+    found: dict[int, list[tuple[tuple[int, ...], NodeId, TaskId]]] = {}
+    for (node, replica), pause in paced(told):
+        yield from pause
+        if replica.slot in slots and not marks.isdisjoint(replica.marks):
+            found.setdefault(replica.slot, []).append((replica.since, node, replica.task))
     have_own = any(".Task." in m.source for one in template.containers for m in one.mounts)
     taken, homes = set(used), {}
-    for slot in sorted(latest.keys() & slots):
-        node, replica = latest[slot]
+    for slot, pause in paced(sorted(found)):
+        yield from pause
+        _, node, last = max(found[slot])
         if have_own or node not in taken:
             taken.add(node)
-            homes[slot] = Home(node, view.state.tasks.get(replica.task), was_given_up=True)
+            homes[slot] = Home(node, view.state.tasks.get(last), was_given_up=True)
     return homes
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Container, Hashable, Iterable
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import TypeAlias
 
 from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
@@ -109,10 +109,13 @@ class Misfits:
         if grounds != self._grounds:
             self._known = {}
         self._grounds, self._networks = grounds, state.networks
-        return {id_: explanation for id_, (_, _, explanation) in self._known.items()}
+        return {id_: why for id_, (_, _, why) in self._known.items() if why}
 
     def add(self, task: Task, service: Service, explanation: str) -> None:
-        """Not where more counts: a revision, or the other tasks of a pinned slot."""
+        """Not where more counts: a revision, or the other tasks of a pinned slot.
+
+        Without an *explanation* the task only lacks room: it is tried again, but not read again.
+        """
         if task.spec_version == service.spec_version and not is_pinned(service):
             self._known[task.id] = task, service, explanation
 
@@ -138,6 +141,7 @@ def schedule_in_steps(
     yield from places.count(asked)
     pinned = {id_ for id_ in asked if is_pinned(services.get(id_))}
     homes = yield from _homes(view, attempt, places, waiting)
+    yield
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there;
     # and of these first those whose predecessors have ended, since the free room was theirs.
@@ -177,7 +181,7 @@ def _homes(
     if not homed:
         return {}
     homes: dict[TaskId, Home] = {}
-    told = told_replicas(view, {services[id_].spec.name for id_ in homed})
+    told = cache(partial(told_replicas, view, {services[id_].spec.name for id_ in homed}))
     for id_, tasks in by_service(
         [t for t in view.state.tasks.values() if t.service in homed]
     ).items():
@@ -193,9 +197,9 @@ def _homes(
             if last := predecessor_at_home(service, its):
                 lasts[slot] = last
         found: dict[int, Home] = {}
-        if (new := slots.keys() - lasts) and service.spec.name in told:
+        if (new := slots.keys() - lasts) and service.spec.name in told():
             used = [task.node for task in (*lasts.values(), *filter(is_wanted, tasks))]
-            found = former_homes(view, service, new, told[service.spec.name], used)
+            found = yield from former_homes(view, service, new, told()[service.spec.name], used)
         if not is_pinned(service):
             steps = places.returning(service, homed[id_][0], lasts, tasks)
             lasts = (yield from attempt_steps(attempt, service, steps)) or {}
@@ -216,8 +220,8 @@ def _place(
     chosen = candidates.take()
     if chosen is None:
         explanation = candidates.explanation
-        if not candidates.has_able_nodes:
-            misfits.add(task, view.state.services[task.service], explanation)
+        lasting = "" if candidates.has_able_nodes else explanation
+        misfits.add(task, view.state.services[task.service], lasting)
         return explanation
     return places.settle(task, chosen, candidates.version)
 

@@ -158,8 +158,9 @@ def test_a_new_subnet_parses_no_other_again(monkeypatch) -> None:
     assert made.call_count < 10
 
 
-def test_a_new_node_has_no_spec_of_a_waiting_task_read_again(monkeypatch) -> None:
-    world, misfits = waiting(10, "node.labels.site=={}"), scheduler.Misfits()
+@pytest.mark.parametrize("asked", [("node.labels.site=={}",), ("node.id!=x", 1 << 60)])
+def test_a_new_node_has_no_spec_of_a_waiting_task_read_again(monkeypatch, asked) -> None:
+    world, misfits = waiting(10, *asked), scheduler.Misfits()
     list(scheduler.schedule_in_steps(world.view, straight, misfits))
     world.add_node("n11")
     expected = scheduler.schedule(world.view)
