@@ -52,6 +52,8 @@ def roster_of(view: View, before: Roster | None = None) -> Steps[Roster]:
     """Make the roster of *view*; *before* stays as it is."""
     roster = Roster(before if before and before._view.led_from == view.led_from else None)
     yield from roster._follow(view)
+    if before is None:
+        yield  # what its reader does next is long too, the first time
     return roster
 
 
@@ -77,7 +79,7 @@ class Roster:
 
     @property
     def on_network(self) -> Mapping[tuple[NetworkId, str], Tasks]:
-        """In groups by the first letter of their ids, so that a change costs its group alone.
+        """In groups by the last letter of their ids, so that a change costs its group alone.
 
         A group is another object, too, when one of its tasks has become ready or is so no more,
         or takes clients of IPv6 at other ports.
@@ -161,7 +163,7 @@ def _told_by(view: View, task: Task) -> _Told | None:
 def _groups_of(task: Task) -> list[tuple[NetworkId, str]]:
     if task.outcome is not None or not task.node:
         return []
-    return [(endpoint.network, task.id[:1]) for endpoint in task.endpoints]
+    return [(endpoint.network, task.id[-1:]) for endpoint in task.endpoints]
 
 
 def _differing(old: Mapping[K, object], new: Mapping[K, object]) -> list[K]:
