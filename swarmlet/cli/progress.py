@@ -34,6 +34,8 @@ ERROR_CHARACTERS = 200
 MONITOR_SECONDS = 5.0
 #: A slot whose tasks failed so often, and that never ran, will not run by itself.
 FAILURES_MAX = 3
+#: Seconds that a global job may be without any node: one that has just joined is not up yet.
+NO_NODE_SECONDS = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +80,7 @@ class Convergence:
         self._forgiven = self._old_failures
         self._stable_since: float | None = None
         self._was_stable = False
+        self._no_node_since: float | None = None
 
     def forgive(self, tasks: Sequence[Document]) -> None:
         """Let the failures so far be no reason to stop waiting while the swarm keeps trying."""
@@ -96,7 +99,7 @@ class Convergence:
         The places *waiting* for their nodes are not waited for here.
         """
         if _is_job(service):
-            return self._step_job(service, tasks, nodes)
+            return self._step_job(service, tasks, nodes, now)
         status = service.get("UpdateStatus") or {}
         state, message = status.get("State", ""), status.get("Message", "")
         if state == "paused":
@@ -158,7 +161,7 @@ class Convergence:
         return ""
 
     def _step_job(
-        self, service: Document, tasks: Sequence[Document], nodes: Sequence[Document]
+        self, service: Document, tasks: Sequence[Document], nodes: Sequence[Document], now: float
     ) -> Look:
         """A job is over when a task has ended well in each of its places."""
         if schedule := (service["Spec"].get("Swarmlet") or {}).get("Schedule"):
@@ -175,7 +178,10 @@ class Convergence:
         wanted = counts.get("TotalCompletions", len(places))
         completed = sum(map(_is_complete, places.values()))
         if _is_global(service) and not places:
-            return Look((Line("job progress", "waiting for tasks"),))
+            return Look(
+                (Line("job progress", "waiting for tasks"),), error=self._no_node(service, now)
+            )
+        self._no_node_since = None
         lines = [Line("job progress", f"{completed} out of {wanted} complete")]
         lines += _task_lines(self._name, places, wanted, nodes)
         if completed >= wanted:
@@ -183,6 +189,19 @@ class Convergence:
         left = {place: task for place, task in places.items() if not _is_complete(task)}
         failed = [task for task in tasks if _place(task) in left]
         return Look(tuple(lines), error=self._hopeless(service, failed, left))
+
+    def _no_node(self, job: Document, now: float) -> str:
+        """Say that no node is to run a global *job*, once that has lasted; else return ""."""
+        is_wanted = (job.get("ServiceStatus") or {}).get("DesiredTasks") != 0
+        if is_wanted or self._no_node_since is None:
+            self._no_node_since = now
+        if now - self._no_node_since < NO_NODE_SECONDS:
+            return ""
+        return (
+            f"no node can run {self._name}: none is ready, active and meets its constraints. It "
+            "runs when there is one, but this command stops waiting; see `swarmlet node ls`, then "
+            "change its constraints, or use --detach"
+        )
 
     def _verify(
         self, service: Document, lines: list[Line], state: str, now: float, *, may_end: bool

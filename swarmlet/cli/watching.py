@@ -172,6 +172,9 @@ class Watcher:
 def _ask_about(client: Client, ids: list[str]) -> tuple[dict[str, tuple[Any, Any, set[str]]], Any]:
     """Each service with its tasks and the places that wait for their nodes; and the nodes."""
     services = {row["ID"]: row for row in client.get("/services", filters={"id": ids})}
+    if jobs := [id_ for id_, row in services.items() if "GlobalJob" in row["Spec"]["Mode"]]:
+        counted = client.get("/services", status=True, filters={"id": jobs})
+        services |= {row["ID"]: row for row in counted}
     tasks = _tasks_of(client, ids, {"_up-to-date": ["true"]})
     nodes = client.get("/nodes")
     awaited = {id_: away for id_, row in services.items() if (away := awaited_nodes(row, nodes))}

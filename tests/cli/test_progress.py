@@ -334,3 +334,11 @@ def test_what_has_ended_well_stays_done_without_its_node(mode: str, nodes: Any) 
     row = service(policy={"Condition": "none"})
     row["Spec"]["Mode"] = {mode: {"Replicas": 1, "TotalCompletions": 1}}
     assert last_look(row, [task(1, "complete")], nodes).done
+
+
+@pytest.mark.parametrize("desired", [0, 1])
+def test_a_global_job_is_given_up_when_no_node_is_to_run_it(desired: int) -> None:
+    job = service(ServiceStatus={"DesiredTasks": desired})
+    job["Spec"]["Mode"] = {"GlobalJob": {}}
+    assert not Convergence("web").step(job, [], NODES, 100.0).error
+    assert ("no node can run web" in last_look(job, []).error) is (desired == 0)
