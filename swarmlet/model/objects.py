@@ -262,6 +262,11 @@ class Service:
     run_version: int = 0  # the *spec_version* of that run; of another one no tasks are made
     settled_after: int = -1  # the version before the last change of its spec; -1: not known
 
+    @property
+    def due_version(self) -> int:
+        """The version whose tasks count. A change of a scheduled job waits for its next run."""
+        return self.run_version if self.spec.schedule and self.run_version else self.spec_version
+
     def is_on(self, network: Network) -> bool:
         """Whether its tasks need *network*: they are attached to it, or published through it."""
         if network.spec.ingress:

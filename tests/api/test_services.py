@@ -24,10 +24,12 @@ from swarmlet.model import (
     Observation,
     Outcome,
     ReplicatedJob,
+    Schedule,
     Table,
     TaskState,
 )
 from swarmlet.model.validation import MTU_OPTION
+from swarmlet.state import Draft
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
 
@@ -492,3 +494,19 @@ async def test_ps_waits_for_the_first_task_of_a_new_service(
     views = iter([early] * 5)
     monkeypatch.setattr(Call, "view", property(lambda _: next(views, late)))
     assert len((await api.call("GET", f"/tasks?filters={filters}")).json) == 1
+
+
+async def test_a_changed_scheduled_job_shows_its_latest_run(api: Api) -> None:
+    await create(api, Mode={"Replicated": {"Replicas": 1}})
+    cluster = api.fake.cluster
+    (task,) = cluster.state.tasks.values()
+    cluster.end_task(task.id, Outcome(state=TaskState.COMPLETE, at=NOW))
+    service, ran = cluster.state.services[task.service], task.spec_version
+    spec = replace(service.spec, mode=ReplicatedJob(), schedule=Schedule(cron="0 3 * * *"))
+    draft = Draft(cluster.state)
+    draft.put(replace(service, spec=spec, spec_version=ran + 1, run_version=ran))
+    cluster.commit(draft)
+    (job,) = (await api.call("GET", "/services?status=true")).json
+    assert job["ServiceStatus"]["CompletedTasks"] == 1
+    (awaited,) = (await api.call("GET", '/tasks?filters={"_up-to-date":["true"]}')).json
+    assert awaited["JobIteration"] == job["JobStatus"]["JobIteration"]

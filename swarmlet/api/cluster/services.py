@@ -215,7 +215,7 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
     completed = {
         task.place
         for task in (tasks if service.spec.is_job else ())
-        if task.spec_version == service.spec_version
+        if task.spec_version == service.due_version
         and state_of(task, view.status_of(task)) is TaskState.COMPLETE
     }
     running = {

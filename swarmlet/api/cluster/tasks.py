@@ -148,7 +148,7 @@ def _resolve(filters: Filters, state: ClusterState) -> Filters:
 def _matches(task: Task, filters: Filters, state: ClusterState) -> bool:
     service = state.services.get(task.service)
     if wants_true(filters, "_up-to-date") and (
-        service is None or service.spec_version != task.spec_version
+        service is None or service.due_version != task.spec_version
     ):
         return False
     name = task_name(task, service)
