@@ -15,6 +15,7 @@ a node that comes back before that keeps them, and the replacement goes.
 from __future__ import annotations
 
 from collections.abc import Set
+from dataclasses import replace
 from functools import partial
 from heapq import heapify, heappop, heapreplace
 from itertools import islice
@@ -32,6 +33,7 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.jobs import begin_due_run, run_job
+from swarmlet.manager.orders import config_of
 from swarmlet.manager.outages import spare_hosts
 from swarmlet.manager.placement import NodeIndex, may_keep, may_start
 from swarmlet.manager.places import fill, retire
@@ -50,6 +52,7 @@ from swarmlet.model import (
     Service,
     Task,
 )
+from swarmlet.model.specs import RECREATE
 from swarmlet.state import by_service
 
 #: How long a replacement waits for the old task of its slot to stop, beyond its grace.
@@ -106,7 +109,14 @@ def _service(
         decisions.add(begin_due_run(view, service, service.spec.schedule, tasks, decisions))
     if len(tasks) >= TASKS_A_STEP:
         yield
-    decisions.add((yield from _promote(view, service, tasks)))
+    if (until := _recreated_at(view, service, tasks)) > view.now:
+        decisions[:] = (
+            replace(one, desired=Desired.READY) if isinstance(one, NewTask) else one
+            for one in decisions
+        )
+        decisions.wake(until)
+    else:
+        decisions.add((yield from _promote(view, service, tasks)))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
     decisions.add((yield from advance_in_steps(view, service, tasks, room, coming=coming)))
     spare_hosts(view, service, tasks, decisions)
@@ -195,6 +205,23 @@ def _global(
     return decisions
 
 
+def _patience(view: View, service: Service, old: Task) -> float:
+    template = view.state.template_of(old) or service.spec.task
+    return OLD_TASK_TIMEOUT + template.drain + template.stop_grace
+
+
+def _recreated_at(view: View, service: Service, tasks: list[Task]) -> float:
+    """Until when, at most, no task starts because all of other versions are to end first."""
+    if RECREATE not in service.spec.labels or config_of(service).parallelism:
+        return 0.0
+    ends = (
+        max(old.updated_at, service.spec_version_at) + _patience(view, service, old)
+        for old in tasks
+        if old.outcome is None and old.spec_version != service.spec_version and view.is_up(old.node)
+    )
+    return max(ends, default=0.0)
+
+
 def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions]:
     """Let tasks that were only to get READY run, once their delay and predecessor are over."""
     decisions = Decisions()
@@ -206,9 +233,8 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
     for old, pause in paced(others):
         yield from pause
         if old.desired > Desired.RUNNING and view.is_up(old.node):
-            template = view.state.template_of(old) or service.spec.task
-            patience = OLD_TASK_TIMEOUT + template.drain + template.stop_grace
-            awaited[old.place] = max(awaited.get(old.place, view.now), old.updated_at + patience)
+            until = old.updated_at + _patience(view, service, old)
+            awaited[old.place] = max(awaited.get(old.place, view.now), until)
     for task, pause in paced(others):
         yield from pause
         if task.desired is not Desired.READY:

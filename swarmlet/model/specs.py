@@ -68,6 +68,8 @@ CERTIFICATE = "swarmlet.tls"
 TEMPLATED = "swarmlet.templated"
 #: A container's label: the user `:GROUP` is that of its image, and not root as with Docker.
 IMAGE_USER = "swarmlet.image-user"
+#: A service's label: its tasks start when all of other versions have ended, in whichever slot.
+RECREATE = "swarmlet.recreate"
 #: A container's label with the name that it has in the manifest of its pod.
 CONTAINER_NAME = "io.kubernetes.container.name"
 

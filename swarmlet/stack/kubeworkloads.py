@@ -13,7 +13,7 @@ from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.users import split_user
 from swarmlet.ingress.routes import LABEL, read_routes
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
-from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, OUTSIDE
+from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, OUTSIDE, RECREATE
 from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given
@@ -68,7 +68,8 @@ class Writer:
         template = self._template(name, spec)
         services = list(self._services(name, spec, template["metadata"]["labels"]))
         ((mode, counts),) = spec["Mode"].items()
-        labels = {k: v for k, v in spec["Labels"].items() if k not in (NAMESPACE, IMAGE, LABEL)}
+        ours = NAMESPACE, IMAGE, LABEL, RECREATE
+        labels = {k: v for k, v in spec["Labels"].items() if k not in ours}
         if mode.endswith("Job"):
             again = spec["TaskTemplate"]["RestartPolicy"]
             limit = 0 if again.get("Condition") == "none" else again.get("MaxAttempts", 6)

@@ -19,7 +19,8 @@ from typing import Any
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import NAMESPACE
-from swarmlet.model.specs import ORDINAL, OUTSIDE
+from swarmlet.model.devices import is_own
+from swarmlet.model.specs import ORDINAL, OUTSIDE, RECREATE
 from swarmlet.numerals import is_number
 from swarmlet.stack.claims import bind, find_settled, has_data_on_node
 from swarmlet.stack.companions import all_containers, references
@@ -304,6 +305,10 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
             spec["Mode"] = {"Replicated": dict(size)}  # the file leaves it to whoever scales it
     if seconds := spot.at("minReadySeconds").number():
         spec.setdefault("UpdateConfig", {})["Monitor"] = seconds * NANOSECONDS
+    if update := spec.get("UpdateConfig"):
+        spec["RollbackConfig"] = dict(update)
+        if update.get("Parallelism") == 0:
+            spec["Labels"][RECREATE] = ""
     return {**spec, **({"Swarmlet": own} if own else {})}, template
 
 
@@ -379,6 +384,9 @@ def _mode(one: Manifest, spot: Spot, task: Document, own: Document) -> Document:
     rolling = strategy.at("rollingUpdate")
     surge = _part(rolling.at("maxSurge"), replicas, up=True)
     away = _part(rolling.at("maxUnavailable"), replicas, up=False)
+    devices = (name for c in (own, *own.get("Containers", ())) for name in c.get("Devices", ()))
+    if away and ("MaxReplicas" in task.get("Placement", ()) or any(map(is_own, devices))):
+        surge = 0  # there may be no node or device for one more, and the file allows for that
     order = "start-first" if surge else "stop-first"
     return {**mode, "UpdateConfig": {"Parallelism": max(surge or away, 1), "Order": order}}
 
