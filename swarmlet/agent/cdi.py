@@ -11,7 +11,7 @@ by which programs look for one, are further mounts of its file.
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from itertools import pairwise
 from typing import TypeVar
@@ -157,8 +157,16 @@ class Registry:
                 found.setdefault(edits.nodes or name, name)
         return list(found.values())
 
-    def choose(self, request: str, taken: Collection[str] = ()) -> Iterator[tuple[str, Edits]]:
-        """The devices that *request* means, by full names. Raises NoDevice."""
+    def choose(
+        self,
+        request: str,
+        taken: Collection[str] = (),
+        rank: Callable[[str, Edits], int] = lambda *_: 0,
+    ) -> Iterator[tuple[str, Edits]]:
+        """The devices that *request* means, by full names. Raises NoDevice.
+
+        Where any will do, those of the lowest *rank* are chosen.
+        """
         match = REQUEST.match(request)
         kind = full_kind(match["kind"], self.kinds) if match is not None else ""
         if match is None or kind not in self.kinds:
@@ -171,6 +179,7 @@ class Registry:
         devices, singles = self.kinds[kind], self.singles(kind)
         if match["count"]:
             free = [name for name in singles if f"{kind}={name}" not in taken]
+            free.sort(key=lambda name: rank(f"{kind}={name}", devices[name]))
             wanted = free[: int(match["count"])]
             if len(wanted) < int(match["count"]):
                 raise NoDevice(f"{request}: {len(free)} of {len(singles)} are free on this host")

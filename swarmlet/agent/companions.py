@@ -312,8 +312,9 @@ class Companions:
             life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
             container = companion_id(entry.container, companion.name, life)
             part.made = [*(state.id for state in states), container]
+            lender = own if companion.is_awaited else None
             try:
-                part.config = await self._making.make(container, view, image, host)
+                part.config = await self._making.make(container, view, image, host, lender)
             except (RuntimeFailure, OSError):
                 if not partner or not await is_ending(self._supervisor, own.id):
                     raise

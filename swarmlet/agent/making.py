@@ -150,9 +150,17 @@ class Making:
         await self._turns.begin(task.service, work, MAKING_TURN)
 
     async def make(
-        self, id_: str, task: TaskAssignment, image: UnpackedImage, host: containers.Host
+        self,
+        id_: str,
+        task: TaskAssignment,
+        image: UnpackedImage,
+        host: containers.Host,
+        lender: ContainerState | None = None,
     ) -> ContainerConfig:
-        """Make the container *id_* up to its start. Raises UnusableTemplate, RuntimeFailure, …"""
+        """Make the container *id_* up to its start. Raises UnusableTemplate, RuntimeFailure, …
+
+        It may use the devices of the *lender*, which does not start until this one has ended.
+        """
         check_protocols((port.target, port.protocol) for port in self.published_of(task))
         config = containers.configure(task, image.config, host)
         own, declared = task.template.container, image.config.volumes
@@ -166,10 +174,11 @@ class Making:
         if config.devices or config.privileged:
             paths = device_paths(config)
             await wait_for_servers(paths)
+            lent = _devices_of(lender) if lender else []
             chooses = not all(request.is_node for request in config.devices)
             try:
                 async with self._choosing if chooses else nullcontext():
-                    handed = await touch(paths, partial(handed_to, config, self._taken()))
+                    handed = await touch(paths, partial(handed_to, config, self._taken(), lent))
                     self._chosen[id_] = handed.own
             except Invalid as exc:
                 advice = "keep the service to nodes that have it with a constraint"
@@ -209,7 +218,7 @@ class Making:
             name
             for state in self._supervisor.containers.values()
             if state.exit is None
-            for name in filter(None, state.spec.annotations.get(containers.DEVICES, "").split(","))
+            for name in _devices_of(state)
         }
 
     async def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
@@ -240,3 +249,7 @@ class Making:
         if task.endpoints:
             return task.endpoints[0].address
         return str(self._network.gateway_address_of(task.id) or "")
+
+
+def _devices_of(state: ContainerState) -> list[str]:
+    return [name for name in state.spec.annotations.get(containers.DEVICES, "").split(",") if name]

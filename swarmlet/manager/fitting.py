@@ -32,7 +32,7 @@ from swarmlet.model import (
     Task,
     TaskTemplate,
 )
-from swarmlet.model.devices import count_of, has, own_counts
+from swarmlet.model.devices import count_of, has, task_counts
 from swarmlet.model.subnets import SANDBOXES_MAX
 from swarmlet.quickclass import dataclass
 from swarmlet.state import ClusterState
@@ -189,7 +189,7 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
         needs=needs,
         host_ports=host_ports(ports),
         any_ports=any_ports(ports),
-        devices=own_counts(requests),
+        devices=task_counts(template) if requests else {},
         bridge_ports=0 if template.network_mode else 1,
         starts_first=task.service in state.services and starts_first(state.services[task.service]),
     )

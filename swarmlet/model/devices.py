@@ -7,8 +7,10 @@ them that no other task has.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Iterable
 
+from swarmlet.model.specs import TaskTemplate
 from swarmlet.numerals import is_number
 
 #: VENDOR/CLASS=NAME or VENDOR/CLASS:COUNT, each also without its vendor.
@@ -64,3 +66,16 @@ def own_counts(requests: Iterable[str]) -> dict[str, int]:
         if match["count"]:
             found[match["kind"]] = found.get(match["kind"], 0) + int(match["count"])
     return found
+
+
+def task_counts(template: TaskTemplate) -> dict[str, int]:
+    """As own_counts(). Containers that end before the task's own starts borrow its devices."""
+    in_turn = Counter(own_counts(template.container.devices))
+    beside: Counter[str] = Counter()
+    for one in template.companions:
+        counts = Counter(own_counts(one.container.devices))
+        if one.is_awaited:
+            in_turn |= counts
+        else:
+            beside += counts
+    return dict(in_turn + beside)

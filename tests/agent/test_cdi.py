@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -14,7 +16,10 @@ from swarmlet.agent.sonames import soname
 from swarmlet.agent.standalone.devices import handed_to
 from swarmlet.agent.standalone.records import ContainerConfig, DeviceRequest
 from swarmlet.agent.vendordevices import read_registry
-from swarmlet.model.devices import has
+from swarmlet.model import Companion, RestartCondition
+from swarmlet.model.devices import has, task_counts
+from tests.agent.test_next_daemon import KEY, PLAIN, with_one
+from tests.agent.test_worker_faults import until
 
 LIB = "/usr/lib/x86_64-linux-gnu"
 #: As nvidia-ctk writes it, with nodes that every host has.
@@ -131,3 +136,30 @@ def test_parts_are_there_once() -> None:
 def test_a_file_that_is_nested_without_end_is_a_fault_of_its_own(tmp_path: Path) -> None:
     (tmp_path / "deep.json").write_text("[" * 200_000)
     assert list(read_registry([tmp_path]).faults.values()) == ["it is nested too deep"]
+
+
+def test_a_device_that_has_vanished_is_passed_over(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "nvidia.yaml").write_text(GPUS.replace("/dev/full", str(tmp_path / "gone")))
+    registry = read_registry([tmp_path])
+    monkeypatch.setattr("swarmlet.agent.standalone.devices.read_registry", lambda: registry)
+    config = ContainerConfig(image="a", devices=(DeviceRequest("gpu:1", "gpu:1"),))
+    assert handed_to(config).own == ("nvidia.com/gpu=1",)
+
+
+@pytest.mark.parametrize(
+    ("restart", "count"), [(RestartCondition.ON_FAILURE, 1), (RestartCondition.ANY, 2)]
+)
+async def test_only_what_ends_first_borrows_the_device_of_its_task(
+    autojump_clock, host, registry, monkeypatch, restart, count
+):
+    monkeypatch.setattr("swarmlet.agent.standalone.devices.read_registry", lambda: registry)
+    monkeypatch.setattr("swarmlet.agent.making.touch", AsyncMock(side_effect=lambda _, do: do()))
+    asking = replace(PLAIN, devices=("gpu:1",))
+    first = Companion(name="first", container=asking, init=True, restart=restart)
+    given = with_one(asking, companions=(first,))
+    assert task_counts(given.records[KEY].template) == {"gpu": count}
+    async with host.daemon(given):
+        await until(lambda: len(host.runtime.containers) == 2)
+    assert len({one.spec.devices for one in host.runtime.containers.values()}) == count

@@ -52,15 +52,24 @@ def device_paths(config: ContainerConfig) -> list[str]:
     return [*nodes, *(limit.path for limit in config.limits.io)]
 
 
-def handed_to(config: ContainerConfig, taken: Collection[str] = ()) -> Handed:
-    """*taken* are names of devices that other containers have for themselves. Raises Invalid."""
+def handed_to(
+    config: ContainerConfig, taken: Collection[str] = (), lent: Collection[str] = ()
+) -> Handed:
+    """*taken* are names of devices that other containers have for themselves. Raises Invalid.
+
+    Those that are *lent* are chosen first all the same, and those that have vanished last.
+    """
+
+    def rank(name: str, edits: Edits) -> int:
+        return -1 if name in lent else sum(not os.path.exists(one.source) for one in edits.nodes)
+
     if all(request.is_node for request in config.devices):
         return Handed(devices=devices_of(config))
-    registry, edits, chosen = read_registry(), Edits(), set(taken)
+    registry, edits, chosen = read_registry(), Edits(), set(taken) - set(lent)
     try:
         for request in config.devices:
             if not request.is_node:
-                for name, own in registry.choose(request.source, chosen):
+                for name, own in registry.choose(request.source, chosen, rank):
                     edits += own
                     chosen |= {name} if is_own(request.source) else set()
     except NoDevice as exc:
