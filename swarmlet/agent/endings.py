@@ -15,6 +15,7 @@ import trio
 from swarmlet.agent.lifecycle import DRAIN_SECONDS, LINGER_SECONDS
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.readiness import wait_delivered, wait_unused
+from swarmlet.model import HOST_NETWORK
 from swarmlet.runtime.state import ContainerState
 from swarmlet.session import ServiceView, TaskAssignment
 from swarmlet.waiting import FairTurns
@@ -84,8 +85,9 @@ async def let_clients_leave(
     container: ContainerState | None,
     *,
     was_ready: bool,
+    pids: Callable[[], list[int]] | None = None,
 ) -> None:
-    """Return when a task that is to stop may be given its signal."""
+    """Return when a task that is to stop may be given its signal. *pids* gives its processes."""
     is_dnsrr = service is not None and not all(network.address for network in service.networks)
     if was_ready and (is_dnsrr or task.template.drain):
         await trio.sleep(LINGER_SECONDS)
@@ -93,4 +95,6 @@ async def let_clients_leave(
         await trio.sleep(DRAIN_SECONDS)
     if task.template.drain and container is not None:
         with trio.move_on_after(task.template.drain):
-            await wait_unused(container)
+            await wait_unused(
+                container, pids if task.template.network_mode == HOST_NETWORK else None
+            )

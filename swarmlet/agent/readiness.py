@@ -7,8 +7,11 @@ namespace.
 from __future__ import annotations
 
 import math
+import os
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from socket import AF_INET6
 from typing import TypeAlias, TypeVar
@@ -219,9 +222,15 @@ async def count_ports(
         pause = (age - since) * (COUNT_RARER if entry.listens else 1)
 
 
-async def wait_unused(container: ContainerState) -> None:
-    """Return when no client is connected any more to the ports that *container* listens on."""
-    await _wait_while(lambda: _look(container, _is_used, False))
+async def wait_unused(
+    container: ContainerState, pids: Callable[[], Iterable[int]] | None = None
+) -> None:
+    """Return when no client is connected any more to the ports that *container* listens on.
+
+    In a network that has other programs too, *pids* gives the processes whose ports count.
+    """
+    own = await _look(container, partial(_ports_of, pids), None) if pids else None
+    await _wait_while(lambda: _look(container, partial(_is_used, own), False))
 
 
 async def wait_delivered(namespace: Path) -> None:
@@ -271,5 +280,16 @@ def _listening() -> frozenset[int]:
     return _numbers(_ports()[0], Protocol.TCP)
 
 
-def _is_used() -> bool:
-    return not _listening().isdisjoint(read_connected())
+def _ports_of(pids: Callable[[], Iterable[int]]) -> frozenset[int]:
+    files = set()
+    for pid in pids():
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            for link in Path(f"/proc/{pid}/fd").iterdir():
+                with suppress(FileNotFoundError):  # closed meanwhile
+                    files.add(os.readlink(link))
+    own = (one.listener for one in read_listeners(ipv6=True) if f"socket:[{one.inode}]" in files)
+    return frozenset(one.port for one in own if one.protocol is Protocol.TCP)
+
+
+def _is_used(own: frozenset[int] | None) -> bool:
+    return not (_listening() if own is None else own).isdisjoint(read_connected())

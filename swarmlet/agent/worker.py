@@ -420,9 +420,14 @@ class Worker:
         service = self._assignment.find(Kind.SERVICE, task.service, ServiceView)
         container = self._supervisor.state_of(entry.container)
         if not is_signalled(self._supervisor, entry.container):
-            await let_clients_leave(task, service, container, was_ready=was_ready)
+            pids = partial(self._pids_of, entry)
+            await let_clients_leave(task, service, container, was_ready=was_ready, pids=pids)
         await self._stop_container(entry, task)
         await self._endings.note(task.service, partial(self._note_exit, entry, entry.container))
+
+    def _pids_of(self, entry: Entry) -> list[int]:
+        ids = entry.container, *(part.container for part in entry.parts.values())
+        return [pid for id_ in ids if id_ for pid in self._supervisor.driver.processes(id_)]
 
     async def _stop_container(self, entry: Entry, task: TaskAssignment) -> None:
         own = task.template.container

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Callable
 from dataclasses import replace
@@ -184,3 +185,15 @@ async def test_a_task_with_many_sockets_is_looked_at_less_often(
         else:
             await readiness._wait_open(entry, container, lambda *_: None)
     assert 10 < looks < 30
+
+
+@pytest.mark.level4  # it enters a network namespace, if only its own
+async def test_on_the_hosts_network_only_a_tasks_own_clients_are_waited_for() -> None:
+    container = cast("Any", SimpleNamespace(pid=os.getpid()))
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as client:
+        client.connect(server.getsockname())
+        with trio.fail_after(60):
+            await wait_unused(container, lambda: [GONE])
+        with trio.move_on_after(0.1) as waiting:
+            await wait_unused(container, lambda: [os.getpid()])
+        assert waiting.cancelled_caught
