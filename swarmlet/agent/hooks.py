@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import posixpath
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -15,8 +16,11 @@ from swarmlet.agent.building import merge_env
 from swarmlet.agent.health import is_ending, reason_of, run_inside
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.model import Hook
+from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import wait_any
 
@@ -44,6 +48,12 @@ async def run_hooks(
         state = supervisor.state_of(container)
         if state is None or not state.status.running:
             return "the container does not run"
+        left = max(0.0, deadline - trio.current_time())
+        match hook.command:
+            case ("sleep", text) if is_number(text):  # Kubernetes needs no such program for it
+                with trio.move_on_after(min(int(text), left)), suppress(NoSuchContainer):
+                    await supervisor.wait(container)
+                continue
         own = state.spec.process
         process = replace(
             own,
@@ -54,7 +64,6 @@ async def run_hooks(
             terminal=False,
             stdin=False,
         )
-        left = max(0.0, deadline - trio.current_time())
         code, output = await run_inside(supervisor, container, process, left)
         if code == -1:
             output = f"no answer within {left:g} s"
@@ -85,6 +94,9 @@ async def stop_politely(
             await supervisor.wait(container)
         await supervisor.stop(container, grace=0)
         return
+    if hooks and state is not None and state.status is Status.PAUSED:
+        with suppress(RuntimeFailure):  # then the hook fails, and says why
+            await supervisor.unpause(container)
     began = trio.current_time()
     if reason := await run_hooks(supervisor, container, hooks, grace):
         logger.warning("hook before a stop failed id=%s reason=%r", container, reason)

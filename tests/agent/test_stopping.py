@@ -13,6 +13,7 @@ from trio.testing import MockClock
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.lifecycle import LINGER_SECONDS
 from swarmlet.model import Desired, Hook, NetworkId, ServiceId
+from swarmlet.runtime.state import Status
 from swarmlet.session import ItemKey, Kind, ServiceNetwork, ServiceView
 from tests.agent.test_next_daemon import PLAIN, fail_checks, run_daemon, shut_down, with_one
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
@@ -65,3 +66,25 @@ async def test_a_task_that_drains_its_connections_outlives_its_name(
         await trio.sleep(0.9 * LINGER_SECONDS)
         assert host.runtime.containers[f"{VICTIM}.0"].status.running
         await until(lambda: worker.observations[VICTIM].state.is_terminal)
+
+
+@pytest.mark.parametrize("seconds", ["8", "1000"])
+async def test_a_hook_that_sleeps_needs_no_program(autojump_clock, host, seconds):
+    fail_checks(host)
+    given = with_one(replace(PLAIN, pre_stop=(Hook(command=("sleep", seconds)),), stop_grace=10))
+    await run_daemon(host, given)
+    async with host.daemon(shut_down(given)):
+        for runs in True, False:
+            await trio.sleep(7)
+            assert host.runtime.containers[f"{VICTIM}.0"].status.running == runs
+
+
+async def test_a_paused_container_goes_on_for_its_hook(autojump_clock, host):
+    given, id_ = with_one(replace(PLAIN, pre_stop=(Hook(command=("sign-off",)),))), f"{VICTIM}.0"
+    await run_daemon(host, given)
+    host.runtime.containers[id_] = host.runtime.containers[id_].changed(status=Status.PAUSED)
+    calls = AsyncMock()
+    calls.enter.return_value = Session()
+    host.runtime.unpause, host.runtime.enter = calls.unpause, calls.enter
+    await run_daemon(host, shut_down(given))
+    assert [call[0] for call in calls.mock_calls] == ["unpause", "enter"]
