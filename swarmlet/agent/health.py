@@ -5,7 +5,7 @@ many failures in a row are unhealthy; a check that takes too long has failed; a 
 paused is not asked.
 
 Where Docker takes a line for the container's shell, a line that is a URL is asked instead
-(urlchecks.py). Without a host it is the container's own loopback.
+(urlchecks.py). Without a host it is the container's own loopback, or where it listens instead.
 """
 
 from __future__ import annotations
@@ -201,6 +201,8 @@ async def ask(
         state = supervisor.state_of(container)
         if state is None or not state.status.running:
             return 1, "the container does not run"
+        if state.status is Status.PAUSED:  # the kernel would still accept a connection
+            return 1, "the container is paused"
         with trio.move_on_after(check.timeout):
             return await ask_url(state.pid, asked)
         return -1, late

@@ -75,6 +75,10 @@ class CheckedAddress:
     port: int
     path: str
 
+    @property
+    def names_host(self) -> bool:
+        return self.url.partition("://")[2][:1] not in ("", ":", "/")
+
 
 def address_of(test: tuple[str, ...]) -> CheckedAddress | None:
     """Return the address that a health check asks; None if it runs a command.

@@ -4,8 +4,8 @@ A shell around health.py. The start check comes before the others and is asked u
 a container that has not passed it in time is unhealthy. The ready check is asked for ever and only
 decides whether the task gets connections. Neither is asked within its start period.
 
-A pause does not count against the start check. It does fail the ready check, which sends clients to
-the tasks that can answer.
+Neither a hook after the start nor a pause counts against the start check. A pause does fail the
+ready check, which sends clients to the tasks that can answer.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ class Gate:
     was_ready: bool = False
     failures: int = 0  # of the ready check, in a row
     seconds_paused: float = 0.0  # before the start check had passed
+    first_try: float = 0.0  # seconds from the start until the start check could be asked
 
 
 def gate_of(template: ContainerTemplate) -> Gate:
@@ -135,14 +136,15 @@ class Probes:
                     self._gate.seconds_paused += trio.current_time() - looked_at
 
     async def _follow_start(self, check: Healthcheck) -> str:
-        pause = FIRST_PAUSE
+        gate, pause = self._gate, FIRST_PAUSE
+        gate.first_try = gate.first_try or trio.current_time() - self._started_at
         while reason := await self._ask_started(check):
-            if self._is_late(check):
+            if self._is_late(check, gate.first_try):
                 return f"its start check has not passed: {reason}"
             self._set(True, "")
             await trio.sleep(min(pause, check.interval))
             pause = min(2 * pause, check.interval)
-        self._gate.has_started = True
+        gate.has_started = True
         self._tell()
         return ""
 
@@ -178,9 +180,9 @@ class Probes:
                 return reason_of(*answer)
             await trio.sleep(LOOK_SECONDS)
 
-    def _is_late(self, check: Healthcheck) -> bool:
+    def _is_late(self, check: Healthcheck, first_try: float = 0.0) -> bool:
         """Whether the container has had the time for all tries of *check*."""
-        allowed = check.start_period + check.retries * check.interval
+        allowed = max(check.start_period, first_try) + check.retries * check.interval
         return trio.current_time() - self._started_at >= allowed
 
     def _set(self, is_closed: bool, error: str) -> None:

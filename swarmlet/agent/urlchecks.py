@@ -9,12 +9,13 @@ from __future__ import annotations
 import os
 import re
 import ssl
+from contextlib import suppress
 from functools import cache
 
 import trio
 
 from swarmlet.agent.healthcheck import LOOPBACK, CheckedAddress
-from swarmlet.agent.reaching import connect_inside
+from swarmlet.agent.reaching import bound_addresses, connect_inside
 
 #: Of an HTTP answer: its first line is looked at.
 STATUS_BYTES_MAX = 1024
@@ -31,7 +32,7 @@ STATUSES = {b"": "UNKNOWN", b"\x08\x01": "SERVING", b"\x08\x02": "NOT_SERVING"}
 async def ask_url(pid: int, asked: CheckedAddress) -> tuple[int, str]:
     """Return 0 or 1, and what was answered to a client beside process *pid*."""
     try:
-        async with await connect_inside(pid, asked.host, asked.port) as stream:
+        async with await _connect(pid, asked) as stream:
             if asked.scheme == "tcp":
                 return 0, "connected"
             if asked.scheme == "grpc":
@@ -42,6 +43,18 @@ async def ask_url(pid: int, asked: CheckedAddress) -> tuple[int, str]:
             return await _ask_http(secured, asked)
     except (OSError, trio.BrokenResourceError) as failure:
         return 1, f"{asked.host}:{asked.port}: {_reason(failure)}"
+
+
+async def _connect(pid: int, asked: CheckedAddress) -> trio.SocketStream:
+    """Kubernetes asks at a pod's address, so many a pod listens only there. Raises OSError."""
+    try:
+        return await connect_inside(pid, asked.host, asked.port)
+    except ConnectionRefusedError:
+        for address in () if asked.names_host else await bound_addresses(pid, asked.port):
+            if not address.startswith("127."):  # a resolver: ours, or that of the host
+                with suppress(OSError):
+                    return await connect_inside(pid, address, asked.port)
+        raise
 
 
 def _reason(failure: BaseException) -> str:

@@ -446,3 +446,38 @@ async def test_a_hook_that_is_invalid_or_late_has_failed_and_no_more(
     supervisor: Any = SimpleNamespace(enter=exec_, state_of=lambda _: state)
     hook = Hook(command=("seed",), directory=directory)
     assert await run_hooks(supervisor, "c", [hook], 3) == f"'seed' failed: {reason}"
+
+
+@pytest.mark.level4  # it enters a network namespace, if only its own
+@pytest.mark.parametrize(
+    ("bound", "asked", "status", "code"),
+    [
+        ("::1", "", Status.RUNNING, 0),
+        ("::1", "127.0.0.1", Status.RUNNING, 1),
+        ("127.0.0.11", "", Status.RUNNING, 1),
+        ("127.0.0.1", "", Status.PAUSED, 1),
+    ],
+)
+async def test_which_listener_passes_a_check(
+    bound: str, asked: str, status: Status, code: int
+) -> None:
+    spec = ContainerSpec(process=Process(args=("httpd",)), root=Root(layers=("/nowhere",)))
+    state = ContainerState(id="c", spec=spec, status=status, created_at=0, pid=os.getpid())
+    supervisor: Any = SimpleNamespace(state_of=lambda _: state)
+    (listener,) = await trio.open_tcp_listeners(0, host=bound)
+    async with listener:
+        line = f"tcp://{asked}:{listener.socket.getsockname()[1]}"
+        check = Healthcheck(test=("CMD-SHELL", line), timeout=60)
+        assert (await health.ask(supervisor, "c", spec, check))[0] == code
+
+
+async def test_a_slow_hook_takes_no_tries_from_the_start_check(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    supervisor: Any = Pausing(monkeypatch, 1, 1, 0)
+    gate, check = Gate(is_closed=True), Healthcheck(test=("CMD", "ask"), interval=10, retries=3)
+    probes = Probes(supervisor, supervisor.state, gate, lambda: None)
+    await trio.sleep(100)  # as the hook runs
+    with trio.move_on_after(100):
+        await probes.follow(ContainerTemplate(image="web", start_check=check), trio.sleep_forever)
+    assert gate.has_started
