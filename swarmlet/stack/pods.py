@@ -91,7 +91,7 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
         is_said = pull in PULLS and pull != usual  # the usual one means what no policy does
         own: Document = {"PullPolicy": PULLS[pull]} if is_said else {}
         own |= _hooks(one.at("lifecycle"))
-        own |= {key: check for key, word in PROBES.items() if (check := read_probe(one, word))}
+        own |= {key: check for key, word in PROBES.items() if (check := _probe(one, word))}
         own |= _devices(one, pod)
         own |= {"Privileged": True} if one.at("securityContext", "privileged").flag() else {}
         own |= {key: "host" for key in ("Pid", "Ipc") if pod.at(f"host{key.upper()}").flag()}
@@ -119,6 +119,16 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
         kinds = ["ipc", *(["pid"] if shares else [])]
         own["Shares"] = [kind for kind in kinds if kind.capitalize() not in own]  # not the host's
     return task, own
+
+
+def _probe(one: Spot, key: str) -> Document | None:
+    """Its command may name the variables whose values stand in the container's `env`."""
+    check = read_probe(one, key)
+    if check and check["Test"][0] == "CMD":
+        written = (v for v in one.at("env").each() if not v.at("valueFrom"))
+        env = {v.at("name").text(): v.at("value").text() for v in written}
+        check["Test"] = [_expand(word, env) for word in check["Test"]]
+    return check
 
 
 def _hooks(spot: Spot) -> Document:
@@ -181,7 +191,7 @@ def _container(
         "Sysctls": {s.at("name").text(): s.at("value").text() for s in shared.at("sysctls").each()},
         **_added_and_dropped(own.at("capabilities")),
         "Privileges": {"NoNewPrivileges": not escalates, **_seccomp(own, shared)},
-        "Healthcheck": read_probe(one, LIVENESS),
+        "Healthcheck": _probe(one, LIVENESS),
         "StopGracePeriod": pod.at("terminationGracePeriodSeconds").number(30) * NANOSECONDS,
         **_files(namespace, one, pod, known, marks),
     }
@@ -322,7 +332,8 @@ def _devices(one: Spot, pod: Spot) -> Document:
         if (name := mount.at("name").text()) in nodes
     ]
     kinds = [key for key in spot.at("limits").pairs() if "/" in key]
-    found = [*mounted, *(f"{kind}:{spot.at('limits', kind).number()}" for kind in kinds)]
+    counts = {kind: spot.at("limits", kind).number() for kind in kinds}
+    found = [*mounted, *(f"{kind}:{count}" for kind, count in counts.items() if count)]
     for kind in kinds:
         spot.at("requests", kind)  # the same, or Kubernetes would refuse it
     return {"Devices": found} if found else {}

@@ -40,7 +40,8 @@ def write_probe(check: Document) -> Document | None:
     kind, *words = check.get("Test") or [""]
     if kind not in ("CMD", "CMD-SHELL"):
         return None
-    asked: Document = {"exec": {"command": words if kind == "CMD" else ["/bin/sh", "-c", *words]}}
+    command = words if kind == "CMD" else ["/bin/sh", "-c", *words]
+    asked: Document = {"exec": {"command": [word.replace("$", "$$") for word in command]}}
     if kind == "CMD-SHELL" and (url := _URL.match(words[0])) is not None:
         port, path = {"port": int(url[2])}, url[3] or "/"
         forms: Document = {

@@ -16,6 +16,7 @@ from swarmlet.stack.companions import references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.manifests import read_manifests
 from swarmlet.stack.payloads import Earlier, read_earlier
+from swarmlet.stack.probes import write_probe
 from swarmlet.stack.tree import Findings
 from swarmlet.stack.yamltext import read_documents
 from tests.ingress.pairs import pair
@@ -568,3 +569,16 @@ def test_workloads_of_two_kinds_cannot_share_a_name() -> None:
 def test_a_secret_with_a_letter_that_base64_has_not() -> None:
     _, said = read("apiVersion: v1\nkind: Secret\nmetadata: {name: s}\ndata: {word: geheimß}\n")
     assert any("is not base64; write the text into stringData" in line for line in said)
+
+
+def test_a_pod_may_ask_for_no_gpu() -> None:
+    assert one(workload(container="resources: {limits: {nvidia.com/gpu: 0}}")) == one(workload())
+
+
+def test_the_command_of_a_probe_has_variables() -> None:
+    env = "env: [{name: A, value: me}]\n"
+    probe = "readinessProbe: {exec: {command: [ask, $(A), $$(A), $(id)]}}"
+    check = one(workload(container=env + probe))["Swarmlet"]["ReadyCheck"]
+    assert check["Test"] == ["CMD", "ask", "me", "$(A)", "$(id)"]
+    exported = yaml.safe_dump({"readinessProbe": write_probe(check)})
+    assert one(workload(container=env + exported))["Swarmlet"]["ReadyCheck"] == check
