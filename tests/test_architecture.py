@@ -193,6 +193,7 @@ PURE = {
     "swarmlet/codec.py",
     "swarmlet/docker/detachkeys.py",
     "swarmlet/docker/multiplexing.py",
+    "swarmlet/docker/podlabels.py",
     "swarmlet/docker/sizes.py",
     "swarmlet/docker/switches.py",
     "swarmlet/docker/times.py",

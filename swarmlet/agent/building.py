@@ -27,6 +27,7 @@ from swarmlet.agent.standalone.records import (
     MountKind,
     MountPoint,
 )
+from swarmlet.docker.podlabels import POD_LABELS
 from swarmlet.fields.paths import plain_path
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
@@ -145,7 +146,8 @@ def as_image(config: ContainerConfig, image: ImageConfig) -> ImageConfig:
         entrypoint=config.entrypoint,
         cmd=config.command,
         working_dir=config.directory,
-        labels=dict(config.labels),
+        # With those of a pod, a kubelet would remove the containers of the image as its own.
+        labels={key: value for key, value in config.labels.items() if key not in POD_LABELS},
         exposed_ports=config.exposed,
         volumes=tuple(dict.fromkeys(map(volume_path, config.volumes))),
         stop_signal=config.stop_signal,

@@ -12,6 +12,7 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.client import Refused
 from swarmlet.cri.messages import MESSAGES
 from swarmlet.cri.pause import IMAGE
+from swarmlet.docker.podlabels import KIND
 from swarmlet.grpc.connection import Code, Status
 from swarmlet.numerals import is_number
 
@@ -66,12 +67,21 @@ class Images:
     async def _remove(self, request: Any) -> Any:
         """All names of it go; one that is not there is no failure."""
         if found := await self._find(request.image.image):
+            await self._check_unused(found.id)
             try:
                 await self._daemon.ask("DELETE", f"/images/{found.id}", force=True)
             except Refused as exc:
                 if exc.status != 404:
                     raise
         return MESSAGES["RemoveImageResponse"]()
+
+    async def _check_unused(self, image: str) -> None:
+        """Raises Status. A kubelet sees only pods; the image would lose its names, and stay."""
+        for row in await self._daemon.ask("GET", "/containers/json", all=True):
+            if row["ImageID"] == image and KIND not in row["Labels"]:
+                name = row["Names"][0].removeprefix("/")
+                text = f"image {image} is used by container {name}, which is in no pod"
+                raise Status(Code.FAILED_PRECONDITION, f"{text}; remove that first")
 
     async def _usage(self, request: Any) -> Any:
         info = await self._daemon.ask("GET", "/info")

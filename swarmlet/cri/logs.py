@@ -23,8 +23,9 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.client import ClientError
 from swarmlet.cri.messages import Running
-from swarmlet.cri.records import CONTAINER, KIND, is_whole, log_path, state_of
+from swarmlet.cri.records import CONTAINER, is_whole, log_path, state_of
 from swarmlet.docker.multiplexing import STDERR, FrameReader, LogPlace
+from swarmlet.docker.podlabels import KIND
 
 logger = logging.getLogger(__name__)
 

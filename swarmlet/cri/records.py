@@ -26,17 +26,13 @@ from swarmlet.cri.messages import (
     Running,
 )
 from swarmlet.cri.pause import IMAGE
+from swarmlet.docker.podlabels import CONFIG, KIND, LOGS, POD
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.paths import plain_path
 from swarmlet.numerals import is_number
 
-#: What a container is: `sandbox` or `container`.
-KIND = "com.swarmlet.cri"
+#: The values of the label KIND.
 SANDBOX, CONTAINER = "sandbox", "container"
-#: The pod of a container.
-POD = "com.swarmlet.cri.pod"
-#: The configuration, and for a container that of its pod's folder of logs.
-CONFIG, LOGS = "com.swarmlet.cri.config", "com.swarmlet.cri.logs"
 NANOSECONDS = 1_000_000_000
 #: Fields of LinuxContainerResources -> what Docker calls them.
 LIMITS = {

@@ -22,8 +22,9 @@ from swarmlet.cri.commands import Command, run_command
 from swarmlet.cri.logs import Logs
 from swarmlet.cri.messages import MESSAGES, Running
 from swarmlet.cri.pause import CHANGES, IMAGE, rootfs
-from swarmlet.cri.records import CONTAINER, KIND, POD, SANDBOX
+from swarmlet.cri.records import CONTAINER, SANDBOX
 from swarmlet.cri.streaming import Streaming
+from swarmlet.docker.podlabels import KIND, POD
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Code, Status
 from swarmlet.waiting import Turns, for_each

@@ -10,8 +10,6 @@ import pytest
 from swarmlet.cri.logs import _Copy
 from swarmlet.cri.messages import MESSAGES
 from swarmlet.cri.records import (
-    CONFIG,
-    KIND,
     SANDBOX,
     config_of,
     is_whole,
@@ -19,6 +17,7 @@ from swarmlet.cri.records import (
     write_sandbox,
 )
 from swarmlet.cri.spdy import BadFrame, Data, Opened, Session
+from swarmlet.docker.podlabels import CONFIG, KIND
 from swarmlet.fields.errors import SpecError
 from tests.lab import Host, eventually
 from tests.lab.host import Running

@@ -24,6 +24,7 @@ from swarmlet.api.host.images import write_removal
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.api.host.turns import in_turns
 from swarmlet.api.host.volumes import measured_volumes
+from swarmlet.docker.podlabels import KIND
 from swarmlet.docker.times import timestamp
 from swarmlet.images.summaries import ImageSummary
 
@@ -126,7 +127,8 @@ async def prune_containers(call: Call) -> Answer:
         record = container.record
         idle = container.phase.value in ("created", "exited") and not record.config.of_build
         # One whose record is damaged may be wanted, and whole again with a copy of that.
-        is_spare = idle and not container.damage
+        # A kubelet that misses a container of a pod runs it a second time.
+        is_spare = idle and not container.damage and KIND not in record.config.labels
         if not is_spare or not may_prune(filters, record.config.labels, record.created_at):
             continue
         own, _ = await engine.size_of(container)
