@@ -205,16 +205,18 @@ def controllers(spec: ContainerSpec) -> tuple[str, ...]:
     """Those of cgroup v1 that the container has beside those of its limits."""
     if spec.writable_system or spec.writable_cgroups:
         return ALL
+    # A kubelet limits the processes of a pod in the parent alone.
+    above = ("pids",) if spec.cgroup_parent else ()
     limits, process = spec.resources, spec.process
     sizes = limits.memory_bytes, limits.cpu_quota_us, limits.cpu_shares, limits.cpuset_cpus
     if all(size is None for size in sizes):
-        return ()
+        return above
     # In a group of `cpu` a kernel may refuse real-time priorities, which this one may ask for.
     may_hurry = "CAP_SYS_NICE" in process.capabilities.bounding or any(
         limit.type == "RLIMIT_RTPRIO" and limit.hard for limit in process.rlimits
     )
     has_cpu = limits.cpu_quota_us is not None or limits.cpu_shares is not None
-    return () if may_hurry and not has_cpu else SIZING
+    return above if may_hurry and not has_cpu else (*SIZING, *above)
 
 
 def clone_into(namespaces: Namespaces, **more: Any) -> Clone:

@@ -116,6 +116,12 @@ def test_only_hierarchies_with_a_limit_are_joined() -> None:
     assert not [s for s in make(spec_of()).birth if isinstance(s, steps.JoinCgroup)]
 
 
+@pytest.mark.parametrize("resources", [Resources(), Resources(cpu_shares=2)])
+def test_processes_count_in_a_parent_that_was_named(resources: Resources) -> None:
+    birth = make(spec_of(resources=resources, cgroup_parent="/pod"), HYBRID).birth
+    assert any(isinstance(step, steps.JoinCgroup) and "/pids/" in step.path for step in birth)
+
+
 def test_a_hierarchy_of_two_controllers_is_found_by_the_name_of_each() -> None:
     birth = make(spec_of(resources=Resources(cpu_quota_us=50_000)), HYBRID).birth
     links = {step.path: step.target for step in birth if isinstance(step, steps.MakeLink)}
