@@ -14,6 +14,7 @@ import logging
 import os
 import re
 from contextlib import suppress
+from functools import partial
 from io import FileIO
 from typing import Any
 
@@ -29,6 +30,8 @@ from swarmlet.docker.podlabels import KIND
 
 logger = logging.getLogger(__name__)
 
+#: As with containerd: not for every user of the host.
+FILE_MODE = 0o640
 #: Of the file's end that is read for the time of its last line, at first and at most.
 TAIL_BYTES, TAIL_BYTES_MAX = 64 * 1024, 4 << 20
 #: Seconds in which the rest of a log is written when its container is removed.
@@ -168,9 +171,10 @@ class _Copy:
     def open(self) -> None:
         """Go on in the file that is at the path now. Raises OSError, and keeps the old one then."""
         if self._file is None:
+            _cut_half_line(self.path)
             self.place = _place_in(self.path)
         os.makedirs(os.path.dirname(self.path), exist_ok=True)
-        file = FileIO(self.path, "a")
+        file = FileIO(self.path, "a", opener=partial(os.open, mode=FILE_MODE))
         self.close()
         self._file = file
 
@@ -203,6 +207,19 @@ class _Copy:
         if written:
             self._unwritten += b"".join(written)
             self.flush()
+
+
+def _cut_half_line(path: str) -> None:
+    """A power cut may leave one, or zeros, which would spoil the next line."""
+    with suppress(FileNotFoundError), open(path, "rb") as file:
+        end = size = file.seek(0, os.SEEK_END)
+        whole = 0
+        while end and not whole:
+            start = file.seek(max(0, end - TAIL_BYTES))
+            whole = file.read(end - start).rfind(b"\n") + 1
+            end = start + whole
+        if end < size:
+            os.truncate(path, end)
 
 
 def _place_in(path: str) -> LogPlace:

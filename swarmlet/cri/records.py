@@ -1,7 +1,7 @@
 """Pods and their containers as the daemon's containers, and back. Pure.
 
-The whole configuration that a client gave is kept in a label, as it came: what it has labels,
-annotations and names for is shown to it again as it was.
+The configuration that a client gave is kept in a label, without what may hold secrets: what it has
+labels, annotations and names for is shown to it again as it was.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ from swarmlet.numerals import is_number
 
 #: The values of the label KIND.
 SANDBOX, CONTAINER = "sandbox", "container"
+#: A kubelet puts the values of secrets into these, and labels are in every list and event.
+SECRET_FIELDS = ("envs", "command", "args")
 NANOSECONDS = 1_000_000_000
 #: Fields of LinuxContainerResources -> what Docker calls them.
 LIMITS = {
@@ -124,7 +126,8 @@ def write_container(
     security = config.linux.security_context
     own = f"container:{pod}"
     spaces = security.namespace_options
-    labels = {KIND: CONTAINER, POD: pod, CONFIG: _pack(config), LOGS: sandbox.log_directory}
+    kept = _pack(config, without=SECRET_FIELDS)
+    labels = {KIND: CONTAINER, POD: pod, CONFIG: kept, LOGS: sandbox.log_directory}
     # Kubernetes lets /data, /data/ and data all be mounted; the last one is seen.
     mounts = {plain_path(f"/{mount.container_path}"): mount for mount in config.mounts}
     host: dict[str, Any] = {
@@ -286,8 +289,12 @@ def _write_mount(target: str, mount: Any) -> dict[str, Any]:
     }
 
 
-def _pack(config: Any) -> str:
-    return base64.b64encode(config.SerializeToString()).decode()
+def _pack(config: Any, without: Sequence[str] = ()) -> str:
+    kept = type(config)()
+    kept.CopyFrom(config)
+    for field in without:
+        kept.ClearField(field)
+    return base64.b64encode(kept.SerializeToString()).decode()
 
 
 def is_whole(labels: Mapping[str, str]) -> bool:

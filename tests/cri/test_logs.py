@@ -136,3 +136,19 @@ async def test_a_copy_keeps_its_file_if_there_can_be_no_new_one(tmp_path: Path) 
         with pytest.raises(IsADirectoryError):
             logs.reopen("c")
     assert moved.read_bytes() == FIRST + b" stdout F a\n"
+
+
+@pytest.mark.parametrize("before", [b"", FIRST + b" stdout F a\n"])
+@pytest.mark.parametrize("rest", [SECOND[:15], bytes(200_000)], ids=["half", "zeros"])
+async def test_a_power_cut_spoils_no_line(tmp_path: Path, before: bytes, rest: bytes) -> None:
+    log = tmp_path / "0.log"
+    log.write_bytes(before + rest)
+    await restart(log, FIRST + b" a\n", SECOND + b" b\n")
+    assert log.read_bytes() == b"%b stdout F a\n%b stdout F b\n" % (FIRST, SECOND)
+
+
+async def test_other_users_cannot_read_a_log(tmp_path: Path) -> None:
+    log = tmp_path / "0.log"
+    async with trio.open_nursery() as nursery:
+        Ended(log).logs(nursery).follow("c", str(log))
+    assert not log.stat().st_mode & 0o007

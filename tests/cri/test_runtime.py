@@ -16,6 +16,7 @@ from swarmlet.api.convert.create import read_create
 from swarmlet.cri import runtime
 from swarmlet.cri.logs import Logs
 from swarmlet.cri.messages import LOCALHOST, MESSAGES, Namespaced
+from swarmlet.cri.records import config_of
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Status
 
@@ -366,3 +367,11 @@ async def test_an_exit_is_told_after_the_last_lines(
     monkeypatch.setattr("swarmlet.cri.records.read_container_status", lambda *_: {})
     await node.call("ContainerStatus", container_id=main)
     assert node.logs.finish.await_count == waits
+
+
+async def test_secrets_are_in_no_label(node: Node) -> None:
+    envs = [{"key": "PASSWORD", "value": "sesame"}]
+    main = await node.container(await node.pod(), envs=envs, command=["sesame"], args=["sesame"])
+    _, made = node.made[main]
+    assert (made["Env"], made["Cmd"]) == (["PASSWORD=sesame"], ["sesame"])
+    assert "sesame" not in str(config_of(made["Labels"]))
