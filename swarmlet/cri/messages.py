@@ -38,6 +38,12 @@ UNCONFINED, LOCALHOST = 1, 2
 PROTOCOLS = ("tcp", "udp", "sctp")
 #: MountPropagation.
 PROPAGATIONS = ("rprivate", "rslave", "rshared")
+_SIGNAL_NAMES = (
+    "ABRT ALRM BUS CHLD CHLD CONT FPE HUP ILL INT IO ABRT KILL PIPE IO PROF PWR QUIT SEGV STKFLT "
+    "STOP SYS TERM TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ"
+)
+#: Signal: the image's; those with names (CLD, IOT and POLL by their usual ones); RTMIN to RTMAX.
+SIGNALS = ("", *_SIGNAL_NAMES.split(), *map(str, range(34, 65)))
 
 TABLE = {
     "VersionRequest": "1 version string",
@@ -161,7 +167,8 @@ TABLE = {
         "1 metadata ContainerMetadata, 2 image ImageSpec, 3 command string*, 4 args string*, "
         "5 working_dir string, 6 envs KeyValue*, 7 mounts Mount*, 8 devices Device*, 9 labels "
         "map:string, 10 annotations map:string, 11 log_path string, 12 stdin bool, 13 "
-        "stdin_once bool, 14 tty bool, 15 linux LinuxContainerConfig, 17 CDI_devices CDIDevice*"
+        "stdin_once bool, 14 tty bool, 15 linux LinuxContainerConfig, 17 CDI_devices CDIDevice*, "
+        "18 stop_signal int32"
     ),
     "CDIDevice": "1 name string",
     "CreateContainerRequest": (

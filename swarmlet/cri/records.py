@@ -21,6 +21,7 @@ from swarmlet.cri.messages import (
     PROPAGATIONS,
     PROTOCOLS,
     READY,
+    SIGNALS,
     UNCONFINED,
     Namespaced,
     Running,
@@ -86,9 +87,7 @@ def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
             "IpcMode": "host" if spaces.ipc == Namespaced.NODE else "shareable",
             "PidMode": "host" if spaces.pid == Namespaced.NODE else "",
             "PortBindings": bindings,
-            "Dns": list(config.dns_config.servers),
-            "DnsSearch": list(config.dns_config.searches),
-            "DnsOptions": list(config.dns_config.options),
+            **_write_dns(config.dns_config),
             "Sysctls": dict(config.linux.sysctls),
             "CgroupParent": config.linux.cgroup_parent,
             "LogConfig": {"Type": "none"},
@@ -98,6 +97,16 @@ def write_sandbox(config: Any) -> tuple[str, dict[str, Any]]:
     if not on_host:
         document["Hostname"] = config.hostname
     return _name_of("POD", meta, meta.attempt), document
+
+
+def _write_dns(dns: Any) -> dict[str, list[str]]:
+    """With servers it is the whole file: the daemon would fill an empty list from the host's."""
+    no_search, no_options = (["."], ["ndots:1"]) if dns.servers else ([], [])
+    return {
+        "Dns": list(dns.servers),
+        "DnsSearch": list(dns.searches) or no_search,
+        "DnsOptions": list(dns.options) or no_options,
+    }
 
 
 def _name_of(container: str, pod: Any, attempt: int) -> str:
@@ -124,6 +133,10 @@ def write_container(
     """
     meta = _named(config.metadata)
     security = config.linux.security_context
+    if security.supplemental_groups_policy:
+        raise SpecError("supplemental_groups_policy", "Strict is not supported; leave it out")
+    if security.capabilities.add_ambient_capabilities:
+        raise SpecError("add_ambient_capabilities", "is not supported; leave it out")
     own = f"container:{pod}"
     spaces = security.namespace_options
     kept = _pack(config, without=SECRET_FIELDS)
@@ -184,6 +197,7 @@ def write_container(
         "Tty": config.tty,
         "OpenStdin": config.stdin,
         "StdinOnce": config.stdin_once,
+        "StopSignal": _word_for("stop_signal", config.stop_signal, SIGNALS),
         "User": _user_of(security),
         "Healthcheck": {"Test": ["NONE"]},  # the kubelet has probes of its own
         "HostConfig": host,

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from swarmlet.agent.building import capabilities_of
+from swarmlet.agent.hostfiles import resolv_conf
 from swarmlet.agent.standalone.names import is_name
 from swarmlet.api.client import Refused
 from swarmlet.api.convert.create import read_create
@@ -375,3 +376,27 @@ async def test_secrets_are_in_no_label(node: Node) -> None:
     _, made = node.made[main]
     assert (made["Env"], made["Cmd"]) == (["PASSWORD=sesame"], ["sesame"])
     assert "sesame" not in str(config_of(made["Labels"]))
+
+
+async def test_a_pod_with_its_own_dns_has_nothing_of_the_hosts(node: Node) -> None:
+    config = read_create(node.made[await node.pod(dns_config={"servers": ["10.96.0.10"]})][1])
+    host = "search corp.example\noptions ndots:3 rotate\n"
+    text = resolv_conf(
+        host, servers=config.dns, search=config.dns_search, options=config.dns_options
+    )
+    assert text == "nameserver 10.96.0.10\noptions ndots:1\n"
+
+
+async def test_a_container_may_name_its_stop_signal(node: Node) -> None:
+    pod = await node.pod()
+    ids = [await node.container(pod, stop_signal=number) for number in range(66)]
+    signals = [read_create(node.made[id_][1]).stop_signal for id_ in ids]
+    assert [signals[n] for n in (0, 10, 18, 34, 38, 65)] == ["", "INT", "QUIT", "XFSZ", "37", "64"]
+
+
+async def test_groups_and_capabilities_that_would_differ_are_refused(node: Node) -> None:
+    with pytest.raises(SpecError, match="supplemental_groups_policy"):
+        await node.config_for(security_context={"supplemental_groups_policy": 1})
+    ambient = {"add_ambient_capabilities": ["NET_ADMIN"]}
+    with pytest.raises(SpecError, match="add_ambient_capabilities"):
+        await node.config_for(security_context={"capabilities": ambient})
