@@ -32,7 +32,7 @@ KEYS_MAX = 3
 PATIENCE = 600.0
 #: The same while a removed node knows the keys.
 PATIENCE_REVOKED = 10.0
-#: Seconds for which a routine rotation waits for a node that is away, if a network is encrypted.
+#: The most seconds a routine rotation waits for a node that is away, if a network is encrypted.
 #: The tunnels' keys change too, and its containers would be cut off until it is back.
 PATIENCE_ENCRYPTED = 7 * 86400.0
 
