@@ -16,7 +16,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.journal import Journal, JournalRefused
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
-from swarmlet.model import Observation, TaskId, TaskState
+from swarmlet.model import Desired, Observation, TaskId, TaskState
 from swarmlet.model.replicas import RAN_AFTER, REPLICAS_MAX, Replica, volume_marks
 from swarmlet.quickclass import dataclass
 from swarmlet.session import Kind, TaskAssignment
@@ -82,7 +82,7 @@ class Replicas:
         task = assignment.find(Kind.TASK, id_, TaskAssignment)
         # Those with the task's id in their names go with it.
         names = tuple(sorted(name for name in self._volumes.claims.get(id_, ()) if id_ not in name))
-        if task is None or not task.slot or not names:
+        if task is None or task.desired > Desired.RUNNING or not task.slot or not names:
             return None
         marks, since = volume_marks(task.template), (assignment.epoch, assignment.index)
         passed = _Kept(Replica(task.service_name, task.slot, id_, marks, since), names)
@@ -122,7 +122,9 @@ class Replicas:
 
     async def _forget_removed(self) -> None:
         before = dict(self._kept)
-        there = await trio.to_thread.run_sync(self._volumes.names)
+        # A companion's volume is made only after its task has begun.
+        there = {name for names in self._volumes.claims.values() for name in names}
+        there |= await trio.to_thread.run_sync(self._volumes.names)
         for key, kept in before.items():
             if self._kept.get(key) is kept and there.isdisjoint(kept.volumes):
                 del self._kept[key]

@@ -40,8 +40,8 @@ async def daemon(volumes):
             nursery.cancel_scope.cancel()
 
 
-def report(replicas, index, **fields):
-    assignment = replace(with_volumes(Desired.RUNNING), epoch=1, index=index)
+def report(replicas, index, desired=Desired.RUNNING, **fields):
+    assignment = replace(with_volumes(desired), epoch=1, index=index)
     replicas.see(VICTIM, Observation(state=TaskState.RUNNING, at=0, **fields), assignment)
     return [replica.since for replica in replicas.told]
 
@@ -68,3 +68,18 @@ async def test_a_task_that_fails_early_counts_only_once_it_has_lasted(volumes, a
         assert report(replicas, 6, restarts_at=1) == report(replicas, 7, attempt=1) == [()]
         await trio.sleep(RAN_AFTER + 2 * LOOK)
         assert report(replicas, 8, restarts_at=1) == report(replicas, 9, attempt=2) == [(1, 7)]
+
+
+async def test_a_companion_may_make_its_volume_after_the_task_has_begun(volumes, autojump_clock):
+    (volumes.folder / "data-1").rmdir()
+    async with daemon(volumes) as replicas:
+        report(replicas, 5)
+    assert replicas.told
+
+
+async def test_a_task_that_is_replaced_while_it_starts_is_not_the_latest(volumes, autojump_clock):
+    """As on a node that boots, and then hears that another has taken over."""
+    async with daemon(volumes) as replicas:
+        report(replicas, 5)
+    async with daemon(volumes) as replicas:
+        assert report(replicas, 9, Desired.SHUTDOWN) == [(1, 5)]
