@@ -12,6 +12,7 @@ from collections.abc import Collection, Container, Iterable
 from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
+    Cluster,
     Desired,
     Mount,
     MountType,
@@ -94,8 +95,10 @@ def former_homes(
     for (node, replica), pause in paced(told):
         yield from pause
         if replica.slot in slots and not marks.isdisjoint(replica.marks):
-            found.setdefault(replica.slot, []).append((replica.since, node, replica.task))
-    have_own = any(".Task." in m.source for one in template.containers for m in one.mounts)
+            since = _in_order(view.state.cluster, replica.since)
+            found.setdefault(replica.slot, []).append((since, node, replica.task))
+    sources = (mount.source for one in template.containers for mount in one.mounts)
+    have_own = any(".Task.Slot" in source or ".Task.Ordinal" in source for source in sources)
     taken, homes = set(used), {}
     for slot, pause in paced(sorted(found)):
         yield from pause
@@ -104,6 +107,14 @@ def former_homes(
             taken.add(node)
             homes[slot] = Home(node, view.state.tasks.get(last), was_given_up=True)
     return homes
+
+
+def _in_order(cluster: Cluster | None, since: tuple[int, ...]) -> tuple[int, ...]:
+    """Return *since* with the rank of its epoch, which is a random number. Unknown ones are old."""
+    if cluster is None or not since:
+        return since
+    epochs = [*cluster.past_epochs, cluster.epoch]
+    return epochs.index(since[0]) if since[0] in epochs else -1, *since[1:]
 
 
 def last_with_data(service: Service | None, tasks: Collection[Task]) -> Task | None:

@@ -150,6 +150,11 @@ class Observations:
             self._hosts[node] = host
             self._change()
 
+    def see_own_host(self, node: NodeId, host: HostView) -> None:
+        """Take the leader's look at its own host. That lacks the replicas, which its agent told."""
+        told = self._hosts.get(node, host)
+        self.see_host(node, dataclasses.replace(host, replicas=told.replicas))
+
     def leave(self, node: NodeId) -> None:
         """The node's session ended; what it said last stays, for it is the last that is known."""
         self._acknowledged.pop(node, None)

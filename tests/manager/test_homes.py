@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from swarmlet.manager.control import Control
 from swarmlet.model import (
     Availability,
     ContainerTemplate,
@@ -21,6 +22,8 @@ from swarmlet.model import (
 )
 from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
 from swarmlet.session import HostView
+from swarmlet.swim.knobs import read_settings
+from tests.manager.leading import lead
 from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import GIB, World, service_spec, with_task
 
@@ -186,7 +189,8 @@ def test_the_room_of_a_task_goes_to_its_own_successor(monkeypatch, slow, offline
 
 def tell_of_volumes(world, db):
     for task in world.running(db):
-        marks, since = volume_marks(world.state.template_of(task)), (1, world.state.index)
+        marks = volume_marks(world.state.template_of(task))
+        since = world.state.cluster.epoch, world.state.index
         known = world.hosts.get(task.node, HostView()).replicas
         replica = Replica("db", task.slot, task.id, marks, since)
         world.hosts[task.node] = HostView(replicas=(*known, replica))
@@ -232,11 +236,14 @@ def test_replicas_come_back_together_only_if_each_has_its_own_volume(source, sec
     assert made(world, removed(world, db)) == {1: "n1", 2: second}
 
 
-def test_of_two_volumes_a_replica_gets_the_one_that_it_used_last():
+@pytest.mark.parametrize(("past", "epoch"), [((), 7), ((7,), 3), ((), 3)])
+def test_of_two_volumes_a_replica_gets_the_one_that_it_used_last(past, epoch):
     world = World(2)
+    world.write(replace(world.state.cluster, epoch=7))
     world.drain("n1")
     db = start(world)
     tell_of_volumes(world, db)
+    world.write(replace(world.state.cluster, epoch=epoch, past_epochs=past))  # a recovery
     world.drain("n1", Availability.ACTIVE)
     world.drain("n2")
     made(world, service_spec())
@@ -277,3 +284,23 @@ def test_a_new_leader_waits_a_while_to_hear_who_has_the_volume(seconds, node):
     world.hosts, world.unheard = hosts, set()
     world.tick(8)
     assert places(world, db) == {1: node}
+
+
+async def test_a_look_at_the_leaders_own_host_leaves_what_it_told_of_volumes():
+    world, db = on_a_busy_node()
+    tell_of_volumes(world, db)
+    leadership = lead(world)
+    leadership.observations.see_host("n1", world.hosts["n1"])
+    control = Control(leadership, own="n1", pin_image=None, check_gossip=read_settings)
+    control.see_own_host(HostView(bridge_ports=1))
+    assert control.view.hosts["n1"] == replace(world.hosts["n1"], bridge_ports=1)
+
+
+def test_a_volume_that_goes_with_its_task_does_not_keep_replicas_together():
+    world = World(1)
+    scratch = replace(DATA, source="{{.Task.ID}}-scratch", target="/scratch")
+    container = ContainerTemplate(image="db:1", mounts=(DATA, scratch))
+    db = world.add_service(with_task(service_spec("db", replicas=2), container=container))
+    world.tick(6)
+    world.add_node("n2")
+    assert made(world, removed(world, db)) == {1: "n1", 2: "n2"}
