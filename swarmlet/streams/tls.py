@@ -71,7 +71,8 @@ class TlsStream(trio.abc.HalfCloseableStream):
                 raise trio.BrokenResourceError(str(exc)) from exc
             else:
                 break
-        if not self._tls.server_side:
+        # Before TLS 1.3 they end the handshake, and the client waits for them.
+        if not self._tls.server_side or self.version() != "TLSv1.3":
             await self._flush()
 
     def version(self) -> str | None:

@@ -28,7 +28,7 @@ async def listening(context: ssl.SSLContext | None = None) -> AsyncIterator[int]
             nursery.cancel_scope.cancel()
 
 
-async def ask(client: trio.SocketStream) -> None:
+async def ask(client: trio.abc.Stream) -> None:
     await client.send_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
     answer = b""
     while b'"127.0.0.1"' not in answer:
@@ -76,3 +76,19 @@ async def test_who_is_refused_by_tls_may_end_its_request(monkeypatch: pytest.Mon
         await client.send_all(b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\n")
         assert b"Clients need TLS" in b"".join([piece async for piece in client])
         await client.send_all(bytes(16 << 20))  # more than the sockets hold
+
+
+def anonymous_tls_1_2(protocol: ssl._SSLMethod) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers("AECDH:@SECLEVEL=0")
+    return context
+
+
+async def test_a_client_of_tls_1_2_is_served() -> None:
+    async with (
+        listening(anonymous_tls_1_2(ssl.PROTOCOL_TLS_SERVER)) as port,
+        await trio.open_tcp_stream("127.0.0.1", port) as plain,
+    ):
+        await ask(trio.SSLStream(plain, anonymous_tls_1_2(ssl.PROTOCOL_TLS_CLIENT)))
