@@ -6,13 +6,19 @@ import socket
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.calls.exchange import Answer, Request, json_response
-from swarmlet.api.calls.listening import serve_http
+from swarmlet.api.calls import http
+from swarmlet.api.calls.clients import Clients
+from swarmlet.api.calls.exchange import Answer, Peer, Request, Response, json_response
+from swarmlet.api.calls.listening import serve_http, serve_peer, serve_tcp, serve_unix
+from swarmlet.model import Role
+from tests.api.fake import H1
+from tests.api.test_http import Wire, echo
 from tests.lab.connections import is_probed, reset
 from tests.lab.waiting import PATIENCE
 
@@ -92,3 +98,50 @@ async def test_a_client_of_tls_1_2_is_served() -> None:
         await trio.open_tcp_stream("127.0.0.1", port) as plain,
     ):
         await ask(trio.SSLStream(plain, anonymous_tls_1_2(ssl.PROTOCOL_TLS_CLIENT)))
+
+
+@pytest.mark.parametrize(
+    ("who", "status"),
+    [("local", 200), ("tls", 200), ("manager", 200), ("worker", 408), ("public", 408)],
+)
+async def test_only_known_clients_may_pause_for_long_in_an_upload(
+    who: str, status: int, nursery: trio.Nursery, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarmlet.api.calls.http.BODY_SECONDS", 0)
+    client: trio.abc.Stream
+    if who == "local":
+        client = await trio.open_unix_socket(await nursery.start(serve_unix, tmp_path / "s", echo))
+    elif who in ("manager", "worker"):
+        client, theirs = trio.testing.memory_stream_pair()
+        nursery.start_soon(serve_peer, Clients(), theirs, echo, Peer(H1, Role[who.upper()]))
+    else:
+        context = anonymous_tls_1_2(ssl.PROTOCOL_TLS_SERVER)
+        if who == "tls":
+            port = await nursery.start(serve_tcp, "127.0.0.1", 0, context, echo)
+        else:
+            port = await nursery.start(serve_http, "127.0.0.1", 0, echo, context)
+        plain = await trio.open_tcp_stream("127.0.0.1", port)
+        client = trio.SSLStream(plain, anonymous_tls_1_2(ssl.PROTOCOL_TLS_CLIENT))
+    async with client:
+        await client.send_all(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n")
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        if status == 200:
+            await client.send_all(b"a")
+        assert (await client.receive_some()).startswith(b"HTTP/1.1 %d" % status)
+
+
+async def test_a_refused_upload_may_go_on_for_a_moment_before_the_output_ends(
+    nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    """By ssh that end breaks the client's pipe, which it reports in place of the refusal."""
+
+    async def refuse(request: Request) -> Answer:
+        return Response(404, b"no folder")
+
+    wire = Wire(nursery, refuse)
+    await wire.send(b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: 999999999\r\n\r\n")
+    await wire.send(bytes(http.DRAIN_BYTES_MAX * 4))
+    assert b"no folder" in await wire.read_until(b"no folder")
+    with pytest.raises(trio.TooSlowError), trio.fail_after(http.LINGER_SECONDS / 2):
+        await wire.read_all()
+    assert await wire.read_all() == b""

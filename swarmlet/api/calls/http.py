@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import fcntl
 import logging
+import math
 import socket
 import sys
 import termios
@@ -59,6 +60,8 @@ HEAD_SECONDS = 10.0
 IDLE_SECONDS = 300.0
 #: For the next piece of a body.
 BODY_SECONDS = 60.0
+#: The same for a client that may pause: in `docker save | docker load` minutes may pass in silence.
+PAUSE_SECONDS = 3600.0
 #: For one send: a pager may sleep on `logs -f`, but not for ever. Another node reads no faster than
 #: the client that it asks for.
 SEND_SECONDS = 3600.0
@@ -91,13 +94,15 @@ async def serve_stream(
     *,
     peer: Peer | None = None,
     on_idle: Callable[[bool], None] = lambda idle: None,
+    may_pause: bool = False,
 ) -> None:
     """Serve one connection until one of its ends closes it; then the stream is closed.
 
     *peer* is the node at its other end, as its certificate says; None for a client of this node's
     own API. *on_idle* hears when the connection begins to wait for a request, and when one comes.
+    A client that is known, unlike the public, *may_pause* for long in a body.
     """
-    connection = _Connection(stream, respond, peer, on_idle)
+    connection = _Connection(stream, respond, peer, on_idle, may_pause)
     try:
         with contained(peer):
             await connection.serve()
@@ -129,11 +134,13 @@ class _Connection:
         respond: RespondOrRelay,
         peer: Peer | None,
         on_idle: Callable[[bool], None],
+        may_pause: bool,
     ) -> None:
         self._stream = stream
         self._respond = respond
         self._peer = peer
         self._on_idle = on_idle
+        self._body_seconds = PAUSE_SECONDS if may_pause else BODY_SECONDS
         self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         self._began = False  # some bytes of a head are here
         self._body_is_late = False
@@ -173,6 +180,10 @@ class _Connection:
     async def _begin_again(self) -> bool:
         """Say whether another request may follow the one that was answered, and be ready for it."""
         if not await self._drain():
+            # Our end of output closes both directions of an ssh session, and a client that still
+            # sends would report a broken pipe in place of the answer.
+            with trio.move_on_after(LINGER_SECONDS):
+                await self._drain(math.inf)
             await linger(self._stream)
             return False
         if self._wire.our_state is h11.DONE and self._wire.their_state is h11.DONE:
@@ -223,7 +234,7 @@ class _Connection:
             await trio.lowlevel.checkpoint()
             return b""
         try:
-            with trio.fail_after(BODY_SECONDS):
+            with trio.fail_after(self._body_seconds):
                 while not (piece := await self._body_at_hand()):
                     if self._wire.their_state is not h11.SEND_BODY:
                         self._body_ended.set()
@@ -257,7 +268,7 @@ class _Connection:
         if self._wire.they_are_waiting_for_100_continue:
             await self._send(_head(100, ()))
 
-    async def _drain(self) -> bool:
+    async def _drain(self, bytes_max: float = DRAIN_BYTES_MAX) -> bool:
         """Read away what is left of the body; False if it is too much or broken."""
         if self._wire.they_are_waiting_for_100_continue or self._body_is_late:
             return False  # it was never sent, and will not be
@@ -267,7 +278,7 @@ class _Connection:
                 size += len(await self._receive_body())
             except ApiError:
                 return False
-            if size > DRAIN_BYTES_MAX:
+            if size > bytes_max:
                 return False
         return True
 

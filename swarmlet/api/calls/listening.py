@@ -38,6 +38,7 @@ from swarmlet.api.calls.http import (
 )
 from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
+from swarmlet.model import Role
 from swarmlet.streams.accepting import accept_all
 from swarmlet.streams.addresses import without_port
 from swarmlet.streams.keepalive import keep_alive
@@ -80,7 +81,9 @@ async def serve_unix(
             socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size
         )
         _, uid, _ = CREDENTIALS.unpack(credentials)
-        await _serve_client(clients, f"uid {uid}", stream, respond, has_tunnels=True)
+        await _serve_client(
+            clients, f"uid {uid}", stream, respond, has_tunnels=True, may_pause=True
+        )
 
     try:
         task_status.started(path)
@@ -104,7 +107,9 @@ async def serve_tcp(
     if context is None:
         assert ipaddress.ip_address(host).is_loopback
         respond = for_programs(respond)
-    await serve_http(host, port, respond, context, task_status=task_status)
+    await serve_http(
+        host, port, respond, context, may_pause=context is not None, task_status=task_status
+    )
 
 
 async def serve_http(
@@ -113,6 +118,7 @@ async def serve_http(
     respond: RespondOrRelay,
     context: ssl.SSLContext | None = None,
     *,
+    may_pause: bool = False,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve whoever connects, until cancelled; started() returns the port. Raises OSError."""
@@ -127,7 +133,7 @@ async def serve_http(
         async def answer(request: Request) -> Answer | Relayed:
             return await respond(replace(request, address=user))
 
-        await _serve_client(clients, user, secured, answer)
+        await _serve_client(clients, user, secured, answer, may_pause=may_pause)
 
     async with trio.open_nursery() as nursery:
         for listener in listeners:
@@ -205,6 +211,7 @@ async def _serve_client(
     respond: RespondOrRelay,
     *,
     has_tunnels: bool = False,
+    may_pause: bool = False,
 ) -> None:
     """Serve one connection of *user*, as long as it does not have to make room."""
     scope = trio.CancelScope()
@@ -217,7 +224,9 @@ async def _serve_client(
             if isinstance(stream, TlsStream) and not (is_welcome and await _agree(stream, user)):
                 return
             if is_welcome:
-                await serve_stream(stream, respond, on_idle=partial(_note_idle, client))
+                await serve_stream(
+                    stream, respond, on_idle=partial(_note_idle, client), may_pause=may_pause
+                )
             else:
                 await _turn_away(stream)
     finally:
@@ -232,8 +241,10 @@ async def serve_peer(
     with trio.CancelScope() as scope:
         client = Client(peer.node, scope.cancel)
         respond = partial(_count_tunnel, peers, client, respond)
+        on_idle = partial(_note_idle, client)
+        may_pause = peer.role is Role.MANAGER  # with the client whose upload it hands on
         try:
-            await serve_stream(stream, respond, peer=peer, on_idle=partial(_note_idle, client))
+            await serve_stream(stream, respond, peer=peer, on_idle=on_idle, may_pause=may_pause)
         finally:
             peers.leave(client)
 
