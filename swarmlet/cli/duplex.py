@@ -8,6 +8,7 @@ what the daemon does not take yet is held back, and so is the reading of more.
 from __future__ import annotations
 
 import os
+import select
 import selectors
 import signal
 import sys
@@ -39,7 +40,8 @@ class Detached(Exception):
 class Duplex:
     """Owns the connection; run() returns at the stream's end. *framed*: without a terminal.
 
-    *keys* None: nothing that is typed detaches.
+    *keys* None: nothing that is typed detaches. *ends_unheard*: it also returns when the input has
+    ended and nobody can read the output any more.
     """
 
     def __init__(
@@ -50,6 +52,7 @@ class Duplex:
         framed: bool,
         stdin: bool,
         keys: str | None = "",
+        ends_unheard: bool = False,
     ) -> None:
         self._connection = connection
         self._framed = framed
@@ -60,23 +63,31 @@ class Duplex:
         self._frames = FrameReader()
         self._ending = False
         self._leftover = leftover
+        self._ends_unheard = ends_unheard
 
     def run(self) -> None:
         """Raises Detached."""
         self._connection.setblocking(False)
-        with closing(self._connection), selectors.PollSelector() as selector:
+        with (
+            closing(self._connection),
+            selectors.PollSelector() as selector,
+            select.epoll() as unheard,
+        ):
+            selector.register(unheard, selectors.EVENT_READ)
             selector.register(self._connection, selectors.EVENT_READ)
             if self._stdin >= 0:
                 selector.register(self._stdin, selectors.EVENT_READ)
             self._write_out(self._leftover)
             while True:
                 for key, events in selector.select():
+                    if key.fileobj is unheard:
+                        return
                     if key.fd == self._stdin:
                         self._read_in(selector)
                         continue
                     if events & selectors.EVENT_READ and not self._read_out():
                         return
-                self._flush(selector)
+                self._flush(selector, unheard)
 
     def _read_in(self, selector: selectors.BaseSelector) -> None:
         try:
@@ -107,7 +118,7 @@ class Duplex:
         self._write_out(data)
         return bool(data)
 
-    def _flush(self, selector: selectors.BaseSelector) -> None:
+    def _flush(self, selector: selectors.BaseSelector, unheard: select.epoll) -> None:
         with suppress(BlockingIOError):
             try:
                 while self._unsent:
@@ -118,6 +129,9 @@ class Duplex:
             self._ending = False
             with suppress(OSError):
                 self._connection.shutdown(SHUT_WR)
+            if self._ends_unheard:
+                with suppress(PermissionError):  # a file, which has no reader to lose
+                    unheard.register(sys.stdout, 0)  # errors and hang-ups need not be asked for
         read, write = selectors.EVENT_READ, selectors.EVENT_WRITE
         selector.modify(self._connection, read | write if self._unsent else read)
         if self._stdin >= 0:

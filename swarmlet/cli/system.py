@@ -66,7 +66,8 @@ def dial_stdio(app: App) -> None:
     """
     from swarmlet.cli.duplex import Duplex
 
-    Duplex(app.client.connect(), b"", framed=False, stdin=True, keys=None).run()
+    # Without a terminal sshd sends no signal when its client has gone.
+    Duplex(app.client.connect(), b"", framed=False, stdin=True, keys=None, ends_unheard=True).run()
 
 
 def _info_rows(document: Mapping[str, Any]) -> list[tuple[str, str]]:
