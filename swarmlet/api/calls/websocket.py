@@ -34,6 +34,7 @@ class WebSocketStream(RawStream):
         self._buffer = bytearray()
         self._message = bytearray()  # of which a frame may have only a part (5.4)
         self._sending = trio.Lock()
+        self._is_closed = False  # by the client
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """The next message; b"" when the client has closed, or breaks the protocol."""
@@ -54,6 +55,7 @@ class WebSocketStream(RawStream):
                     message, self._message = bytes(self._message), bytearray()
                     return message
             elif kind == _CLOSE:
+                self._is_closed = True
                 await self._send(_CLOSE, payload)  # the client waits for it
                 return b""
             elif kind == _PING:
@@ -63,7 +65,15 @@ class WebSocketStream(RawStream):
         await self._send(_BINARY, bytes(data))
 
     async def send_eof(self) -> None:
-        await self._send(_CLOSE, _NORMAL)
+        if not self._is_closed:
+            await self._send(_CLOSE, _NORMAL)
+
+    async def wait_hung_up(self) -> None:
+        """Drops what the client types meanwhile, to answer its pings and its close."""
+        while not self._is_closed and await self.receive_some():
+            pass
+        if not self._is_closed:
+            await super().wait_hung_up()
 
     async def _send(self, kind: int, data: bytes) -> None:
         size = len(data)
