@@ -89,6 +89,11 @@ async def test_ports_that_lead_nowhere_or_are_on_the_loopback_are_not_exposed() 
         assert await exposed_at(h1, "8080/tcp")
         await eventually(lambda: s.ask(h1, 8083))
         assert not await exposed_at(h1, "8081/tcp")
+        lan = "-d", "macvlan", "--scope=swarm", "-o", "parent=eth0", "--subnet=192.168.79.0/24"
+        await h1.run("docker", "network", "create", *lan, "--attachable", "lan")
+        await h1.run("docker", "run", "-d", "--network=lan", "-p8084:80", "busybox", *SERVE_NAME)
+        shown = (await h1.run("docker", "ps", "--format", "{{.Ports}}")).stdout
+        assert re.findall(r":(\d+)->", shown) == ["8080"]
         assert not await exposed_at(h1, "8082/tcp")
         assert "127.0.0.1:8082->80/tcp" in (await h1.run("swarmlet", "service", "ls")).stdout
         (row,) = await eventually(lambda: exposed_at(h1, "80/tcp"), until=bool)

@@ -17,6 +17,7 @@ from swarmlet.agent.standalone.records import (
     ContainerConfig,
     ContainerRecord,
     Ended,
+    PublishedPort,
     event_attributes,
 )
 from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
@@ -207,6 +208,7 @@ def _by_hand(node: LocalNode, container: Container) -> Found:
         record=container.record.changed(
             started_at=container.started_at,
             restarts=container.streak.restarts or container.record.restarts,
+            ports=_reached(node, container.id, container.record.ports),
         ),
         phase=container.phase,
         runs=container.runs,
@@ -225,6 +227,16 @@ def _shown(health: HealthLog, phase: Phase) -> HealthLog:
     if phase is not Phase.RUNNING and health.status is not Health.NONE:
         return replace(health, status=Health.UNHEALTHY)
     return health
+
+
+def _reached(
+    node: LocalNode, sandbox: str, ports: tuple[PublishedPort, ...]
+) -> tuple[PublishedPort, ...]:
+    """Return *ports*, unless they lead nowhere: the host has no way into a LAN, for example."""
+    topology = node.standalone.network.topology
+    if not ports or topology is None or sandbox in topology.port_addresses:
+        return ports
+    return () if any(port.sandbox == sandbox for port in topology.host_ports) else ports
 
 
 def _task_of(node: LocalNode, state: ContainerState) -> Found:
@@ -256,7 +268,7 @@ def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None
             started_at=state.started_at,
             ended=ended,
             restarts=known.restarts if known is not None else 0,
-            ports=known.ports if known is not None and runs else (),
+            ports=_reached(node, task_of(state.id), known.ports) if known and runs else (),
         ),
         phase=PHASES[state.status],
         runs=runs,
