@@ -10,6 +10,7 @@ Files of one container in its run folder, beside our own:
 
 from __future__ import annotations
 
+import stat
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -31,6 +32,7 @@ from swarmlet.runtime.steps import (
     Execute,
     LaunchStep,
     MakeDirectory,
+    MakeNode,
     Mount,
     NewSession,
     PlaceTree,
@@ -96,6 +98,9 @@ def create(
         birth.append(
             Mount("tmpfs", path, "tmpfs", mount.flags, users.with_host_ids(spec, mount.data))
         )
+    # Before the overlay is mounted, and by mknod, which follows no link that a container has left.
+    mark = f"{rootfs.upper_of(spec, place)[0]}{rootfs.CONTAINER_MARK}"
+    birth.append(MakeNode(mark, stat.S_IFREG | 0o700, 0, 0))
     if spec.own_users:
         birth += users.birth(spec, place)
     else:
