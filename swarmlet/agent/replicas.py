@@ -85,7 +85,9 @@ class Replicas:
         if task is None or task.desired > Desired.RUNNING or not task.slot or not names:
             return None
         marks, since = volume_marks(task.template), (assignment.epoch, assignment.index)
-        passed = _Kept(Replica(task.service_name, task.slot, id_, marks, since), names)
+        passed = _Kept(
+            Replica(task.service_name, task.slot, id_, marks, since, task.service), names
+        )
         before = self._kept.get(_key(passed))
         failed = replace(passed.replica, since=before.replica.since if before else ())
         return _Trial(trio.current_time() + RAN_AFTER, passed, _Kept(failed, names))

@@ -2,7 +2,7 @@
 
 Pure but for the private keys, which the caller makes. Each node makes its own; the public ones go
 to the managers with the node's facts, and from there to all nodes. They change when gossip's do:
-every few weeks, at `swarmlet update --rotate-gossip-key`, and after a node was removed.
+at set intervals, at `swarmlet update --rotate-gossip-key`, and after a node was removed.
 
     a new key           others learn of it, and may send to it; this host sends with the old one
     after a while       this host sends with it, and tells others to send to it

@@ -8,6 +8,7 @@ nodes tell who has its volumes.
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable
+from operator import itemgetter
 
 from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.view import View, is_wanted
@@ -22,7 +23,6 @@ from swarmlet.model import (
     ReplicatedJob,
     Service,
     Task,
-    TaskId,
     TaskState,
 )
 from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
@@ -35,6 +35,8 @@ class Home:
     last: Task | None  # the slot's last task there; None: it is forgotten
     #: Whether the slot was scaled away or its service removed, so that nothing waits for *last*.
     was_given_up: bool = False
+    #: Whether it is a removed service's. No pin holds then: that is how users leave a dead node.
+    is_inherited: bool = False
 
     @property
     def is_taken(self) -> bool:
@@ -91,21 +93,22 @@ def former_homes(
     """
     template = service.spec.task
     marks = set(volume_marks(template))
-    found: dict[int, list[tuple[tuple[int, ...], NodeId, TaskId]]] = {}
+    found: dict[int, list[tuple[tuple[int, ...], NodeId, Replica]]] = {}
     for (node, replica), pause in paced(told):
         yield from pause
         if replica.slot in slots and not marks.isdisjoint(replica.marks):
             since = _in_order(view.state.cluster, replica.since)
-            found.setdefault(replica.slot, []).append((since, node, replica.task))
+            found.setdefault(replica.slot, []).append((since, node, replica))
     sources = (mount.source for one in template.containers for mount in one.mounts)
     have_own = any(".Task.Slot" in source or ".Task.Ordinal" in source for source in sources)
     taken, homes = set(used), {}
     for slot, pause in paced(sorted(found)):
         yield from pause
-        _, node, last = max(found[slot])
+        _, node, replica = max(found[slot], key=itemgetter(0, 1))
         if have_own or node not in taken:
             taken.add(node)
-            homes[slot] = Home(node, view.state.tasks.get(last), was_given_up=True)
+            last, is_other = view.state.tasks.get(replica.task), replica.service_id != service.id
+            homes[slot] = Home(node, last, was_given_up=True, is_inherited=is_other)
     return homes
 
 

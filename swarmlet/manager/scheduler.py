@@ -367,7 +367,7 @@ class _Places:
         leaving = home.last if home.last and home.is_taken and not is_wanted(home.last) else None
         if leaving and home.was_given_up and is_able:
             return _waiting_for(load, "an earlier task still uses its volume")
-        if is_pinned(self._view.state.services[task.service]):
+        if is_pinned(self._view.state.services[task.service]) and not home.is_inherited:
             return self._at_pin(task, load, version, is_soon_free=leaving is not None)
         return self._at_volume(task, load, version, leaving) if is_able else None
 

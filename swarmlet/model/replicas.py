@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import zlib
 
-from swarmlet.model.objects import TaskId
+from swarmlet.model.objects import ServiceId, TaskId
 from swarmlet.model.specs import MountType, TaskTemplate
 from swarmlet.quickclass import dataclass
 
@@ -23,6 +23,7 @@ class Replica:
     #: The log's epoch and index when it last started there, as nodes' clocks may be wrong.
     #: Empty if it has only failed there.
     since: tuple[int, ...] = ()
+    service_id: ServiceId = ServiceId("")
 
 
 def volume_marks(template: TaskTemplate) -> tuple[int, ...]:

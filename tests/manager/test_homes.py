@@ -192,7 +192,7 @@ def tell_of_volumes(world, db):
         marks = volume_marks(world.state.template_of(task))
         since = world.state.cluster.epoch, world.state.index
         known = world.hosts.get(task.node, HostView()).replicas
-        replica = Replica("db", task.slot, task.id, marks, since)
+        replica = Replica("db", task.slot, task.id, marks, since, db)
         world.hosts[task.node] = HostView(replicas=(*known, replica))
 
 
@@ -270,9 +270,15 @@ def test_it_waits_until_the_removed_task_has_left_the_volume(monkeypatch):
 )
 def test_only_a_pinned_one_waits_for_a_former_node_that_is_away(offline, found):
     world, db = on_a_busy_node()
-    spec = removed(world, db)
+    spec = replace(world.state.services[db].spec, offline=offline)
+    tell_of_volumes(world, db)
+    world.update(db, replace(spec, mode=Replicated(replicas=0)))
+    world.tick(8)
     world.lose("n1")
-    assert made(world, replace(spec, offline=offline)) == found
+    world.update(db, spec)
+    world.tick(8)
+    assert places(world, db) == found
+    assert made(world, removed(world, db)) == {1: "n2"}  # a new service does not
 
 
 @pytest.mark.parametrize(("seconds", "node"), [(5, "n1"), (15, "n2")])
