@@ -16,6 +16,7 @@ from typing import TypeAlias
 
 from swarmlet.model.attachments import takes_ipv6
 from swarmlet.model.lans import LAN_MODES
+from swarmlet.model.reservations import peak
 from swarmlet.quickclass import dataclass
 
 #: The wait before a task that fails again and again is tried once more doubles from the first,
@@ -323,14 +324,10 @@ class TaskTemplate:
 
     @property
     def reserved(self) -> Resources:
-        """What a task reserves on its node, with all its containers."""
+        """What a task reserves on its node: the most that its containers need at one time."""
         if not self.companions:
             return self.reservations
-        parts = (self.reservations, *(companion.reservations for companion in self.companions))
-        return Resources(
-            nano_cpus=sum(part.nano_cpus for part in parts),
-            memory_bytes=sum(part.memory_bytes for part in parts),
-        )
+        return Resources(nano_cpus=peak(self, "nano_cpus"), memory_bytes=peak(self, "memory_bytes"))
 
     @property
     def network_mode(self) -> str:
