@@ -300,6 +300,7 @@ class Child(Launcher):
         self.kernel.mkdir(path, mode)
 
     def make_node(self, path: str, mode: int, major: int, minor: int, uid: int, gid: int) -> None:
+        umask = self.kernel.umask(0)
         try:
             self.kernel.mknod(path, mode, os.makedev(major, minor))
         except FileNotFoundError:
@@ -307,6 +308,8 @@ class Child(Launcher):
             self.kernel.mknod(path, mode, os.makedev(major, minor))
         except FileExistsError:
             return
+        finally:
+            self.kernel.umask(umask)
         if uid or gid:
             self.kernel.chown(path, uid, gid)
 

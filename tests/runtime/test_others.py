@@ -244,7 +244,7 @@ async def test_a_runtime_that_hangs_is_killed(
 async def test_users_secrets_and_names_are_the_images(lab: Lab, program: str) -> None:
     """What the child does for the runtime: accounts by name, secrets in memory, texts of ours."""
     script = (
-        "id; stat -c '%u %a' /run/key; cat /run/key /etc/hosts; ls /.dockerenv; "
+        "id; stat -c '%u %a' /run/key; cat /run/key /etc/hosts; stat -c %a /.dockerenv; "
         "hostname; cat /proc/sys/kernel/domainname; /greet"
     )
     async with lab.supervisor() as supervisor:
@@ -265,7 +265,7 @@ async def test_users_secrets_and_names_are_the_images(lab: Lab, program: str) ->
         assert await run(supervisor, spec) == (
             0,
             "uid=1000(app) gid=1000(app) groups=1000(app),2000(extra)\n1000 400\nhorse\n"
-            "127.0.0.1 localhost\n/.dockerenv\nbox\nyard\nhello\n",
+            "127.0.0.1 localhost\n755\nbox\nyard\nhello\n",
         )
 
 

@@ -100,7 +100,7 @@ def create(
         )
     # Before the overlay is mounted, and by mknod, which follows no link that a container has left.
     mark = f"{rootfs.upper_of(spec, place)[0]}{rootfs.CONTAINER_MARK}"
-    birth.append(MakeNode(mark, stat.S_IFREG | 0o700, 0, 0))
+    birth.append(MakeNode(mark, stat.S_IFREG | 0o755, 0, 0))
     if spec.own_users:
         birth += users.birth(spec, place)
     else:
