@@ -150,6 +150,8 @@ def client_context(authority: str, certificate: str, key: str) -> ssl.SSLContext
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.verify_mode = ssl.CERT_REQUIRED
+    # The CA may be an intermediate one: to name its root would let in all that the root signs.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         context.load_verify_locations(cadata=certificates(Path(authority).read_bytes()))
     except OSError as exc:  # ssl.SSLError is one
