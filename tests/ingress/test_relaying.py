@@ -444,3 +444,23 @@ async def test_a_service_that_hangs_leaves_room(monkeypatch: pytest.MonkeyPatch)
             await client.send_all(request())
         await eventually(lambda: swarm.open == 5)
         assert b"5 requests are under way already, 5 for " in await swarm.exchange(request())
+
+
+@both
+@pytest.mark.parametrize("target", [PATH, b"/unknown"])
+@pytest.mark.parametrize(
+    ("body", "closes"),
+    [
+        (b"Content-Length: 200000", True),
+        (b"Transfer-Encoding: chunked", True),
+        (b"Content-Length: 5", False),
+    ],
+)
+async def test_a_refused_upload_is_told_that_its_connection_ends(
+    kind: str, target: bytes, body: bytes, closes: bool
+) -> None:
+    sent = request(body, method=b"POST", target=target).replace(b"Connection: close\r\n", b"")
+    server = saying(OK.replace(b"200 OK", b"401 No"))
+    async with serving(kind, server) as swarm, await swarm.connect() as client:
+        await client.send_all(sent + b"1\r\na")
+        assert (b"Connection: close" in await until(client, b"\r\n\r\n")) == closes

@@ -306,11 +306,21 @@ class _Connection:
     async def _send_whole(self, request: Request, answer: Response) -> None:
         bare = answer.status in (204, 304)
         length = () if bare else (("Content-Length", str(len(answer.body))),)
-        data = self._wire.send(_head(answer.status, (*answer.headers, *length))) or b""
+        headers = (*answer.headers, *length, *self._closing(request))
+        data = self._wire.send(_head(answer.status, headers)) or b""
         if answer.body and not bare and request.method != "HEAD":
             data += self._wire.send(h11.Data(data=answer.body)) or b""
         data += self._wire.send(h11.EndOfMessage()) or b""
         await self._send_bytes(data)
+
+    def _closing(self, request: Request) -> Headers:
+        """For an answer that leaves more of the body unread than may be drained.
+
+        A client that is not told sends its next request into a connection that is being closed.
+        """
+        is_long = "transfer-encoding" in request.headers or (request.length or 0) > DRAIN_BYTES_MAX
+        is_unread = self._wire.their_state is h11.SEND_BODY
+        return (("Connection", "close"),) if is_long and is_unread else ()
 
     async def _send_streamed(self, request: Request, answer: Streamed) -> bool:
         """Return False when the client is gone, or the body broke off."""
@@ -365,7 +375,9 @@ class _Connection:
         async def begin(status: int, headers: Headers) -> Send:
             nonlocal has_head
             has_head = True
-            await self._send_head(status, headers)
+            # A server that agrees still gets the rest of the body.
+            closing = self._closing(request) if status >= 300 else ()
+            await self._send_head(status, (*headers, *closing))
             return send
 
         async with trio.open_nursery() as nursery:
