@@ -15,7 +15,8 @@ import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from functools import partial
-from urllib.parse import urljoin, urlsplit
+from string import punctuation
+from urllib.parse import quote, urljoin, urlsplit
 
 import h11
 import trio
@@ -87,7 +88,8 @@ def split_url(url: str) -> tuple[Origin, str]:
 def join_url(url: str, location: str) -> str:
     """Return where *location* in an answer from *url* leads. Raises RegistryError."""
     try:
-        return urljoin(url, location)
+        # Servers leave blanks and UTF-8 in it. Latin-1 gives the header's bytes back.
+        return urljoin(url, quote(location, safe=punctuation, encoding="latin-1"))
     except ValueError:
         raise RegistryError(f"{location[:200]!r} is not an address") from None
 

@@ -14,7 +14,7 @@ import trio
 
 from swarmlet.files.keys import default_context
 from swarmlet.images.errors import RegistryError
-from swarmlet.images.http import HttpClient
+from swarmlet.images.http import HttpClient, join_url
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import Registry
 from swarmlet.images.searching import read_hits_untrusted
@@ -111,6 +111,13 @@ async def test_records_of_tls_come_together_from_a_server_that_closes_without_a_
             assert sum(sizes) == 40_000
             assert max(sizes) > RECORD_BYTES
         nursery.cancel_scope.cancel()
+
+
+def test_a_redirect_may_have_blanks_and_utf_8() -> None:
+    location = "/a b/ö?sign=%2F+a&b=[~]".encode().decode("latin-1")
+    assert (
+        join_url("http://localhost/", location) == "http://localhost/a%20b/%C3%B6?sign=%2F+a&b=[~]"
+    )
 
 
 def test_hits_that_are_nested_without_end() -> None:
