@@ -19,6 +19,9 @@ from swarmlet.agent.reaching import bound_addresses, connect_inside
 
 #: Of an HTTP answer: its first line is looked at.
 STATUS_BYTES_MAX = 1024
+#: Of the interim answers before it, such as 103 Early Hints.
+INTERIM_BYTES_MAX = 1 << 16
+INTERIM = re.compile(rb"HTTP/1\.[01] 10[023]\b")
 #: Of all that a server of gRPC sends up to its answer, which has 7.
 GRPC_BYTES_MAX = 1 << 16
 #: HTTP/2 (RFC 9113): the client's first bytes, kinds of frames, and their flags.
@@ -39,7 +42,11 @@ async def ask_url(pid: int, asked: CheckedAddress) -> tuple[int, str]:
                 return await _ask_grpc(stream, asked)
             if asked.scheme == "http":
                 return await _ask_http(stream, asked)
-            secured = trio.SSLStream(stream, _context(), https_compatible=True)
+            # Some servers have no certificate for a client that names no host.
+            name = "localhost" if asked.url.startswith("https://localhost") else None
+            secured = trio.SSLStream(
+                stream, _context(), server_hostname=name, https_compatible=True
+            )
             return await _ask_http(secured, asked)
     except (OSError, trio.BrokenResourceError) as failure:
         return 1, f"{asked.host}:{asked.port}: {_reason(failure)}"
@@ -77,12 +84,13 @@ async def _ask_http(stream: trio.abc.Stream, asked: CheckedAddress) -> tuple[int
     host = "localhost" if asked.host == LOOPBACK else asked.host
     request = f"GET {asked.path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
     await stream.send_all(request.encode())
-    answer = b""
-    while b"\n" not in answer and len(answer) < STATUS_BYTES_MAX:
-        chunk = await stream.receive_some(STATUS_BYTES_MAX)
-        if not chunk:
+    answer, count = b"", 0
+    while count < INTERIM_BYTES_MAX and (chunk := await stream.receive_some(STATUS_BYTES_MAX)):
+        answer, count = answer + chunk, count + len(chunk)
+        while INTERIM.match(answer) and b"\r\n\r\n" in answer:
+            answer = answer.partition(b"\r\n\r\n")[2]
+        if not INTERIM.match(answer) and (b"\n" in answer or len(answer) >= STATUS_BYTES_MAX):
             break
-        answer += chunk
     line = answer.partition(b"\n")[0].decode(errors="replace").strip()
     found = re.match(r"HTTP/1\.[01] (\d{3})\b", line)
     if found is None:

@@ -75,6 +75,27 @@ async def test_https_is_asked_whoever_has_signed_the_certificate() -> None:
         assert "TLS has failed" in output or output == "the answer is not HTTP"
 
 
+async def test_the_server_hears_the_name_in_the_url() -> None:
+    names: list[str | None] = []
+
+    async def serve(stream: trio.SocketStream) -> None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.sni_callback = lambda _, name, __: names.append(name)
+        await trio.SSLStream(stream, context, server_side=True).do_handshake()
+
+    for host in ("localhost", "127.0.0.1", ""):
+        await asked(serve, f"https://{host}:{{}}/")
+    assert names == ["localhost", None, None]
+
+
+async def test_early_hints_are_not_the_answer() -> None:
+    hints = b"HTTP/1.1 103 Early Hints\r\nLink: <%b>\r\n\r\n" % (b"a" * 2000)
+    for code, line in enumerate(("HTTP/1.1 200 OK", "HTTP/1.1 500 No")):
+        server = partial(says, hints * 2 + f"{line}\r\n".encode())
+        assert await asked(server, "http://:{}/") == (code, line)
+    assert (await asked(partial(says, hints * 40 + b"HTTP/1.1 200 OK\r\n"), "http://:{}/"))[0] == 1
+
+
 async def test_grpc_is_asked_for_the_server_or_one_service() -> None:
     assert await asked(health, "grpc://:{}") == (0, "SERVING")
     assert await asked(health, "grpc://:{}/a.Db") == (1, "NOT_SERVING")
