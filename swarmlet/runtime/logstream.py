@@ -192,12 +192,14 @@ class LogStream:
             self._disconnect()
             return
         with suppress(OSError):  # the connection has ended, which its next event says
-            self._secured.shutdown(socket.SHUT_WR)
+            self._secured.send_eof()
         self._closes_at = time.monotonic() + LINGER_SECONDS
         self._poller.mind(self)
         self._watch()
 
     def _disconnect(self) -> None:
+        if self._secured and not self._greeting and (alert := self._secured.read_alert()):
+            self._poller.tell(f"the log's server {self._address} refuses the connection: {alert}")
         self._closes_at = 0.0
         self._sent = self._unconfirmed = 0  # the next connection begins with a whole message
         self._heard = b""

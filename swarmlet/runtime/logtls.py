@@ -9,12 +9,15 @@ import select
 import socket
 import ssl
 from collections.abc import Mapping
+from contextlib import suppress
 
 from swarmlet.files.keys import default_context
 
 
 class SecureSocket(ssl.SSLSocket):
     """Raises BlockingIOError where it has to wait, as a socket without TLS does."""
+
+    _alert = ""
 
     def greet(self) -> int:
         """Go on with the handshake; return the event that it waits for, 0 when it is done."""
@@ -32,6 +35,9 @@ class SecureSocket(ssl.SSLSocket):
             data = super().recv(buflen, flags)
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise BlockingIOError from None
+        except ssl.SSLError as failure:
+            self._note(failure)
+            raise
         return data + super().recv(self.pending()) if self.pending() else data
 
     def send(self, data: bytes, flags: int = 0) -> int:  # type: ignore[override]
@@ -39,6 +45,27 @@ class SecureSocket(ssl.SSLSocket):
             return super().send(data, flags)
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise BlockingIOError from None
+
+    def send_eof(self) -> None:
+        """Say TLS's farewell, without which a server logs errors (RFC 5425, 4.4)."""
+        try:
+            self.unwrap()
+        except ssl.SSLError as failure:  # mostly that the server's farewell is yet to come
+            self._note(failure)
+        socket.socket.shutdown(self, socket.SHUT_WR)  # that of SSLSocket stops decrypting
+
+    def read_alert(self) -> str:
+        """Return why the server has ended the connection; "" if it has not said so.
+
+        In TLS 1.3 a client hears only after its handshake that its certificate is refused.
+        """
+        with suppress(OSError):
+            self.recv()
+        return self._alert
+
+    def _note(self, failure: ssl.SSLError) -> None:
+        if alert := (failure.reason or "").partition("_ALERT_")[2]:
+            self._alert = alert.lower().replace("_", " ")
 
 
 class Security:

@@ -401,7 +401,9 @@ def test_a_container_that_ends_amid_the_handshake_loses_no_line(
         accepted, _ = server.accept()
     accepted.setblocking(False)
     (stream,) = poller.minded
-    with context.wrap_socket(accepted, True, do_handshake_on_connect=False) as client:
+    # As rsyslog, which takes an end without TLS's farewell for an error.
+    context.options &= ~getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", ssl.Options(0))
+    with context.wrap_socket(accepted, True, False, suppress_ragged_eofs=False) as client:
         heard, piece = b"", None
         while piece != b"":
             for _ in range(3):  # the server is the slower one
@@ -414,6 +416,38 @@ def test_a_container_that_ends_amid_the_handshake_loses_no_line(
             assert not stream.blocked
     settle(poller)
     log.close()
+
+
+@pytest.mark.parametrize("ends", [True, False])
+def test_it_is_told_that_a_server_wants_a_certificate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ends: bool
+) -> None:
+    made = make_certificate(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(made.certificate, made.key)
+    context.verify_mode = ssl.CERT_REQUIRED
+    file, poller = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1), Poller()
+    monkeypatch.setattr(poller, "tell", tell := Mock())
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        tls = {"name": "127.0.0.1", "ca": str(made.certificate)}
+        options: Any = {"connects": True, "poller": poller, "tls": tls}
+        log = RemoteLog(file, server.getsockname(), "unix", 3, "box", "web", {}, **options)
+        log.append("stdout", [b"x\n"], SECOND)
+        if ends:
+            log.finish()
+        accepted, _ = server.accept()
+    accepted.setblocking(False)
+    accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    with context.wrap_socket(accepted, True, False) as client, suppress(ssl.SSLError):
+        while True:
+            for _ in range(3):  # the server is the slower one
+                poller.turn(0)
+            with suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+    poller.turn(10)
+    log.close()
+    settle(poller)
+    assert "refuses the connection: certificate required" in str(tell.call_args_list)
 
 
 def _event_time(code: int, data: bytes) -> int:
