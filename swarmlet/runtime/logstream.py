@@ -213,6 +213,8 @@ class LogStream:
         assert self._security is not None
         try:
             if self._secured is None:
+                # A wrap that fails may close the descriptor, whose number another one gets then.
+                self._poller.forget(self._socket.fileno())
                 self._socket = self._secured = self._security.wrap(self._socket)
             self._greeting = self._secured.greet()
         except OSError:

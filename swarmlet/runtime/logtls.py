@@ -5,6 +5,7 @@ Imported when a container asks for it: its library takes two megabytes of the zy
 
 from __future__ import annotations
 
+import os
 import select
 import socket
 import ssl
@@ -93,6 +94,8 @@ class Security:
 
     def wrap(self, connected: socket.socket) -> SecureSocket:
         """Return *connected*, which does not block, with TLS: `greet` comes next."""
+        if code := connected.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code))  # ssl would take the socket and leave it open
         made = self._context.wrap_socket(
             connected, server_hostname=self._name, do_handshake_on_connect=False
         )

@@ -450,6 +450,27 @@ def test_it_is_told_that_a_server_wants_a_certificate(
     assert "refuses the connection: certificate required" in str(tell.call_args_list)
 
 
+def test_a_server_with_tls_may_come_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    file, poller = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1), Poller()
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        tls = {"name": "127.0.0.1", "ca": str(make_certificate(tmp_path).certificate)}
+        options: Any = {"connects": True, "poller": poller, "tls": tls}
+        log = RemoteLog(file, server.getsockname(), "unix", 3, "box", "web", {}, **options)
+        log.append("stdout", [b"x\n"], SECOND)
+        (stream,) = poller.minded
+        poller.turn(10)  # refused
+        server.listen()
+        stream.tend(time.monotonic())  # with the same number as its descriptor
+        poller.turn(10)
+        with server.accept()[0] as client:
+            client.settimeout(10)
+            assert client.recv(1) == b"\x16"  # a handshake
+    log.close()
+    stream.tend(float("inf"))
+
+
 def _event_time(code: int, data: bytes) -> int:
     """Fluentd's EventTime, in nanoseconds."""
     assert code == 0
