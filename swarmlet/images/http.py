@@ -211,7 +211,7 @@ class HttpClient:
         url: str,
     ) -> tuple[_Connection, Response]:
         while True:
-            connection = await self._connect(origin)
+            connection = await self._connect(origin, uploads=isinstance(body, Upload))
             was_used = connection.is_used
             try:
                 return connection, await _exchange(connection, method, target, headers, body, url)
@@ -223,9 +223,10 @@ class HttpClient:
                     raise RegistryUnavailable(f"{origin} did not answer: {_why(error)}") from error
                 raise
 
-    async def _connect(self, origin: Origin) -> _Connection:
+    async def _connect(self, origin: Origin, *, uploads: bool = False) -> _Connection:
         for connection in self._idle:
-            if connection.origin == origin:
+            # Tinyproxy closes after each answer without saying so, and an upload is not repeated.
+            if connection.origin == origin and not (uploads and connection.proxy):
                 self._idle.remove(connection)
                 return connection
         proxy = find_proxy(origin.scheme, origin.host, origin.port, os.environ)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 import threading
+from collections.abc import AsyncIterator
 from contextlib import aclosing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
@@ -14,7 +15,8 @@ import trio
 
 from swarmlet.files.keys import default_context
 from swarmlet.images.errors import RegistryError
-from swarmlet.images.http import HttpClient, join_url
+from swarmlet.images.http import HttpClient, Upload, join_url
+from swarmlet.images.proxies import Proxy
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import Registry
 from swarmlet.images.searching import read_hits_untrusted
@@ -118,6 +120,29 @@ def test_a_redirect_may_have_blanks_and_utf_8() -> None:
     assert (
         join_url("http://localhost/", location) == "http://localhost/a%20b/%C3%B6?sign=%2F+a&b=[~]"
     )
+
+
+async def test_an_upload_passes_a_proxy_that_serves_one_request_a_connection(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    async def serve(stream: trio.SocketStream) -> None:
+        async for piece in stream:
+            if piece.endswith(b"!"):
+                await stream.send_all(b"HTTP/1.1 204 OK\r\n\r\n")
+                return
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield b"!"
+
+    (listener,) = await nursery.start(partial(trio.serve_tcp, host="127.0.0.1"), serve, 0)
+    proxy = Proxy(*listener.socket.getsockname())
+    monkeypatch.setattr("swarmlet.images.http.find_proxy", lambda *_: proxy)
+    async with aclosing(HttpClient(Mock())) as client:
+        for body in (b"!", Upload(1, lambda: nullcontext(chunks()))):
+            async with client.request(
+                "PUT", f"http://127.0.0.1:{proxy.port}/", {}, body
+            ) as response:
+                assert response.status == 204
 
 
 def test_hits_that_are_nested_without_end() -> None:
