@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import errno
+import logging
 import socket
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from ipaddress import ip_address
 
 import trio
 
 from swarmlet.quickclass import dataclass
 from swarmlet.transport import open_listeners
 
+logger = logging.getLogger(__name__)
+
 EVERY_ADDRESS = "0.0.0.0"
+#: Seconds between two tries to listen, and between two looks at the address on the detour.
+LISTEN_RETRY = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +48,52 @@ async def open_doors(host: str, port: int, *, ipv6: bool = False) -> Doors:
         doors.close()
         raise
     return doors
+
+
+async def open_when_possible(host: str, port: int, *, ipv6: bool = False) -> Doors:
+    """As open_doors(), but wait for the address to come and the port to be free."""
+    complained = False
+    while True:
+        try:
+            doors = await open_doors(host, port, ipv6=ipv6)
+        except OSError as exc:
+            if not complained:
+                logger.warning("not listening, tried again every second reason=%s", exc)
+            complained = True
+            await trio.sleep(LISTEN_RETRY)
+        else:
+            logger.info("listening address=%s port=%d", host, port)
+            return doors
+
+
+async def follow_detour(
+    host: str, port: int, address: Callable[[], str], serve: Callable[[Doors], Awaitable[None]]
+) -> None:
+    """Have a node that listens at *host* also *serve* its *address* on the detour, if it has one.
+
+    Behind a router, others reach it only there. One that listens at loopback wants no callers.
+    """
+
+    async def serve_at(own: str) -> None:
+        with closing(await open_when_possible(own, port)) as doors:
+            await serve(doors)
+
+    if host == EVERY_ADDRESS or is_loopback(host):
+        return
+    while True:
+        async with trio.open_nursery() as nursery:
+            if own := address():
+                nursery.start_soon(serve_at, own)
+            while address() == own:  # noqa: ASYNC110 (as the host's own address is followed)
+                await trio.sleep(LISTEN_RETRY)
+            nursery.cancel_scope.cancel()
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:  # node.json may have a name
+        return host == "localhost"
 
 
 async def _bind(datagrams: trio.socket.SocketType, host: str, port: int) -> None:

@@ -13,11 +13,13 @@ import math
 import random
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
+from ipaddress import ip_address
 from typing import TypeAlias
 
 import trio
 
 from swarmlet import wire
+from swarmlet.agent.detours import is_detour
 from swarmlet.agent.journal import Journal
 from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.daemon.facts import own_facts
@@ -113,6 +115,7 @@ class NodeGossip:
         self._has_joined = False
         self._known: set[NodeId] = set()
         self._begun = trio.Event()
+        self._running = trio.Event()
         self._ended = trio.Event()
         self._nursery: trio.Nursery | None = None
         # Of members that gossip doubts: whose hosts are being asked, answer, or are silent.
@@ -191,6 +194,7 @@ class NodeGossip:
                 async with trio.open_nursery() as nursery:
                     self._nursery = nursery
                     await nursery.start(self._gossip.run, datagrams)
+                    self._running.set()
                     nursery.start_soon(self._call_for_keys, self._gossip)
                     async for transition in transitions:
                         with self._boundary.contained("news of gossip"):
@@ -198,6 +202,12 @@ class NodeGossip:
         finally:
             self._nursery = None
             self._ended.set()
+
+    async def run_on_detour(self, datagrams: trio.socket.SocketType) -> None:
+        """Beside run(), gossip over *datagrams* with the addresses of the detour."""
+        await self._running.wait()
+        assert self._gossip is not None
+        await self._gossip.run_beside(datagrams, lambda host: is_detour(ip_address(host)))
 
     async def _call_for_keys(self, gossip: Gossip) -> None:
         while True:

@@ -31,8 +31,8 @@ from swarmlet.boundary import Boundary
 from swarmlet.codec import BadMessage
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.calling import Calls
-from swarmlet.daemon.config import ANY_ADDRESS, Membership, Settings, parse_address, present_address
-from swarmlet.daemon.doors import Doors, open_doors
+from swarmlet.daemon.config import Membership, Settings, parse_address, present_address
+from swarmlet.daemon.doors import Doors, follow_detour, is_loopback, open_doors, open_when_possible
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.joining import open_journal
 from swarmlet.daemon.machine import machine_facts
@@ -77,8 +77,8 @@ FAREWELL_WITHIN, FAREWELL_ROUND_TRIPS = 10.0, 12
 DIAL_WITHIN = 5.0
 #: How often the floor of time is written, at most: an idle disk stays idle.
 FLOOR_INTERVAL = 86_400.0
-#: Seconds between two tries to have the port, and between two looks at the host's address.
-LISTEN_RETRY, ADDRESS_LOOK, DOMAIN_LOOK = 1.0, 1.0, 20.0
+#: Seconds between two looks at the host's address, and at its domain.
+ADDRESS_LOOK, DOMAIN_LOOK = 1.0, 20.0
 
 LOCKED = "it has been locked since its start: run `swarmlet unlock` on it"
 
@@ -298,20 +298,16 @@ class Node:
                 await nursery.start(self.transport.serve, doors.listeners, self._handlers())
                 nursery.start_soon(self.gossip.run, doors.datagrams)
                 task_status.started()
+                detour = self._network.detour
+                await follow_detour(*self._listen, lambda: detour.own_address, self._serve_detour)
 
     async def _serve_when_possible(self) -> None:
-        complained = False
-        while True:
-            try:
-                doors = await open_doors(*self._listen, ipv6=":" in self.address)
-            except OSError as exc:
-                if not complained:
-                    logger.warning("not listening, tried again every second reason=%s", exc)
-                complained = True
-                await trio.sleep(LISTEN_RETRY)
-                continue
-            logger.info("listening address=%s port=%d", *self._listen)
-            await self._serve(doors)
+        await self._serve(await open_when_possible(*self._listen, ipv6=":" in self.address))
+
+    async def _serve_detour(self, doors: Doors) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.transport.serve, doors.listeners, self._handlers())
+            nursery.start_soon(self.gossip.run_on_detour, doors.datagrams)
 
     async def _follow_address(self) -> None:
         """Notice another address from the DHCP server, and tell the other nodes."""
@@ -490,8 +486,8 @@ class Node:
         if is_found and self._network.detour.hear(welcome.seen, self._membership.advertise):
             logger.info("reached from elsewhere address=%s seen=%s", self.address, welcome.seen)
             self._tell_address()
-        if self._network.detour.own_address and self._listen[0] != ANY_ADDRESS:
-            logger.warning("no node reaches this one: behind a router, listen must be 0.0.0.0")
+        if self._network.detour.own_address and is_loopback(self._listen[0]):
+            logger.warning("no node reaches this one: listen must be 0.0.0.0 or a card's address")
         if peer.certificate is not None:
             self.clock.learn(welcome.now, peer.certificate)
             self.clock.follow(welcome.now, peer.certificate)

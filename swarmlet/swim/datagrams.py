@@ -6,6 +6,7 @@ import socket
 import struct
 from typing import Final
 
+from swarmlet.swim.errorqueue import enable_refusals
 from swarmlet.swim.messages import BROADCAST, Address
 
 #: ip(7); the socket module has no name for it.
@@ -14,6 +15,15 @@ IP_PKTINFO: Final = 8
 
 def allow_broadcasts(sock: socket.socket) -> None:
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+
+
+def duplicate(fileno: int) -> socket.socket:
+    """Return that socket once more, set up for gossip. The caller closes it."""
+    own = socket.socket(fileno=socket.dup(fileno))
+    own.setblocking(False)
+    enable_refusals(own)
+    allow_broadcasts(own)
+    return own
 
 
 def send_datagram(sock: socket.socket, packet: bytes, to: Address, own: Address) -> bool:

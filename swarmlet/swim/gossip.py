@@ -27,8 +27,8 @@ import trio
 from swarmlet.swim import streams as conversations
 from swarmlet.swim.config import PAYLOAD_BYTES_MAX, TICK, Config, ticks
 from swarmlet.swim.core import SEQUENCE_SPACE, Swim
-from swarmlet.swim.datagrams import allow_broadcasts, send_datagram
-from swarmlet.swim.errorqueue import enable_refusals, read_refusals
+from swarmlet.swim.datagrams import duplicate, send_datagram
+from swarmlet.swim.errorqueue import read_refusals
 from swarmlet.swim.events import (
     Action,
     Answer,
@@ -157,6 +157,7 @@ class Gossip:
         self._keyring = keyring
         self._boot_changed = boot_changed
         self._socket: stdlib_socket.socket | None = None
+        self._beside: dict[stdlib_socket.socket, Callable[[str], bool]] = {}
         self._jobs: trio.Nursery | None = None
         self._streams_open = 0
         self._reports = Reports(self._core.table)
@@ -337,10 +338,7 @@ class Gossip:
     ) -> None:
         """Serve *socket*, bound and of UDP, until cancelled. It stays the caller's to close."""
         assert self._socket is None, "one run at a time"
-        with stdlib_socket.socket(fileno=stdlib_socket.dup(socket.fileno())) as own:
-            own.setblocking(False)
-            enable_refusals(own)
-            allow_broadcasts(own)
+        with duplicate(socket.fileno()) as own:
             self._socket = own
             try:
                 async with trio.open_nursery() as self._jobs:
@@ -353,6 +351,15 @@ class Gossip:
             finally:
                 self._socket = None
                 self._jobs = None
+
+    async def run_beside(self, socket: trio.socket.SocketType, fits: Callable[[str], bool]) -> None:
+        """While run() runs, serve *socket* too, and send from it to the hosts that it *fits*."""
+        with duplicate(socket.fileno()) as own:
+            self._beside[own] = fits
+            try:
+                await self._receive_forever(own)
+            finally:
+                del self._beside[own]
 
     async def _receive_forever(self, own: stdlib_socket.socket) -> None:
         while True:
@@ -399,7 +406,8 @@ class Gossip:
         missed = max(0, passed - planned) + (int(slept / TICK) if slept >= SUSPEND_LEAST else 0)
         self._counts["ticks_missed"] += missed
         if missed < self._core.config.pause():  # after a pause the core accuses no member anyway
-            self._drain(self._socket, PACKETS_PER_TICK)
+            for own in (self._socket, *self._beside):
+                self._drain(own, PACKETS_PER_TICK)
         self._read_refusals(self._socket)
         self._ticked_at = now
         self._take(Tick(missed))
@@ -533,8 +541,9 @@ class Gossip:
         for message in send.messages:
             if isinstance(message, Ping):
                 self._round_trips.sent(message, trio.current_time())
+        own = next((one for one, fits in self._beside.items() if fits(send.to[0])), self._socket)
         for payload in self._payloads(send.messages):
-            self._send_packet(self._socket, self._sealer.seal(payload), send.to)
+            self._send_packet(own, self._sealer.seal(payload), send.to)
 
     def _payloads(self, messages: Sequence[Message]) -> Iterator[bytes]:
         """Yield *messages* as payloads that fit; one, if the core has reckoned well."""

@@ -38,8 +38,10 @@ async def test_nodes_behind_routers_take_part_in_everything() -> None:
             await host.start_daemon()
             await host.wait_ready()
         await h1.run("swarmlet", "init")
-        for host in (h2, h3, h4):
+        for host in (h2, h3):
             await s.join(host, "worker")
+        at_one = "--listen-addr", f"{h4.address}:7947", "--token", await s.token("worker")
+        await h4.run("swarmlet", "join", *at_one, f"{h1.address}:7947")
         await s.load_busybox()
         await _wait_met(s, lab.hosts)
         await _see_leadership_come_back(s, h1, [h3, h4])
