@@ -421,13 +421,17 @@ class NodeGossip:
         return view.rtt
 
     def round_trips(self) -> list[float]:
-        """Those to all nodes that answer, in seconds.
+        """Those to all nodes that answer, in seconds."""
+        return [view.rtt for view in self._heard_lately() if view.rtt is not None]
 
-        A node that is too far for the preset is a suspect, or dead, every few seconds: it counts.
-        """
+    def least_round_trips(self) -> list[float]:
+        """The shortest of the latest to each of them: a node that is only busy is not far."""
+        return [view.rtt_least for view in self._heard_lately() if view.rtt_least is not None]
+
+    def _heard_lately(self) -> list[MemberView]:
+        """A node too far for the preset is a suspect, or dead, every few seconds: it counts."""
         lately = self.settings.config.gossip_to_dead * TICK
-        views = (view for view in self.members.values() if view.alive or view.since < lately)
-        return [view.rtt for view in views if view.rtt is not None]
+        return [view for view in self.members.values() if view.alive or view.since < lately]
 
     def _is_alive(self, node: NodeId) -> bool:
         view = self.members.get(MemberId(node))

@@ -114,6 +114,7 @@ class Manager:
         dial_api: Dial,
         boundary: Boundary,
         rng: random.Random,
+        least_round_trips: Callable[[], Collection[float]] = tuple,
     ) -> None:
         self.store = Store()
         self._node = node
@@ -122,6 +123,7 @@ class Manager:
         self._reach = reach
         self._reach_within = reach_within
         self._round_trips = round_trips
+        self._least_round_trips = least_round_trips
         self._report_copy = report_copy
         self._pin_image = pin_image
         self._dial_api = dial_api
@@ -214,7 +216,7 @@ class Manager:
                 term=status.term,
                 rng=self._rng,
                 boundary=self._boundary,
-                round_trips=self._round_trips,
+                round_trips=self._least_round_trips,
             )
             control = Control(
                 leadership,

@@ -416,6 +416,7 @@ class Node:
             reach=self.gossip.reach,
             reach_within=self.gossip.reach_within,
             round_trips=self.gossip.round_trips,
+            least_round_trips=self.gossip.least_round_trips,
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.choose,
             dial_api=partial(self.calls.dial, looks=True),

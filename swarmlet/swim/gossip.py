@@ -590,6 +590,7 @@ class Gossip:
             facts=held.facts,
             since=(self._core.now - held.since) * TICK + self._asleep(),
             rtt=self._round_trips.of(held.short),
+            rtt_least=self._round_trips.least(held.short),
             reason=reason,
             by=by,
             accusers=tuple(name for name in accusers if name is not None),

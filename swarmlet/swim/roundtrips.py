@@ -23,6 +23,8 @@ GAIN = 0.125
 REPEATED = 3
 #: Seconds of a round trip that no link is believed to take: no preset would wait for it.
 LATE_MAX = 5.0
+#: The shortest of so many samples is the distance: a busy process adds to some, a long way to all.
+LATEST = 8
 
 
 @dataclass(slots=True)
@@ -44,12 +46,17 @@ class RoundTrips:
     def __init__(self) -> None:
         self._sent: dict[int, _Sent] = {}
         self._smoothed: dict[ShortId, float] = {}
+        self._latest: dict[ShortId, tuple[float, ...]] = {}
         self._repeated: dict[ShortId, int] = {}  # in a row
         self._late: dict[ShortId, _Late] = {}
 
     def of(self, member: ShortId) -> float | None:
         """Return the smoothed round trip in seconds; None before the first."""
         return self._smoothed.get(member)
+
+    def least(self, member: ShortId) -> float | None:
+        """Return the shortest of the latest round trips in seconds; None before the first."""
+        return min(self._latest.get(member, ()), default=None)
 
     def expected(self, member: ShortId) -> float:
         """Return the seconds that an answer may be expected to take; 0 if none has come.
@@ -62,6 +69,7 @@ class RoundTrips:
 
     def forget(self, member: ShortId) -> None:
         self._smoothed.pop(member, None)
+        self._latest.pop(member, None)
         self._repeated.pop(member, None)
         self._late.pop(member, None)
 
@@ -96,8 +104,10 @@ class RoundTrips:
         samples = (*before.samples, now - sent.at)[-REPEATED:]
         self._late[sent.target] = _Late(now, samples)
         if len(samples) == REPEATED:
+            self._latest.pop(sent.target, None)  # probes fail meanwhile: do not wait for more
             self._learn(sent.target, min(samples))
 
     def _learn(self, member: ShortId, sample: float) -> None:
+        self._latest[member] = (*self._latest.get(member, ()), sample)[-LATEST:]
         smoothed = self._smoothed.get(member, sample)
         self._smoothed[member] = smoothed + GAIN * (sample - smoothed)

@@ -20,6 +20,7 @@ class MemberView:
         reason: why it is in this state.
         by: the member that said so first; None if none did or it is unknown.
         accusers: the members that suspect it.
+        rtt_least: the shortest of the latest round trips, to which load adds little.
     """
 
     state: State
@@ -31,6 +32,7 @@ class MemberView:
     reason: Reason | None = None
     by: MemberId | None = None
     accusers: tuple[MemberId, ...] = ()
+    rtt_least: float | None = None
 
     @property
     def alive(self) -> bool:

@@ -15,7 +15,9 @@ from swarmlet.manager.gossippreset import FAR_FOR, NEAR_FOR, PresetChoice, prese
 from swarmlet.manager.view import View
 from swarmlet.model import AUTOMATIC, Cluster, ClusterId, ClusterSpec, Table
 from swarmlet.state import ClusterState
-from swarmlet.swim.messages import State
+from swarmlet.swim.config import LAN, WAN
+from swarmlet.swim.messages import MemberId, Ping, State, short_id
+from swarmlet.swim.roundtrips import RoundTrips
 from swarmlet.swim.views import MemberView
 from tests.daemon.nodes import founder
 from tests.lab import eventually
@@ -85,6 +87,27 @@ def test_distances_about_the_limit_do_not_make_it_flap() -> None:
     assert leading.changes <= 1, f"SWARMLET_SEED={run_seed()}"
 
 
+def test_a_node_that_is_only_busy_neither_brings_wan_nor_keeps_it() -> None:
+    measured, member, leading = RoundTrips(), short_id(MemberId("b")), Leading()
+    busy, far = [0.001, 0.9, 0.4, 0.6], [0.3] * 4
+    for trips, preset in (busy, "lan"), (far, "wan"), (busy, "lan"):
+        for trip in trips * 10:
+            measured.sent(Ping(1, member), leading.now)
+            measured.answered(member, 1, leading.now + trip, WAN)
+            leading.trips = (measured.least(member) or 0.0,)
+            leading.pass_time(LOOK)
+        assert leading.look() == preset
+    assert leading.changes == 2
+
+
+def test_a_line_that_has_become_too_slow_for_the_preset_counts_after_three_answers() -> None:
+    measured, member = RoundTrips(), short_id(MemberId("b"))
+    for number, trip in enumerate([0.001, 1.5, 1.5, 1.5]):
+        measured.sent(Ping(number, member), 2 * number)
+        measured.answered(member, number, 2 * number + trip, LAN)
+    assert measured.least(member) == 1.5
+
+
 def test_the_next_leader_goes_on_with_it_also_while_it_hears_nobody() -> None:
     leading = Leading(0.3)
     assert leading.pass_time(FAR_FOR) == "wan"
@@ -104,7 +127,13 @@ def test_what_a_user_has_set_stays(preset: str) -> None:
 async def test_a_leader_goes_by_the_round_trips_that_its_gossip_has_measured(tmp_path, monkeypatch):
     def member(rtt, state=State.ALIVE, since=0.0):
         return MemberView(
-            state=state, incarnation=1, address=("127.0.0.1", 1), facts=b"", since=since, rtt=rtt
+            state=state,
+            incarnation=1,
+            address=("127.0.0.1", 1),
+            facts=b"",
+            since=since,
+            rtt=rtt,
+            rtt_least=rtt and rtt / 1.5,
         )
 
     members = {"far": member(0.3), "new": member(None), "gone": member(0.001, State.DEAD, 60)}
@@ -113,6 +142,7 @@ async def test_a_leader_goes_by_the_round_trips_that_its_gossip_has_measured(tmp
     monkeypatch.setattr(gossippreset, "FAR_FOR", 0.0)
     with closing(await founder(tmp_path)) as node:
         assert node.gossip.round_trips() == [0.3, 1.2, 2.5]
+        assert node.gossip.least_round_trips() == [0.3 / 1.5, 1.2 / 1.5, 2.5 / 1.5]
         manager = node.manager
         assert manager is not None
 
