@@ -225,7 +225,9 @@ def mesh_backends(topology: Topology, pool: Iterable[IPAddress]) -> list[Backend
     """Return to which of *pool* the mesh sends; to none while this host is not part of it."""
     if topology.ingress is None or topology.own_ingress is None:
         return []
-    return live_backends(topology, topology.ingress.network, pool)
+    # Where a bridge overlaps the ingress network, its containers would get the clients.
+    reached = [address for address in pool if address not in topology.bridged]
+    return live_backends(topology, topology.ingress.network, reached)
 
 
 def live_backends(

@@ -493,6 +493,17 @@ class Topology:
         return frozenset([*own, *(a.mac for s in self.sandboxes for a in s.attachments)])
 
     @cached_property
+    def bridged(self) -> frozenset[IPAddress]:
+        """Addresses on this host's own bridges. Its routes to them come before any to a subnet."""
+        found: set[IPAddress] = set()
+        bridges = {n.id for n in self.networks if n.id in self._with_host or n.internal_addresses}
+        for one in self.networks:
+            found.update(filter(None, (one.host_address, one.host_address_ipv6)))
+            found.update(one.internal_addresses)
+        there = (a for s in self.sandboxes for a in s.attachments if a.network in bridges)
+        return frozenset(found.union(*(a.addresses.values() for a in there)))
+
+    @cached_property
     def _with_host(self) -> Mapping[NetworkId, Network]:
         return {n.id: n for n in self.networks if n.host_address or n.host_address_ipv6}
 

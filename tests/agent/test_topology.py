@@ -11,7 +11,8 @@ from unittest.mock import Mock
 import pytest
 
 from overlay.drafts import Drafts
-from overlay.topology import Attachment, HostPort, Protocol, SandboxId, Topology
+from overlay.publishing import port_ranges
+from overlay.topology import Attachment, HostPort, Network, Protocol, SandboxId, Topology
 from overlay.topology import NetworkId as OverlayId
 from swarmlet.agent.assignment import Assignment, load
 from swarmlet.agent.faulty import concerned, leave_out
@@ -152,6 +153,19 @@ def test_a_task_is_known_as_one_of_its_virtual_ips_service() -> None:
     (vip,) = topology.virtual_ips
     assert vip.service
     assert {sandbox.service for sandbox in topology.sandboxes} == {vip.service}
+
+
+@pytest.mark.parametrize(("host", "member", "backends"), [(1, 9, 1), (1, 6, 0), (6, 9, 0)])
+def test_clients_of_the_mesh_are_not_sent_to_a_bridge_that_has_a_tasks_address(
+    host: int, member: int, backends: int
+) -> None:
+    id_, subnet = OverlayId("b"), ipaddress.ip_network("10.128.1.0/25")
+    bridge = Network(id=id_, name="b", vni=0, subnet=subnet, host_address=subnet[host])
+    on = Attachment(network=id_, address=subnet[member], mac="02:00:00:00:07:01", interface="eth1")
+    local = LocalTopology(networks=(bridge,), sandboxes=(LocalSandbox(id="c", attachments=(on,)),))
+    gateways = give_gateways(GATEWAY, {}, {"t5": "", "c": ""})[0]
+    (port,) = port_ranges(built(usual(), local=local, gateways=gateways))
+    assert len(port.backends) == backends
 
 
 def test_only_ready_tasks_are_backends_and_all_have_an_address() -> None:
