@@ -71,7 +71,7 @@ class Line:
 
 @pytest.fixture
 def line(monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery) -> Line:
-    async def connect(_: HttpClient, origin: Origin) -> _Connection:
+    async def connect(_: HttpClient, origin: Origin, **options: bool) -> _Connection:
         ours, theirs = lockstep_stream_pair()
         nursery.start_soon(made.serve, theirs)
         return _Connection(origin, ours)
