@@ -140,7 +140,8 @@ def schedule_in_steps(
     services, asked = view.state.services, {task.service for task in waiting}
     yield from places.count(asked)
     pinned = {id_ for id_ in asked if is_pinned(services.get(id_))}
-    homes = yield from _homes(view, attempt, places, waiting)
+    homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
+    homes = yield from _homes(view, attempt, places, homed)
     yield
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there;
@@ -156,7 +157,7 @@ def schedule_in_steps(
             t.id,
         )
     )
-    unheard = {id_ for id_ in asked if has_home(services.get(id_))} if view.awaits_hosts() else ()
+    unheard = homed if homed and view.awaits_hosts() else ()
     for number, task in enumerate(waiting, 1):
         if number % PLACED_A_STEP == 0:
             yield
@@ -173,11 +174,10 @@ def schedule_in_steps(
 
 
 def _homes(
-    view: View, attempt: Attempt, places: _Places, waiting: list[Task]
+    view: View, attempt: Attempt, places: _Places, homed: dict[ServiceId, list[Task]]
 ) -> Steps[dict[TaskId, Home]]:
-    """The nodes that some of the *waiting* tasks are to go back to."""
+    """The nodes that some of the waiting tasks in *homed* are to go back to."""
     services = view.state.services
-    homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
     if not homed:
         return {}
     homes: dict[TaskId, Home] = {}
@@ -199,7 +199,8 @@ def _homes(
         found: dict[int, Home] = {}
         if (new := slots.keys() - lasts) and service.spec.name in told():
             used = [task.node for task in (*lasts.values(), *filter(is_wanted, tasks))]
-            found = yield from former_homes(view, service, new, told()[service.spec.name], used)
+            search = former_homes(view, service, new, told()[service.spec.name], used)
+            found = (yield from attempt_steps(attempt, service, search)) or {}
         if not is_pinned(service):
             steps = places.returning(service, homed[id_][0], lasts, tasks)
             lasts = (yield from attempt_steps(attempt, service, steps)) or {}
