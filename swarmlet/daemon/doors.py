@@ -7,11 +7,11 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from ipaddress import ip_address
 
 import trio
 
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import is_loopback
 from swarmlet.transport import open_listeners
 
 logger = logging.getLogger(__name__)
@@ -87,13 +87,6 @@ async def follow_detour(
             while address() == own:  # noqa: ASYNC110 (as the host's own address is followed)
                 await trio.sleep(LISTEN_RETRY)
             nursery.cancel_scope.cancel()
-
-
-def is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:  # node.json may have a name
-        return host == "localhost"
 
 
 async def _bind(datagrams: trio.socket.SocketType, host: str, port: int) -> None:

@@ -32,7 +32,7 @@ from swarmlet.codec import BadMessage
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.calling import Calls
 from swarmlet.daemon.config import Membership, Settings, parse_address, present_address
-from swarmlet.daemon.doors import Doors, follow_detour, is_loopback, open_doors, open_when_possible
+from swarmlet.daemon.doors import Doors, follow_detour, open_doors, open_when_possible
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.joining import open_journal
 from swarmlet.daemon.machine import machine_facts
@@ -46,6 +46,7 @@ from swarmlet.model import NodeFacts, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import BlobRequest, ManagerView, NodeView, Welcome
 from swarmlet.state import ClusterState
+from swarmlet.streams.addresses import is_loopback
 from swarmlet.streams.tls import TlsStream
 from swarmlet.swim.messages import Ping, SyncDigest
 from swarmlet.swim.sealing import Keyring

@@ -40,7 +40,7 @@ from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
 from swarmlet.model import Role
 from swarmlet.streams.accepting import accept_all
-from swarmlet.streams.addresses import without_port
+from swarmlet.streams.addresses import is_loopback, without_port
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream, tls_error_of
 
@@ -168,20 +168,13 @@ def for_programs(respond: Respond) -> Respond:
 
     async def answer(request: Request) -> Answer:
         name = without_port(request.headers.get("host", "")).strip("[]")
-        if "origin" in request.headers or not _is_local(name):
+        if "origin" in request.headers or not is_loopback(name):
             return error_response(
                 403, "requests of web pages are refused here; only programs may use this socket"
             )
         return await respond(request)
 
     return answer
-
-
-def _is_local(name: str) -> bool:
-    try:
-        return name == "localhost" or ipaddress.ip_address(name).is_loopback
-    except ValueError:
-        return False
 
 
 async def _accept_forever(
