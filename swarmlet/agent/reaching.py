@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -49,3 +51,14 @@ async def bound_addresses(pid: int, port: int) -> list[str]:
         return [str(one.address) for one in at_port if one.address]
 
     return await trio.to_thread.run_sync(run_in_netns, Path(f"/proc/{pid}/ns/net"), read)
+
+
+def sockets_of(pid: int) -> list[int]:
+    """Return the inodes of the sockets that a process has open. Sync."""
+    inodes = []
+    with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+        for link in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(FileNotFoundError):  # closed meanwhile
+                if (target := os.readlink(link)).startswith("socket:["):
+                    inodes.append(int(target.removeprefix("socket:").strip("[]")))
+    return inodes

@@ -7,9 +7,7 @@ namespace.
 from __future__ import annotations
 
 import math
-import os
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,7 +26,7 @@ from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.probes import Gate, Probes, gate_of
-from swarmlet.agent.reaching import look_inside
+from swarmlet.agent.reaching import look_inside, sockets_of
 from swarmlet.agent.standing import Standing, keep_standing, recall_standing
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
 from swarmlet.quickclass import dataclass
@@ -281,13 +279,8 @@ def _listening() -> frozenset[int]:
 
 
 def _ports_of(pids: Callable[[], Iterable[int]]) -> frozenset[int]:
-    files = set()
-    for pid in pids():
-        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
-            for link in Path(f"/proc/{pid}/fd").iterdir():
-                with suppress(FileNotFoundError):  # closed meanwhile
-                    files.add(os.readlink(link))
-    own = (one.listener for one in read_listeners(ipv6=True) if f"socket:[{one.inode}]" in files)
+    inodes = {inode for pid in pids() for inode in sockets_of(pid)}
+    own = (one.listener for one in read_listeners(ipv6=True) if one.inode in inodes)
     return frozenset(one.port for one in own if one.protocol is Protocol.TCP)
 
 

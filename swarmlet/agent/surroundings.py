@@ -7,7 +7,6 @@ and only reads.
 from __future__ import annotations
 
 import logging
-import os
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -26,6 +25,7 @@ from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.gateways import ports_without_address
 from swarmlet.agent.listeners import RELEASE, Memory
 from swarmlet.agent.protocols import missing_protocols
+from swarmlet.agent.reaching import sockets_of
 from swarmlet.agent.vendordevices import read_registry
 from swarmlet.model.subnets import OF_BRIDGE
 from swarmlet.numerals import SHORT_ID
@@ -250,16 +250,13 @@ def serves(one: Listener) -> bool:
 
 def programs_of(inodes: Collection[int]) -> dict[int, str]:
     """Return who has the sockets *inodes*, as `sshd (pid 812)`. Sync: it goes through /proc."""
-    wanted = {f"socket:[{inode}]": inode for inode in inodes}
     found: dict[int, str] = {0: "the kernel"}
     for process in PROC.iterdir():
         if not process.name.isdigit():
             continue
         with suppress(OSError):  # it has ended
-            for entry in os.listdir(process / "fd"):
-                with suppress(FileNotFoundError):  # closed meanwhile
-                    inode = wanted.get(os.readlink(process / "fd" / entry))
-                    if inode is not None:
-                        name = (process / "comm").read_text(errors="replace").strip()
-                        found.setdefault(inode, f"{name} (pid {process.name})")
+            for inode in sockets_of(int(process.name)):
+                if inode in inodes and inode not in found:
+                    name = (process / "comm").read_text(errors="replace").strip()
+                    found[inode] = f"{name} (pid {process.name})"
     return found
