@@ -59,6 +59,8 @@ _URL = re.compile(
     r"(?P<scheme>https?|tcp|grpc)://(?P<host>localhost|\d+(?:\.\d+){3}|)"
     r"(?::(?P<port>\d{1,5}))?(?P<path>/\S*)?"
 )
+#: A word after it that is sent with the request.
+_HEADER = re.compile(r"[!-9;-~]+:[^\0\r\n]*")
 LOOPBACK, _PORT_MAX = "127.0.0.1", 65535
 _PORTS = {"http": 80, "https": 443}
 #: Of the service whose health gRPC is asked for.
@@ -74,6 +76,7 @@ class CheckedAddress:
     host: str
     port: int
     path: str
+    headers: tuple[str, ...] = ()  # each as `Name: value`
 
     @property
     def names_host(self) -> bool:
@@ -107,7 +110,8 @@ def address_of(test: tuple[str, ...]) -> CheckedAddress | None:
     path = match["path"] or "/"
     if match["scheme"] == "grpc" and len(path[1:].encode()) > _SERVICE_BYTES_MAX:
         raise UnusableTemplate(f"{line[:80]!r}: a service has {_SERVICE_BYTES_MAX} bytes at most")
-    return CheckedAddress(line, match["scheme"], host or LOOPBACK, port, path)
+    headers = tuple(filter(_HEADER.fullmatch, test[2:]))
+    return CheckedAddress(line, match["scheme"], host or LOOPBACK, port, path, headers)
 
 
 def command_of(test: tuple[str, ...]) -> tuple[str, ...]:

@@ -13,14 +13,17 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent.building import merge_env
+from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import is_ending, reason_of, run_inside
+from swarmlet.agent.healthcheck import address_of
 from swarmlet.agent.notes import leave_note, read_note
+from swarmlet.agent.urlchecks import call_url
 from swarmlet.model import Hook
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
-from swarmlet.runtime.state import Status
+from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import wait_any
 
@@ -40,7 +43,12 @@ class Signalled:
 
 
 async def run_hooks(
-    supervisor: Supervisor, container: str, hooks: Iterable[Hook], seconds: float
+    supervisor: Supervisor,
+    container: str,
+    hooks: Iterable[Hook],
+    seconds: float,
+    *,
+    is_start: bool = False,
 ) -> str:
     """Run them one after the other; return why one failed, after which no other is run."""
     deadline = trio.current_time() + seconds
@@ -49,32 +57,52 @@ async def run_hooks(
         if state is None or not state.status.running:
             return "the container does not run"
         left = max(0.0, deadline - trio.current_time())
-        match hook.command:
-            case ("sleep", text) if is_number(text):  # Kubernetes needs no such program for it
-                with trio.move_on_after(min(int(text), left)), suppress(NoSuchContainer):
-                    await supervisor.wait(container)
-                continue
-        own = state.spec.process
-        process = replace(
-            own,
-            args=hook.command,
-            env=merge_env((*own.env, *hook.env)),
-            cwd=posixpath.normpath(hook.directory or own.cwd),
-            user=runtime.User.parse(hook.user) if hook.user else own.user,
-            terminal=False,
-            stdin=False,
-        )
-        code, output = await run_inside(supervisor, container, process, left)
+        code, output = await _run(supervisor, state, hook, left, is_start)
         if code == -1:
             output = f"no answer within {left:g} s"
         if code:
-            return f"{' '.join(hook.command)[:100]!r} failed: {reason_of(code, output)[-200:]}"
+            shown = hook.command[:1] if _is_url(hook) else hook.command  # a header may be secret
+            return f"{' '.join(shown)[:100]!r} failed: {reason_of(code, output)[-200:]}"
     return ""
+
+
+def _is_url(hook: Hook) -> bool:
+    return bool(hook.command) and hook.command[0].startswith(("http://", "https://"))
+
+
+async def _run(
+    supervisor: Supervisor, state: ContainerState, hook: Hook, seconds: float, is_start: bool
+) -> tuple[int, str]:
+    """Return a code and the output, as run_inside() does."""
+    match hook.command:
+        case ("sleep", text) if is_number(text):  # Kubernetes needs no such program for it
+            with trio.move_on_after(min(int(text), seconds)), suppress(NoSuchContainer):
+                await supervisor.wait(state.id)
+            return 0, ""
+    try:
+        asked = address_of(("CMD-SHELL", *hook.command)) if _is_url(hook) else None
+    except UnusableTemplate as refused:
+        return 1, str(refused)
+    if asked is not None:
+        with trio.move_on_after(seconds):
+            return await call_url(state.pid, asked, waits=is_start)
+        return -1, ""
+    own = state.spec.process
+    process = replace(
+        own,
+        args=hook.command,
+        env=merge_env((*own.env, *hook.env)),
+        cwd=posixpath.normpath(hook.directory or own.cwd),
+        user=runtime.User.parse(hook.user) if hook.user else own.user,
+        terminal=False,
+        stdin=False,
+    )
+    return await run_inside(supervisor, state.id, process, seconds)
 
 
 async def run_after_start(supervisor: Supervisor, container: str, hooks: Iterable[Hook]) -> str:
     """Return what has failed; "" also if the container has ended, as a short job does."""
-    reason = await run_hooks(supervisor, container, hooks, START_SECONDS)
+    reason = await run_hooks(supervisor, container, hooks, START_SECONDS, is_start=True)
     if not reason or await is_ending(supervisor, container):
         return ""
     return f"after its start {reason}"

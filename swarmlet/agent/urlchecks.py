@@ -17,6 +17,8 @@ import trio
 from swarmlet.agent.healthcheck import LOOPBACK, CheckedAddress
 from swarmlet.agent.reaching import bound_addresses, connect_inside
 
+#: Between two tries of a hook whose server does not listen yet.
+RETRY_SECONDS = 0.2
 #: Of an HTTP answer: its first line is looked at.
 STATUS_BYTES_MAX = 1024
 #: Of the interim answers before it, such as 103 Early Hints.
@@ -40,16 +42,23 @@ async def ask_url(pid: int, asked: CheckedAddress) -> tuple[int, str]:
                 return 0, "connected"
             if asked.scheme == "grpc":
                 return await _ask_grpc(stream, asked)
-            if asked.scheme == "http":
-                return await _ask_http(stream, asked)
-            # Some servers have no certificate for a client that names no host.
-            name = "localhost" if asked.url.startswith("https://localhost") else None
-            secured = trio.SSLStream(
-                stream, _context(), server_hostname=name, https_compatible=True
-            )
-            return await _ask_http(secured, asked)
+            status, line = await _ask_http(stream, asked)
+            return int(not 200 <= status < 400), line
     except (OSError, trio.BrokenResourceError) as failure:
         return 1, f"{asked.host}:{asked.port}: {_reason(failure)}"
+
+
+async def call_url(pid: int, asked: CheckedAddress, *, waits: bool) -> tuple[int, str]:
+    """The same for a hook, to which any HTTP status is good. It *waits* for a closed port."""
+    while True:
+        try:
+            async with await _connect(pid, asked) as stream:
+                status, line = await _ask_http(stream, asked)
+                return int(not status), line
+        except (OSError, trio.BrokenResourceError) as failure:
+            if not (waits and isinstance(failure, ConnectionRefusedError)):
+                return 1, f"{asked.host}:{asked.port}: {_reason(failure)}"
+        await trio.sleep(RETRY_SECONDS)
 
 
 async def _connect(pid: int, asked: CheckedAddress) -> trio.SocketStream:
@@ -75,15 +84,18 @@ def _reason(failure: BaseException) -> str:
 @cache
 def _context() -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # No certificate is made for a container's loopback, and nothing secret is sent.
+    # No certificate is made for a container's loopback.
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
 
 
 async def _ask_http(stream: trio.abc.Stream, asked: CheckedAddress) -> tuple[int, str]:
-    host = "localhost" if asked.host == LOOPBACK else asked.host
-    request = f"GET {asked.path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n"
-    await stream.send_all(request.encode())
+    """Return the status, or 0 if there is none, and its line."""
+    if asked.scheme == "https":
+        # Some servers have no certificate for a client that names no host.
+        name = "localhost" if asked.url.startswith("https://localhost") else None
+        stream = trio.SSLStream(stream, _context(), server_hostname=name, https_compatible=True)
+    await stream.send_all(_http_request(asked))
     answer, count = b"", 0
     while count < INTERIM_BYTES_MAX and (chunk := await stream.receive_some(STATUS_BYTES_MAX)):
         answer, count = answer + chunk, count + len(chunk)
@@ -93,9 +105,14 @@ async def _ask_http(stream: trio.abc.Stream, asked: CheckedAddress) -> tuple[int
             break
     line = answer.partition(b"\n")[0].decode(errors="replace").strip()
     found = re.match(r"HTTP/1\.[01] (\d{3})\b", line)
-    if found is None:
-        return 1, "the answer is not HTTP"
-    return int(not 200 <= int(found[1]) < 400), line
+    return (int(found[1]), line) if found else (0, "the answer is not HTTP")
+
+
+def _http_request(asked: CheckedAddress) -> bytes:
+    usual = {"Host": "localhost" if asked.host == LOOPBACK else asked.host, "Connection": "close"}
+    given = {header.partition(":")[0].title() for header in asked.headers}
+    lines = (f"{name}: {value}" for name, value in usual.items() if name not in given)
+    return "\r\n".join((f"GET {asked.path} HTTP/1.1", *lines, *asked.headers, "", "")).encode()
 
 
 async def _ask_grpc(stream: trio.abc.Stream, asked: CheckedAddress) -> tuple[int, str]:

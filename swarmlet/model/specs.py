@@ -103,7 +103,7 @@ class Mount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Healthcheck:
-    """*test* is empty (the image's own), ("NONE",), ("CMD", ...) or ("CMD-SHELL", line)."""
+    """*test* is empty (the image's own), ("NONE",), ("CMD", ...) or ("CMD-SHELL", line, ...)."""
 
     test: tuple[str, ...] = ()
     interval: float = 0.0

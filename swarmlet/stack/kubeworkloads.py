@@ -22,7 +22,7 @@ from swarmlet.stack.kubefiles import Files
 from swarmlet.stack.naming import IMAGE, NO_IMAGE, SELECTED, asked_image, dns_label
 from swarmlet.stack.nodeaffinity import kubernetes_label, write_constraints
 from swarmlet.stack.pods import FIELDS, PROPAGATION, PULLS, RESTARTS
-from swarmlet.stack.probes import LIVENESS, PROBES, write_probe
+from swarmlet.stack.probes import LIVENESS, PROBES, write_hooks, write_probe
 
 Document = dict[str, Any]
 #: What a label's value may be; a longer text is an annotation.
@@ -256,11 +256,7 @@ class Writer:
                     "requests": _amounts(resources.get("Reservations") or {}),
                 }
             ),
-            "lifecycle": {
-                word: {"exec": {"command": own[field][0]["Command"]}}
-                for word, field in (("postStart", "PostStart"), ("preStop", "PreStop"))
-                if own.get(field)
-            },
+            "lifecycle": write_hooks(own),
             LIVENESS: write_probe(container.get("Healthcheck") or {}),
             **{word: write_probe(own.get(key) or {}) for key, word in PROBES.items()},
             "volumeMounts": [

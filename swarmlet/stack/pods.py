@@ -16,7 +16,7 @@ from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
 from swarmlet.stack.payloads import Known
-from swarmlet.stack.probes import LIVENESS, PROBES, read_probe
+from swarmlet.stack.probes import LIVENESS, PROBES, read_hooks, read_probe
 from swarmlet.stack.tree import Spot
 
 Document = dict[str, Any]
@@ -90,7 +90,7 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
         usual = "Always" if container["Image"].endswith(":latest") else "IfNotPresent"
         is_said = pull in PULLS and pull != usual  # the usual one means what no policy does
         own: Document = {"PullPolicy": PULLS[pull]} if is_said else {}
-        own |= _hooks(one.at("lifecycle"))
+        own |= read_hooks(one)
         own |= {key: check for key, word in PROBES.items() if (check := _probe(one, word))}
         own |= _devices(one, pod)
         own |= {"Privileged": True} if one.at("securityContext", "privileged").flag() else {}
@@ -129,19 +129,6 @@ def _probe(one: Spot, key: str) -> Document | None:
         env = {v.at("name").text(): v.at("value").text() for v in written}
         check["Test"] = [_expand(word, env) for word in check["Test"]]
     return check
-
-
-def _hooks(spot: Spot) -> Document:
-    found: Document = {}
-    for key, field in (("postStart", "PostStart"), ("preStop", "PreStop")):
-        hook = spot.at(key)
-        if command := hook.at("exec", "command").texts():
-            found[field] = [{"Command": command}]
-        elif seconds := hook.at("sleep", "seconds").number():
-            found[field] = [{"Command": ["sleep", str(seconds)]}]
-        elif hook:
-            hook.remark("cannot be asked from inside the container: write exec with a command")
-    return found
 
 
 def _container(

@@ -8,14 +8,18 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from swarmlet.agent.healthcheck import address_of
+from swarmlet.agent.hooks import run_after_start, run_hooks
 from swarmlet.agent.urlchecks import ask_url
 from swarmlet.files.keys import load_text
 from swarmlet.grpc.connection import Call, Code, Connection, Status
+from swarmlet.model import Hook
+from swarmlet.runtime.state import Status as RunStatus
 from tests.ingress.pairs import pair
 from tests.seeds import fresh
 
@@ -24,7 +28,7 @@ pytestmark = pytest.mark.level4  # it enters a network namespace, if only its ow
 Server = Callable[[trio.SocketStream], Awaitable[None]]
 
 
-async def asked(server: Server, url: str) -> tuple[int, str]:
+async def asked(server: Server, url: str, *headers: str) -> tuple[int, str]:
     async def serve(stream: trio.SocketStream) -> None:
         with suppress(trio.BrokenResourceError):
             await server(stream)
@@ -32,7 +36,9 @@ async def asked(server: Server, url: str) -> tuple[int, str]:
     with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
-            address = address_of(("CMD-SHELL", url.format(listener.socket.getsockname()[1])))
+            address = address_of(
+                ("CMD-SHELL", url.format(listener.socket.getsockname()[1]), *headers)
+            )
             assert address is not None
             found = await ask_url(os.getpid(), address)
             nursery.cancel_scope.cancel()
@@ -110,3 +116,33 @@ async def test_no_frames_make_a_check_more_than_fail() -> None:
     for _ in range(50):
         noise = bytes(rng.choice(b"\0\0\0\0\3\4\10\xff") for _ in range(rng.randrange(60)))
         assert (await asked(partial(says, noise), "grpc://:{}"))[0] == 1
+
+
+async def test_headers_are_sent_and_replace_the_usual_ones():
+    heard = []
+
+    async def serve(stream):
+        heard.append(await stream.receive_some())
+
+    await asked(serve, "http://:{}/", "host: a.example", "A: b", "word", "C: d\r\n\r\n")
+    assert heard == [b"GET / HTTP/1.1\r\nConnection: close\r\nhost: a.example\r\nA: b\r\n\r\n"]
+
+
+async def test_a_hook_waits_for_its_server_only_after_a_start_and_takes_any_status(nursery):
+    state = SimpleNamespace(pid=os.getpid(), status=RunStatus.RUNNING)
+    supervisor = SimpleNamespace(state_of=lambda _: state)
+
+    async def serve_late(sock):
+        await trio.sleep(0.1)
+        sock.listen()
+        async with await trio.SocketListener(sock).accept() as stream:
+            await says(b"HTTP/1.1 404 No\r\n", stream)
+
+    with trio.socket.socket() as sock:
+        await sock.bind(("127.0.0.1", 0))
+        hooks = [Hook(command=(f"http://:{sock.getsockname()[1]}/", "Key: secret"))]
+        reason = await run_hooks(supervisor, "c", hooks, 60)
+        assert reason.endswith("Connection refused")
+        assert "secret" not in reason
+        nursery.start_soon(serve_late, sock)
+        assert await run_after_start(supervisor, "c", hooks) == ""

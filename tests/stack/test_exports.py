@@ -70,7 +70,8 @@ MOUNTS = st.lists(
     max_size=4,
 )
 PROBES = """[{exec: {command: [ok]}, periodSeconds: 3}, {httpGet: {path: /ok, port: 80}},
-             {httpGet: {port: 443, scheme: HTTPS}}, {grpc: {port: 9, service: a.B}},
+             {httpGet: {port: 443, scheme: HTTPS, httpHeaders: [{name: Host, value: "a:1"}]}},
+             {grpc: {port: 9, service: a.B}},
              {tcpSocket: {port: 80}, initialDelaySeconds: 4, failureThreshold: 9}]"""
 CONTAINERS = some(
     command=st.lists(VALUES | st.just("$(NODE) {{x}}"), max_size=2),
@@ -87,7 +88,8 @@ CONTAINERS = some(
     readinessProbe=PROBES,
     startupProbe=PROBES,
     imagePullPolicy="[Always, Never, IfNotPresent]",
-    lifecycle="[{preStop: {sleep: {seconds: 2}}}, {postStart: {exec: {command: [a]}}}]",
+    lifecycle="""[{preStop: {sleep: {seconds: 2}}}, {postStart: {exec: {command: [a]}}},
+                  {preStop: {httpGet: {port: 80, httpHeaders: [{name: A, value: b}]}}}]""",
     resources="[{limits: {cpu: 1500m, memory: 100M}}, {requests: {cpu: 1m}}]",
     securityContext=some(
         runAsUser="[0, 1000]",

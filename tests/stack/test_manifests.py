@@ -551,6 +551,11 @@ def test_a_pod_of_several_containers_is_one_service() -> None:
         (workload(revisionHistoryLimit=3), "spec.revisionHistoryLimit: has no meaning here"),
         (workload(pod="priorityClassName: a"), "spec.priorityClassName: has no meaning here"),
         (workload(container="livenessProbe: {httpGet: {port: 1, scheme: x}}"), "neither HTTP nor"),
+        (workload(container="lifecycle: {preStop: {httpGet: {port: web}}}"), "name of a port"),
+        (
+            workload(container="startupProbe: {httpGet: {port: 1, httpHeaders: [{name: a b}]}}"),
+            "needs a name",
+        ),
         (workload(container="envFrom: [{secretRef: {name: x}}]"), "no Secret 'x', neither"),
         ("{kind: Role, metadata: {name: a}}", "containers have no accounts in the swarm"),
         ("services: {}", "is not a manifest of Kubernetes: it has no kind"),

@@ -194,3 +194,13 @@ def test_an_earlier_export_keeps_its_user_and_gets_no_label(user: str) -> None:
     document["metadata"]["annotations"] = {"swarmlet.remainder": note}
     container = one(json.dumps(document))["TaskTemplate"]["ContainerSpec"]
     assert (container["User"], IMAGE_USER in container["Labels"]) == (user, False)
+
+
+def test_probes_and_hooks_keep_their_headers():
+    headers = "[{name: Host, value: cloud.example}, {name: Accept, value: ''}]"
+    get = f"{{httpGet: {{port: 80, path: '/a b?c=%20', httpHeaders: {headers}}}}}"
+    words = ["http://:80/a%20b?c=%20", "Host: cloud.example"]
+    own = one(workload(container=f"readinessProbe: {get}"))["Swarmlet"]
+    assert own["ReadyCheck"]["Test"] == ["CMD-SHELL", *words]
+    own = one(workload(container=f"lifecycle: {{preStop: {get}}}"))["Swarmlet"]
+    assert own["PreStop"] == [{"Command": words}]
