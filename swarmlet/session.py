@@ -42,7 +42,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.model.replicas import Replica
+from swarmlet.model.replicas import ReplicaNews
 from swarmlet.quickclass import dataclass
 
 R = TypeVar("R")
@@ -255,7 +255,6 @@ class HostView:
     devices: tuple[str, ...] = ()  # that its vendors' files name, and how many: model/devices.py
     lacks: tuple[str, ...] = ()  # protocols that its kernel does not speak
     bridge_ports: int = 0  # of SANDBOXES_MAX, those that tasks cannot have
-    replicas: tuple[Replica, ...] = ()  # whose named volumes it has
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -264,6 +263,7 @@ class Status:
     facts: NodeFacts | None = None  # when they changed
     host: HostView | None = None  # when it changed
     applied: int = 0  # when it changed: the index of the assignment that load balancers here follow
+    replicas: ReplicaNews | None = None  # whose named volumes it has, when that changed
 
 
 @dataclass(frozen=True, slots=True)

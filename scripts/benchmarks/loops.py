@@ -402,8 +402,10 @@ def _tell_of_volumes(scene: Scene) -> None:
         spec = state.services[task.service].spec
         replica = Replica(spec.name, task.slot, TaskId("gone"), volume_marks(spec.task), (1, 1))
         replicas.setdefault(task.node, []).append(replica)
-    hosts = {node: HostView(replicas=tuple(its)) for node, its in replicas.items()}
-    scene.view = running = dataclasses.replace(scene.view, hosts=hosts)
+    told = {node: tuple(its) for node, its in replicas.items()}
+    scene.view = running = dataclasses.replace(
+        scene.view, hosts=dict.fromkeys(told, HostView()), replicas=told
+    )
     scene.put(dataclasses.replace(task, node=NodeId("")) for task in state.tasks.values())
     scene.place("all tasks back: placed")
     scene.view = running

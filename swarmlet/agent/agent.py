@@ -10,7 +10,6 @@ import logging
 import os
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import replace
 
 import trio
 
@@ -115,7 +114,8 @@ class Agent:
             position=lambda: (self.assignment.epoch, self.assignment.index),
             observations=self._observations,
             images=HeldImages(images).current,
-            host=lambda: replace(self.network.surroundings.view, replicas=self._replicas.told),
+            host=lambda: self.network.surroundings.view,
+            replicas=lambda: self._replicas.told,
             applied=lambda: self.network.applied,
             assign=self.assign,
             begin=welcomed,

@@ -23,6 +23,7 @@ from swarmlet.agent.heldimages import news_of
 from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.codec import BadMessage, pack
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
+from swarmlet.model.replicas import Replica, ReplicaNews
 from swarmlet.session import (
     PROTOCOL,
     RECORDS_BYTES_MAX,
@@ -92,6 +93,7 @@ class Link:
         observations: Callable[[], Mapping[TaskId, Observation]],
         images: Callable[[], tuple[HeldImage, ...]],
         host: Callable[[], HostView] = HostView,
+        replicas: Callable[[], tuple[Replica, ...]] = tuple,
         applied: Callable[[], int] = lambda: 0,
         assign: Callable[[Assign], Awaitable[int | None]],
         begin: Callable[[Welcome, Peer], None],
@@ -109,6 +111,7 @@ class Link:
         self._observations = observations
         self._images = images
         self._host = host
+        self._replicas = replicas
         self._applied = applied
         self._assign = assign
         self._begin = begin
@@ -444,7 +447,7 @@ class Link:
     async def _tell_forever(
         self, stream: FrameStream, welcome: Welcome, reported: trio.Event
     ) -> None:
-        due = 0.0
+        due, replicas_told = 0.0, None
         while True:
             rung = self._news.rung
             pending, self._pending = self._pending, {}
@@ -456,6 +459,11 @@ class Link:
                 for some in in_pieces(reports, lambda report: report.bytes_max):
                     await stream.send(Status(reports=some, facts=news))
                     news = None
+            # Once the leader has an Ack or the host, it places replicas by what it has heard.
+            replicas = self._replicas()
+            if changed := ReplicaNews.between(replicas_told, replicas):
+                await stream.send(Status(replicas=changed))
+            replicas_told = replicas
             reported.set()
             if (host := self._host()) != self._host_told:
                 await stream.send(Status(host=host))

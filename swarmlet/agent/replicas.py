@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeAlias
 
 import trio
 
@@ -25,9 +24,6 @@ from swarmlet.waiting import Bell
 NOTE = "replicas"
 #: Seconds between two looks for volumes that were removed, and at least between two writes.
 LOOK, PAUSE = 10.0, 1.0
-
-#: A service's name, and a slot.
-_Key: TypeAlias = tuple[str, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +56,7 @@ class Replicas:
         self._stored = _Note()
         with suppress(BadMessage):  # there is none yet
             self._stored = unpack_untrusted(_Note, journal.note(NOTE))
-        self._kept = {_key(kept): kept for kept in self._stored.kept}  # the latest last
+        self._kept = {kept.replica.key: kept for kept in self._stored.kept}  # the latest last
         self._running: dict[TaskId, _Trial | None] = {}
         self._bell = Bell()
 
@@ -88,15 +84,15 @@ class Replicas:
         passed = _Kept(
             Replica(task.service_name, task.slot, id_, marks, since, task.service), names
         )
-        before = self._kept.get(_key(passed))
+        before = self._kept.get(passed.replica.key)
         failed = replace(passed.replica, since=before.replica.since if before else ())
         return _Trial(trio.current_time() + RAN_AFTER, passed, _Kept(failed, names))
 
     def _keep(self, kept: _Kept) -> None:
-        if self._kept.get(_key(kept)) == kept:
+        if self._kept.get(kept.replica.key) == kept:
             return
-        self._kept.pop(_key(kept), None)
-        self._kept[_key(kept)] = kept
+        self._kept.pop(kept.replica.key, None)
+        self._kept[kept.replica.key] = kept
         if len(self._kept) > REPLICAS_MAX:
             del self._kept[next(iter(self._kept))]
         self._bell.ring()
@@ -137,7 +133,3 @@ class Replicas:
             with suppress(JournalRefused):  # the disk is full: at the next look, then
                 await trio.to_thread.run_sync(self._journal.set_note, NOTE, pack(note))
                 self._stored = note
-
-
-def _key(kept: _Kept) -> _Key:
-    return kept.replica.service, kept.replica.slot

@@ -142,7 +142,7 @@ class Control:
 
     def see_own_host(self, host: HostView) -> None:
         """Know what this leader's host has now, before addresses are given: a card may be new."""
-        self._leadership.observations.see_own_host(self._own, usable_host(host))
+        self._leadership.observations.see_host(self._own, usable_host(host))
 
     async def hear_nodes(self, until: Callable[[], object]) -> None:
         await self._leadership.hear_nodes(until)

@@ -289,6 +289,8 @@ class Dispatcher:
                         self._followed.ring()
                     if facts is not None:
                         await self._record_facts(node, facts)
+                    if message.replicas is not None:
+                        observations.see_replicas(node, message.replicas)
                     if host is not None:
                         observations.see_host(node, usable_host(host))
                     now, believed = self._leadership.now(), self._believable(node, reports)

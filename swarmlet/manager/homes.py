@@ -73,8 +73,8 @@ def _is_local_volume(mount: Mount) -> bool:
 def told_replicas(view: View, names: Container[str]) -> dict[str, list[tuple[NodeId, Replica]]]:
     """Which nodes have volumes of the services with these *names*."""
     found: dict[str, list[tuple[NodeId, Replica]]] = {}
-    for node, host in view.hosts.items():
-        for replica in host.replicas:
+    for node, replicas in view.replicas.items():
+        for replica in replicas:
             if replica.service in names:
                 found.setdefault(replica.service, []).append((node, replica))
     return found

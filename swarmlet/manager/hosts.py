@@ -28,7 +28,6 @@ from swarmlet.model import (
     tunnel_port,
 )
 from swarmlet.model.devices import REQUEST
-from swarmlet.model.replicas import REPLICAS_MAX
 from swarmlet.model.subnets import OF_BRIDGE, IPNetwork
 from swarmlet.quickclass import dataclass
 from swarmlet.session import HeldPort, HostView
@@ -61,7 +60,6 @@ def usable_host(host: HostView) -> HostView:
         devices=tuple(one for one in host.devices[:DEVICES_MAX] if REQUEST.match(one)),
         lacks=tuple(protocol.value for protocol in Protocol if protocol.value in host.lacks),
         bridge_ports=max(0, host.bridge_ports),
-        replicas=host.replicas[:REPLICAS_MAX],
     )
 
 

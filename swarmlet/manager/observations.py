@@ -13,6 +13,7 @@ from swarmlet.codec import BadMessage
 from swarmlet.manager.copies import Lacks
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
+from swarmlet.model.replicas import Replica, ReplicaNews
 from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, HostView, Report
 from swarmlet.state import ClusterState
 from swarmlet.waiting import Bell
@@ -37,6 +38,7 @@ class Observations:
         #: The parts that holders do not have: the same object until that changes.
         self.lacks: Lacks = {}
         self._hosts: dict[NodeId, HostView] = {}
+        self._replicas: dict[NodeId, tuple[Replica, ...]] = {}
         self._connections: Mapping[NodeId, Connection] = {}
         self._explanations: Mapping[TaskId, str] = {}
         self._failures: dict[str, Mapping[tuple[Table, str], str]] = {}
@@ -150,10 +152,9 @@ class Observations:
             self._hosts[node] = host
             self._change()
 
-    def see_own_host(self, node: NodeId, host: HostView) -> None:
-        """Take the leader's look at its own host. That lacks the replicas, which its agent told."""
-        told = self._hosts.get(node, host)
-        self.see_host(node, dataclasses.replace(host, replicas=told.replicas))
+    def see_replicas(self, node: NodeId, news: ReplicaNews) -> None:
+        self._replicas[node] = news.applied_to(self._replicas.get(node, ()))
+        self._change()
 
     def leave(self, node: NodeId) -> None:
         """The node's session ended; what it said last stays, for it is the last that is known."""
@@ -191,6 +192,7 @@ class Observations:
             self._images.pop(node, None)
             self._images_bytes.pop(node, None)
             self._images_away.pop(node, None)
+            self._replicas.pop(node, None)
             self._correct_lacks(node)
             self._holders = None
         for node in self._hosts.keys() - state.nodes.keys():
@@ -258,6 +260,7 @@ class Observations:
                 lost_at=dict(self._lost_at),
                 held=dict(self._held),
                 hosts=dict(self._hosts),
+                replicas=dict(self._replicas),
             )
         return dataclasses.replace(
             self._copies,

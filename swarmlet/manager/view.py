@@ -23,6 +23,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
+from swarmlet.model.replicas import Replica
 from swarmlet.quickclass import dataclass
 from swarmlet.session import HostView
 from swarmlet.state import ClusterState
@@ -59,6 +60,8 @@ class View:
     failures: Mapping[tuple[Table, str], str] = field(default_factory=dict)
     #: what nodes have told of their hosts, also those that are away
     hosts: Mapping[NodeId, HostView] = field(default_factory=dict)
+    #: and of the replicas whose named volumes they have
+    replicas: Mapping[NodeId, tuple[Replica, ...]] = field(default_factory=dict)
     now: float = 0.0  # the cluster's time, seconds since 1970
     #: how many seconds the clock of a node is ahead, of those that are wrong
     wrong_clocks: Mapping[NodeId, float] = field(default_factory=dict)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from collections.abc import Sequence
 
 from swarmlet.model.objects import ServiceId, TaskId
 from swarmlet.model.specs import MountType, TaskTemplate
@@ -24,6 +25,36 @@ class Replica:
     #: Empty if it has only failed there.
     since: tuple[int, ...] = ()
     service_id: ServiceId = ServiceId("")
+
+    @property
+    def key(self) -> tuple[str, int]:
+        return self.service, self.slot
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaNews:
+    """How a node's list has changed. A session begins with the whole list."""
+
+    came: tuple[Replica, ...] = ()
+    gone: tuple[Replica, ...] = ()
+    is_whole: bool = False
+
+    @classmethod
+    def between(cls, told: Sequence[Replica] | None, now: Sequence[Replica]) -> ReplicaNews | None:
+        """Return None if nothing has changed. *told* is None at the start of a session."""
+        if told is None:
+            return cls(tuple(now), is_whole=True)
+        if told == now:
+            return None
+        before = {replica.key: replica for replica in told}
+        # One that has not changed is the same object in both.
+        came = tuple(replica for replica in now if before.pop(replica.key, None) is not replica)
+        return cls(came, tuple(before.values()))
+
+    def applied_to(self, known: Sequence[Replica]) -> tuple[Replica, ...]:
+        meant = {replica.key for replica in (*self.came, *self.gone)}
+        kept = () if self.is_whole else (replica for replica in known if replica.key not in meant)
+        return (*kept, *self.came)[-REPLICAS_MAX:]
 
 
 def volume_marks(template: TaskTemplate) -> tuple[int, ...]:

@@ -25,6 +25,7 @@ from swarmlet.agent.link import (
 )
 from swarmlet.boundary import Boundary
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
+from swarmlet.model.replicas import Replica
 from swarmlet.model.status import End
 from swarmlet.session import (
     Ack,
@@ -81,6 +82,7 @@ def make_link(
     seen: Callable[[], dict[TaskId, Observation]],
     known: Iterable[ManagerView] = (LEADER, OTHER),
     images: Iterable[HeldImage] = (),
+    replicas: Iterable[Replica] = (),
 ) -> Link:
     return Link(
         managers=lambda: known,
@@ -89,6 +91,7 @@ def make_link(
         position=lambda: (0, 0),
         observations=seen,
         host=HostView,
+        replicas=lambda: tuple(replicas),
         applied=int,
         images=lambda: tuple(images),
         assign=take_none,
@@ -334,6 +337,7 @@ async def test_only_an_older_leader_is_told_all_images_again(
     held.append(HeldImage("c"))
     await stream.send(replace(WELCOME, takes_some_images=takes_some))
     expected = Images((held[-1],), ("c",)) if takes_some else Images(tuple(held))
+    assert isinstance(await stream.receive(), Status)
     assert await stream.receive() == expected
 
 
@@ -490,7 +494,40 @@ async def test_a_managers_return_brings_the_heartbeat_forward(autojump_clock: Mo
             _, stream = await managers.next()
             assert isinstance(await stream.receive(), Hello)
             await stream.send(replace(WELCOME, heartbeat=60.0))
+            assert isinstance(await stream.receive(), Status)
             await trio.sleep(1)
             link.dial_now()
             assert isinstance(await stream.receive(), Heartbeat)
             nursery.cancel_scope.cancel()
+
+
+async def test_only_changed_replicas_are_told_within_a_session(autojump_clock):
+    managers, here = Managers(), [Replica("db", slot, WEB, (1,)) for slot in range(100)]
+    link = make_link(managers, dict, [LEADER], replicas=here)
+    known = ()
+
+    async def welcome():
+        _, stream = await managers.next()
+        await stream.receive()
+        await stream.send(WELCOME)
+        return stream
+
+    async def count_told(stream):
+        nonlocal known
+        link.poke()
+        news = (await stream.receive()).replicas
+        known = news.applied_to(known)
+        assert sorted(known, key=lambda replica: replica.slot) == here
+        return len(news.came) + len(news.gone)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        async with await welcome() as stream:
+            assert await count_told(stream) == 100
+            here[7] = Replica("db", 7, TaskId("next"), (1,))
+            assert await count_told(stream) == 1
+            del here[3]
+            assert await count_told(stream) == 1
+        here.clear()
+        assert await count_told(await welcome()) == 0
+        nursery.cancel_scope.cancel()

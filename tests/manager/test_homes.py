@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.manager.control import Control
 from swarmlet.model import (
     Availability,
     ContainerTemplate,
@@ -21,9 +20,6 @@ from swarmlet.model import (
     UpdatePhase,
 )
 from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
-from swarmlet.session import HostView
-from swarmlet.swim.knobs import read_settings
-from tests.manager.leading import lead
 from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import GIB, World, service_spec, with_task
 
@@ -191,9 +187,9 @@ def tell_of_volumes(world, db):
     for task in world.running(db):
         marks = volume_marks(world.state.template_of(task))
         since = world.state.cluster.epoch, world.state.index
-        known = world.hosts.get(task.node, HostView()).replicas
+        known = world.replicas.get(task.node, ())
         replica = Replica("db", task.slot, task.id, marks, since, db)
-        world.hosts[task.node] = HostView(replicas=(*known, replica))
+        world.replicas[task.node] = (*known, replica)
 
 
 def removed(world, db, seconds=5):
@@ -285,21 +281,11 @@ def test_only_a_pinned_one_waits_for_a_former_node_that_is_away(offline, found):
 def test_a_new_leader_waits_a_while_to_hear_who_has_the_volume(seconds, node):
     world, db = on_a_busy_node()
     db = world.add_service(removed(world, db))
-    hosts, world.hosts, world.unheard = world.hosts, {}, {"n1"}
+    told, world.replicas, world.unheard = world.replicas, {}, {"n1"}
     world.tick(seconds)
-    world.hosts, world.unheard = hosts, set()
+    world.replicas, world.unheard = told, set()
     world.tick(8)
     assert places(world, db) == {1: node}
-
-
-async def test_a_look_at_the_leaders_own_host_leaves_what_it_told_of_volumes():
-    world, db = on_a_busy_node()
-    tell_of_volumes(world, db)
-    leadership = lead(world)
-    leadership.observations.see_host("n1", world.hosts["n1"])
-    control = Control(leadership, own="n1", pin_image=None, check_gossip=read_settings)
-    control.see_own_host(HostView(bridge_ports=1))
-    assert control.view.hosts["n1"] == replace(world.hosts["n1"], bridge_ports=1)
 
 
 def test_a_volume_that_goes_with_its_task_does_not_keep_replicas_together():

@@ -46,6 +46,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
+from swarmlet.model.replicas import Replica
 from swarmlet.session import HostView, Report
 from swarmlet.state import SCHEMA, Applied, Change, ClusterState, Draft, apply
 
@@ -81,6 +82,7 @@ class World:
         self.told = Observations()
         self.explanations: dict[TaskId, str] = {}
         self.hosts: dict[NodeId, HostView] = {}  # what nodes have told of them
+        self.replicas: dict[NodeId, tuple[Replica, ...]] = {}
         self.silent: set[NodeId] = set()  # nodes that are gone
         self.unheard: set[NodeId] = set()  # nodes that have no session with a new leader yet
         self.led_from = 0
@@ -192,6 +194,7 @@ class World:
             acknowledged=dict.fromkeys(up, self.state.index),
             explanations=dict(self.explanations),
             hosts=dict(self.hosts),
+            replicas=dict(self.replicas),
         )
 
     @property
