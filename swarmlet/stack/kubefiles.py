@@ -11,7 +11,7 @@ from swarmlet.model import NAMESPACE
 from swarmlet.stack.container import encode
 from swarmlet.stack.naming import FIRST_NAME, dns_label, first_name, latest
 from swarmlet.stack.payloads import FILE, Earlier
-from swarmlet.stack.pods import FIELDS
+from swarmlet.stack.podvariables import FIELDS
 
 Document = dict[str, Any]
 #: Its volume has a kind before it, and a number and a mode behind: 63 characters in all.

@@ -21,7 +21,8 @@ from swarmlet.stack.ingresses import REDIRECT
 from swarmlet.stack.kubefiles import Files
 from swarmlet.stack.naming import IMAGE, NO_IMAGE, SELECTED, asked_image, dns_label
 from swarmlet.stack.nodeaffinity import kubernetes_label, write_constraints
-from swarmlet.stack.pods import FIELDS, PROPAGATION, PULLS, RESTARTS
+from swarmlet.stack.pods import PROPAGATION, PULLS, RESTARTS
+from swarmlet.stack.podvariables import FIELDS
 from swarmlet.stack.probes import LIVENESS, PROBES, write_hooks, write_probe
 
 Document = dict[str, Any]

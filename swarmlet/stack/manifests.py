@@ -9,9 +9,8 @@ Fields that were not read in the end have no meaning here, and are reported: tre
 
 from __future__ import annotations
 
-import base64
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from decimal import Decimal
 from typing import Any
@@ -26,14 +25,15 @@ from swarmlet.stack.claims import bind, find_settled, has_data_on_node
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import Backend, add_routes, certificate_in
-from swarmlet.stack.leftout import KINDS, SERVER, SERVER_MARKS, tell_left_out
+from swarmlet.stack.kubeobjects import Manifest, data_of, each_object
+from swarmlet.stack.leftout import KINDS, tell_left_out
 from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
 from swarmlet.stack.payloads import Earlier, Known
-from swarmlet.stack.pods import Document, quantity, write_task
+from swarmlet.stack.pods import Document, write_task
+from swarmlet.stack.podvariables import quantity
 from swarmlet.stack.remainder import (
     ANNOTATION,
     Remainder,
-    read_remainder,
     stack_behind,
     with_remainder,
 )
@@ -60,8 +60,6 @@ OTHERS = (
 )
 #: Kinds that need nothing but to be read.
 PLAIN = ("Namespace", "PersistentVolumeClaim")
-#: Helm's mark of what runs at some times only, and the time of `helm test`.
-HOOK, TEST = "helm.sh/hook", "test"
 OUTSIDE_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\Z")
 
 
@@ -73,7 +71,7 @@ def read_manifests(
 ) -> list[Stack]:
     """*namespace* is that of what names none, *earlier* what the swarm has of other manifests."""
     findings.checks_shapes = True
-    found = [Manifest(spot, namespace) for spot in _each(documents, findings)]
+    found = [Manifest(spot, namespace) for spot in each_object(documents, findings)]
     notes = ((m.namespace, m.annotations.get(ANNOTATION, "")) for m in found)
     behind = {at: stack for at, text in notes if (stack := stack_behind(text, at))}
     for one in found:  # a stack may have a name that a namespace may not
@@ -84,7 +82,7 @@ def read_manifests(
     bound = bind(claims, volumes)
     known = Known(
         {
-            kind: {(m.namespace, m.name): _data(m) for m in found if m.kind == kind}
+            kind: {(m.namespace, m.name): data_of(m) for m in found if m.kind == kind}
             for kind in ("ConfigMap", "Secret")
         },
         earlier or Earlier(),
@@ -184,83 +182,6 @@ def _stack(
             external[kind.lower()].append(full)
     waits: dict[str, dict[str, str]] = {full: {} for full in specs}
     return Stack(name, specs, networks, files["Secret"], files["Config"], external, waits=waits)
-
-
-class Manifest:
-    """One object. Its findings begin with its kind and name."""
-
-    def __init__(self, spot: Spot, namespace: str) -> None:
-        self.kind = spot.at("kind").text()
-        spot.at("apiVersion")
-        self.name = spot.at("metadata", "name").text()
-        self.namespace = spot.at("metadata", "namespace").text(namespace)
-        path = (f"{self.kind}/{self.name}",)
-        self.spot = Spot(spot.value, spot.findings, path, spot.place)
-        for key in ("apiVersion", "kind", *SERVER):
-            self.spot.at(key)
-        for key in ("name", "namespace", "labels", "annotations", *SERVER):
-            self.spot.at("metadata", key)
-        if self.kind and not self.name:
-            spot.refuse("has no metadata.name")
-
-    @property
-    def annotations(self) -> dict[str, str]:
-        return self.spot.at("metadata", "annotations").pairs()
-
-    def remainder(self) -> Remainder | None:
-        annotations = self.spot.at("metadata", "annotations")
-        if ANNOTATION not in annotations.pairs():
-            return None
-        # With the others, so that none of them counts as not read.
-        spots = {key: annotations.at(key) for key in annotations.pairs()}
-        return read_remainder(spots[ANNOTATION], self.namespace)
-
-    @property
-    def is_test(self) -> bool:
-        return TEST in self.annotations.get(HOOK, "").split(",")
-
-    @property
-    def is_headless(self) -> bool:
-        return self.spot.at("spec", "clusterIP").text() == "None"
-
-    @property
-    def labels(self) -> dict[str, str]:
-        """Annotations too, for programs read both."""
-        found = {**self.annotations, **self.spot.at("metadata", "labels").pairs()}
-        marks = (*SERVER_MARKS, ANNOTATION)
-        return {key: value for key, value in found.items() if not key.startswith(marks)}
-
-
-def _each(documents: Iterable[Any], findings: Findings) -> Iterator[Spot]:
-    """The objects, also of lists."""
-    for document in documents:
-        spot = Spot(document, findings, (), getattr(document, "place", Place("", 0)))
-        if not isinstance(document, Map) or not spot.at("kind"):
-            spot.refuse("is not a manifest of Kubernetes: it has no kind")
-        elif isinstance(document.get("items"), Items) and str(document["kind"]).endswith("List"):
-            yield from _each(document["items"], findings)
-        else:
-            yield spot
-
-
-def _data(one: Manifest) -> dict[str, bytes]:
-    """The content of a ConfigMap or Secret, by the names of its files."""
-    found: dict[str, bytes] = {}
-    for key, is_coded in (
-        ("stringData", False),  # the first that has a name holds
-        ("binaryData", True),
-        ("data", one.kind == "Secret"),
-    ):
-        for name, text in one.spot.at(key).pairs().items():
-            try:
-                coded = "".join(text.split())
-                content = base64.b64decode(coded, validate=True) if is_coded else text.encode()
-                found.setdefault(name, content)
-            except ValueError:  # a plain one for letters outside of ASCII
-                one.spot.at(key, name).refuse("is not base64; write the text into stringData")
-    for key in ("type", "immutable"):
-        one.spot.at(key)
-    return found
 
 
 def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:

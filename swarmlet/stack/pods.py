@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Mapping
-from decimal import Decimal, InvalidOperation
+from decimal import Decimal
 from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS
@@ -16,40 +15,18 @@ from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
 from swarmlet.stack.payloads import Known
+from swarmlet.stack.podvariables import FIELDS, environment, expand, literal, quantity
 from swarmlet.stack.probes import LIVENESS, PROBES, read_hooks, read_probe
 from swarmlet.stack.tree import Spot
 
 Document = dict[str, Any]
-QUANTITY = re.compile(r"([0-9.]+(?:[eE][0-9]+)?)(m|k|[KMGTPE]i?)?\Z")
-UNITS = {"m": Decimal("0.001"), "k": Decimal(1000)}
-UNITS |= {letter: Decimal(1000) ** power for power, letter in enumerate("KMGTPE", 1)}
-UNITS |= {f"{letter}i": Decimal(1024) ** power for power, letter in enumerate("KMGTPE", 1)}
 RESTARTS = {"Always": "any", "OnFailure": "on-failure", "Never": "none"}
 PULLS = {"Always": "always", "IfNotPresent": "missing", "Never": "never"}
-#: fieldRef: what a task can know of itself, as templates.
-FIELDS = {
-    "metadata.name": "{{.Task.Name}}",
-    "metadata.uid": "{{.Task.ID}}",
-    "spec.nodeName": "{{.Node.Hostname}}",
-    "status.podIP": "{{.Task.Address}}",
-    "status.hostIP": "{{.Node.Address}}",
-}
 FILE_MODE = 0o644
 #: Types of a hostPath that are devices, and where a pod finds the account that it has not got here.
 NODES = ("CharDevice", "BlockDevice")
 TOKENS = "/var/run/secrets/kubernetes.io/serviceaccount"
 PROPAGATION = {"HostToContainer": "rslave", "Bidirectional": "rshared"}
-
-
-def quantity(text: str) -> Decimal:
-    """`500m`, `128Mi`, `1.5`."""
-    found = QUANTITY.match(text)
-    try:
-        if found is not None:
-            return Decimal(found[1]) * UNITS.get(found[2] or "", Decimal(1))
-    except InvalidOperation:
-        pass
-    raise ValueError(f"{text!r} is not a quantity; write for example 500m, 2 or 128Mi")
 
 
 def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Document]:
@@ -69,7 +46,7 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
     meta = spot.at("metadata")
     labels = meta.at("labels").pairs()
     marks = {
-        f"metadata.{kind}['{key}']": _literal(value)
+        f"metadata.{kind}['{key}']": literal(value)
         for kind in ("labels", "annotations")
         for key, value in meta.at(kind).pairs().items()
     }
@@ -127,7 +104,7 @@ def _probe(one: Spot, key: str) -> Document | None:
     if check and check["Test"][0] == "CMD":
         written = (v for v in one.at("env").each() if not v.at("valueFrom"))
         env = {v.at("name").text(): v.at("value").text() for v in written}
-        check["Test"] = [_expand(word, env) for word in check["Test"]]
+        check["Test"] = [expand(word, env) for word in check["Test"]]
     return check
 
 
@@ -139,15 +116,15 @@ def _container(
     image = one.at("image").text()
     if not image:
         one.refuse("has no image")
-    env = _environment(namespace, one, known, marks)
+    env = environment(namespace, one, known, marks)
 
     command, args = one.at("command").texts(), one.at("args").texts()
     plain = {name: value for name, value in env.items() if "{{" not in value}
     # What a task alone knows of itself, as its address, is a template.
-    is_templated = any(_expand(t, plain) != _expand(t, env) for t in (*command, *args))
+    is_templated = any(expand(t, plain) != expand(t, env) for t in (*command, *args))
 
     def expanded(texts: list[str]) -> list[str]:
-        return [_expand(_literal(text) if is_templated else text, env) for text in texts]
+        return [expand(literal(text) if is_templated else text, env) for text in texts]
 
     own, shared = one.at("securityContext"), pod.at("securityContext")
     user = _user(own, shared, known.as_it_runs(one).get("User", ""))
@@ -227,85 +204,6 @@ def _capabilities(spot: Spot) -> list[str]:
     return sorted(
         name if name == "ALL" or name[:4] == "CAP_" else f"CAP_{name}"
         for name in (text.upper() for text in spot.texts())
-    )
-
-
-def _environment(
-    namespace: str, one: Spot, known: Known, marks: Mapping[str, str]
-) -> dict[str, str]:
-    found: dict[str, str] = {}
-    for source in one.at("envFrom").each():
-        prefix = source.at("prefix").text()
-        for key, kind in (("configMapRef", "ConfigMap"), ("secretRef", "Secret")):
-            if reference := source.at(key):
-                data = known.find(kind, namespace, reference, reference.at("name").text())
-                # Kubernetes passes over the binaryData of a ConfigMap.
-                data = {k: v for k, v in data.items() if kind == "Secret" or _is_text(v)}
-                texts = {k: _text(v, reference) for k, v in data.items()}
-                found |= {f"{prefix}{k}": text for k, text in texts.items()}
-    for variable in one.at("env").each():
-        name, source = variable.at("name").text(), variable.at("valueFrom")
-        if not source:
-            found[name] = _expand(_literal(variable.at("value").text()), found)
-            continue
-        for key, kind in (("configMapKeyRef", "ConfigMap"), ("secretKeyRef", "Secret")):
-            if reference := source.at(key):
-                data = known.find(kind, namespace, reference, reference.at("name").text())
-                wanted = reference.at("key").text()
-                if wanted in data:
-                    found[name] = _text(data[wanted], reference)
-                elif data and not reference.at("optional").flag():
-                    reference.at("key").refuse(f"{wanted!r} is not in it; there are {list(data)}")
-        if path := source.at("fieldRef", "fieldPath"):
-            own = {"metadata.namespace": namespace, **FIELDS, **marks}
-            if path.text() not in own:
-                path.refuse(f"{path.text()!r} is not known to a task; there are {', '.join(own)}")
-            found[name] = own.get(path.text(), "")
-        if amount := source.at("resourceFieldRef"):
-            found[name] = _amount(amount, one)
-            if not found[name]:
-                del found[name]
-    return found
-
-
-def _amount(spot: Spot, one: Spot) -> str:
-    """A limit or request of the container, rounded up to units of the divisor; "" for no limit."""
-    kind, _, resource = spot.at("resource").text().partition(".")
-    given = one.at("resources", kind, resource) or one.at("resources", "limits", resource)
-    divisor = spot.at("divisor").read(quantity, Decimal(1)) or Decimal(1)
-    if not given and kind == "limits":
-        # Kubernetes says what the node has. Programs find that out themselves: GOMAXPROCS is one.
-        spot.remark(f"the container has no {kind}.{resource}, so the variable is not set")
-        return ""
-    return str(math.ceil(given.read(quantity, Decimal(0)) / divisor))
-
-
-def _is_text(data: bytes) -> bool:
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return False
-    return True
-
-
-def _text(data: bytes, spot: Spot) -> str:
-    if _is_text(data):
-        return _literal(data.decode())
-    spot.refuse("is not text, as variables are; mount it as a file")
-    return ""
-
-
-def _literal(text: str) -> str:
-    """What is a template to the swarm, and text to Kubernetes."""
-    return text.replace("{{", '{{"{{"}}')
-
-
-def _expand(text: str, env: Mapping[str, str]) -> str:
-    """$(NAME) of what is known; $$ is a dollar."""
-    return re.sub(
-        r"\$\$|\$\(([-._a-zA-Z0-9]+)\)",
-        lambda m: "$" if m[0] == "$$" else env.get(m[1], m[0]),
-        text,
     )
 
 
