@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import field, replace
 from typing import Literal
 
+from overlay.topology import is_name
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import NANO, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles, own_lines, resolv_conf
@@ -32,6 +33,7 @@ from swarmlet.fields.paths import plain_path
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
 from swarmlet.model.attachments import takes_ipv6
+from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.specs import IMAGE_USER
 from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
@@ -399,7 +401,9 @@ def hosts_text(config: ContainerConfig, hostname: str, around: Surroundings) -> 
         if address == HOST_GATEWAY:
             address = around.host_gateway
         lines.append(f"{address}\t{name}")
-    lines += own_lines(around.addresses, hostname, config.domainname)
+    domain = config.labels.get(DOMAIN, "")
+    domain = config.domainname or (domain if is_name(domain) else "")
+    lines += own_lines(around.addresses, hostname, domain)
     return "\n".join(lines) + "\n"
 
 

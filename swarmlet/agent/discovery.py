@@ -22,6 +22,7 @@ from overlay.topology import (
     VirtualIp,
 )
 from swarmlet.model import ORDINAL, OUTSIDE, NodeId, ServiceId
+from swarmlet.model.podnames import tasks_name
 from swarmlet.model.subnets import ipv6_beside
 from swarmlet.numerals import SHORT_ID
 from swarmlet.session import EndpointView, NetworkView, ServiceNetwork, ServiceView
@@ -153,10 +154,12 @@ def names(
     starting = _by_service(
         (e for e in endpoints if not e.ready and (e.opening or e.task in begun)), networks
     )
+    unready = _by_service((e for e in endpoints if not e.ready), networks)
     of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
     for service, entry, network, tasks in _entries(services, networks, ready):
         key, basis = (service.id, network.id), (service.name, entry, network, tasks)
-        yield from drafts.each((key, "names"), _names_of_service, *basis, starting.get(key, []))
+        others = starting.get(key, []), unready.get(key, [])
+        yield from drafts.each((key, "names"), _names_of_service, *basis, *others)
         of_tasks.setdefault(key, []).extend(
             name for name in (service.name, *entry.aliases) if ORDINAL in name
         )
@@ -177,6 +180,7 @@ def _names_of_service(
     view: NetworkView,
     ready: Sequence[IPAddress],
     starting: Sequence[IPAddress],
+    unready: Sequence[IPAddress],
 ) -> Iterator[Name]:
     network = NetworkId(view.id)
     tasks = tuple(ready)
@@ -187,8 +191,10 @@ def _names_of_service(
             continue  # one for each task
         if OUTSIDE in name:
             known_as, _, outside = name.partition(OUTSIDE)
-            if outside == f"tasks.{service}":
+            if outside == tasks_name(service):
                 yield of_tasks(name=known_as)
+            elif outside == tasks_name(service, with_unready=True):
+                yield Name(network=network, name=known_as, addresses=(*ready, *unready))
             else:
                 yield Name(network=network, name=known_as, addresses=(), outside=outside)
             continue

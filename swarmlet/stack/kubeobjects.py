@@ -14,8 +14,8 @@ from swarmlet.stack.remainder import (
 )
 from swarmlet.stack.tree import Findings, Items, Map, Place, Spot
 
-#: Helm's mark of what runs at some times only, and the time of `helm test`.
-HOOK, TEST = "helm.sh/hook", "test"
+#: Helm's mark of what runs at some times only.
+HOOK = "helm.sh/hook"
 
 
 class Manifest:
@@ -48,8 +48,15 @@ class Manifest:
         return read_remainder(spots[ANNOTATION], self.namespace)
 
     @property
-    def is_test(self) -> bool:
-        return TEST in self.annotations.get(HOOK, "").split(",")
+    def why_idle(self) -> str:
+        """Why it is not to run now; "" if it is. A chart's hook for its removal deletes data."""
+        times = self.annotations.get(HOOK, "").replace(",", " ").split()
+        if times and not any(time.endswith(("install", "upgrade")) for time in times):
+            what = "a test" if times[0].startswith("test") else f"a {times[0]} hook"
+            return f"is {what} of the chart, and does not run"
+        if self.kind == "Job" and self.spot.at("spec", "suspend").flag():
+            return "is suspended, and is not started"
+        return ""
 
     @property
     def is_headless(self) -> bool:

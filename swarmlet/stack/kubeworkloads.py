@@ -13,6 +13,7 @@ from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.users import split_user
 from swarmlet.ingress.routes import LABEL, read_routes
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
+from swarmlet.model.podnames import DOMAIN, tasks_name
 from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, OUTSIDE, RECREATE
 from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
@@ -22,7 +23,7 @@ from swarmlet.stack.kubefiles import Files
 from swarmlet.stack.naming import IMAGE, NO_IMAGE, SELECTED, asked_image, dns_label
 from swarmlet.stack.nodeaffinity import kubernetes_label, write_constraints
 from swarmlet.stack.pods import PROPAGATION, PULLS, RESTARTS
-from swarmlet.stack.podvariables import FIELDS
+from swarmlet.stack.podvariables import FIELDS, JOB_INDEX, JOB_VARIABLE, stateful_fields
 from swarmlet.stack.probes import LIVENESS, PROBES, write_hooks, write_probe
 
 Document = dict[str, Any]
@@ -63,7 +64,8 @@ class Writer:
     def workload(self, spec: Document) -> Iterator[Document]:
         """The workload, and what makes it known to others."""
         name = self.name_of(spec["Name"])
-        if spec["TaskTemplate"]["ContainerSpec"]["Image"] == NO_IMAGE:
+        first = spec["TaskTemplate"]["ContainerSpec"]
+        if first["Image"] == NO_IMAGE:
             yield from self._names_outside(spec)
             return
         template = self._template(name, spec)
@@ -80,6 +82,8 @@ class Writer:
                 "backoffLimit": limit,
                 "template": template,
             }
+            if JOB_INDEX in _fields_of(first):
+                body["completionMode"] = "Indexed"
             schedule = (spec.get("Swarmlet") or {}).get("Schedule")
             if schedule:
                 body = {**_schedule(schedule), "jobTemplate": {"spec": body}}
@@ -92,6 +96,8 @@ class Writer:
             if mode == "Replicated" and template["spec"].get("hostname") == f"{name}-{ORDINAL}":
                 kind = "StatefulSet"
                 body |= _stateful(name, template["spec"], services)
+                if domain := (first.get("Labels") or {}).get(DOMAIN):
+                    body["serviceName"] = domain.partition(".")[0]
             elif mode == "Replicated":
                 body["strategy"] = _strategy(update)
             elif update.get("Parallelism", 1) > 1:
@@ -136,7 +142,7 @@ class Writer:
         labels = {
             key: value
             for key, value in (first.get("Labels") or {}).items()
-            if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED, IMAGE_USER)
+            if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED, IMAGE_USER, DOMAIN)
         }
         marked = _marked(labels)
         marked.setdefault("labels", {SELECTED: name})  # a Deployment needs one
@@ -147,11 +153,14 @@ class Writer:
             for port in spec["EndpointSpec"].get("Ports") or ()
             if port.get("PublishMode") == "host"
         }
+        addresses = {one["Target"]: one.get("IP", "") for one in own.get("Ports") or ()}
+        addresses = {port: ip for port, ip in addresses.items() if "/" not in ip}
         containers[0]["ports"] = [
             given(
                 {
                     "containerPort": port,
                     "hostPort": outside.get(port),
+                    "hostIP": outside.get(port) and addresses.get(port),
                     "protocol": protocol.upper().replace("TCP", ""),
                 }
             )
@@ -237,10 +246,8 @@ class Writer:
         is_mighty = own.get("Privileged") or "SYS_ADMIN" in capabilities["add"]
         if privileges.get("NoNewPrivileges", True) and not is_mighty:
             context["allowPrivilegeEscalation"] = False
-        templates = (entry.partition("=")[::2] for entry in container.get("Env") or ())
-        known = {value: f"$({key})" for key, value in templates if value in FIELDS.values()}
-        if TEMPLATED not in (container.get("Labels") or {}):
-            known = {}
+        env, variables = _variables(container)
+        known = variables if TEMPLATED in (container.get("Labels") or {}) else None
         written = {
             "name": dns_label(name),
             "image": container["Image"].partition("@")[0],
@@ -248,7 +255,7 @@ class Writer:
             "command": [_argument(text, known) for text in container.get("Command") or ()],
             "args": [_argument(text, known) for text in container.get("Args") or ()],
             "workingDir": container.get("Dir"),
-            "env": [_variable(entry) for entry in container.get("Env") or ()],
+            "env": env,
             "tty": container.get("TTY"),
             "stdin": container.get("OpenStdin"),
             "resources": given(
@@ -341,16 +348,18 @@ class Writer:
         for route in routes:
             ports.setdefault((route.port, "tcp"), {"port": route.port, "targetPort": route.port})
         listed = _named_ports(list(ports.values()))
-        tasks = f"{OUTSIDE}tasks.{spec['Name']}"
-        headless = {alias.removesuffix(tasks) for alias in aliases if alias.endswith(tasks)}
-        aliases = [alias.removesuffix(tasks) for alias in aliases if ORDINAL not in alias]
+        ready, every = (tasks_name(spec["Name"], with_unready=flag) for flag in (False, True))
+        pairs = [alias.partition(OUTSIDE)[::2] for alias in aliases if ORDINAL not in alias]
+        headless = {alias: meant for alias, meant in pairs if meant in (ready, every)}
+        aliases = [alias for alias, meant in pairs if not meant or alias in headless]
         names = [one for one in aliases if f"{one}.{self._stack}" in aliases]
         names = names or ([name] if listed else [])
         kind = "LoadBalancer" if balances else "NodePort" if published and not apart else ""
         for alias in names:
-            body = {"type": kind, "selector": labels, "ports": listed}
+            body: Document = {"type": kind, "selector": labels, "ports": listed}
             if spec["EndpointSpec"].get("Mode") == "dnsrr" or alias in headless:
                 body |= {"type": "", "clusterIP": "None"}
+                body["publishNotReadyAddresses"] = headless.get(alias) == every
             else:
                 kind = ""  # the others are names alone
             if not body["type"]:
@@ -470,20 +479,36 @@ def _dollars(text: str) -> str:
     return text.replace("$", "$$")
 
 
-def _argument(text: str, known: Mapping[str, str]) -> str:
-    """*known* are variables by the templates that they stand for, if there are templates in it."""
+def _argument(text: str, known: Mapping[str, str] | None) -> str:
+    """*known* are variables by the templates that they stand for; None for plain text."""
     text = _dollars(text)
-    for template, variable in known.items():
+    if known is None:
+        return text
+    for template, variable in sorted(known.items(), key=lambda pair: -len(pair[0])):
         text = text.replace(template, variable)
-    return text.replace('{{"{{"}}', "{{") if known else text
+    return text.replace('{{"{{"}}', "{{")
 
 
-def _variable(entry: str) -> Document:
-    name, _, value = entry.partition("=")
-    for path, template in FIELDS.items():
-        if value == template:
-            return {"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}
-    return {"name": name, "value": _dollars(value.replace('{{"{{"}}', "{{"))}
+def _fields_of(container: Document) -> Mapping[str, str]:
+    """The templates that a fieldRef can stand for, by its path."""
+    if (hostname := container.get("Hostname", "")).endswith(f"-{ORDINAL}"):
+        return FIELDS | stateful_fields(hostname.removesuffix(f"-{ORDINAL}"))
+    is_indexed = f"{JOB_VARIABLE}={ORDINAL}" in (container.get("Env") or ())
+    return FIELDS | {JOB_INDEX: ORDINAL} if is_indexed else FIELDS
+
+
+def _variables(container: Document) -> tuple[list[Document], dict[str, str]]:
+    """Its `env`, and `$(NAME)` for each template that one of those stands for."""
+    paths = {template: path for path, template in reversed([*_fields_of(container).items()])}
+    env: list[Document] = []
+    known: dict[str, str] = {}
+    for name, _, value in (entry.partition("=") for entry in container.get("Env") or ()):
+        if value in paths:
+            env.append({"name": name, "valueFrom": {"fieldRef": {"fieldPath": paths[value]}}})
+            known[value] = f"$({name})"
+        else:
+            env.append({"name": name, "value": _argument(value, known)})
+    return env, known
 
 
 def _amounts(amounts: Document) -> Document:

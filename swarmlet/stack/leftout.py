@@ -54,7 +54,6 @@ SERVER_MARKS = (
 USUAL = {
     "allocateLoadBalancerNodePorts": "true",
     "apiVersion": "v1",
-    "completionMode": "NonIndexed",
     "dnsPolicy": "ClusterFirst",
     "enableServiceLinks": "true",
     "externalTrafficPolicy": "Cluster",
@@ -63,7 +62,7 @@ USUAL = {
     "kind": "PersistentVolumeClaim",
     "maxSkew": "1",
     "partition": "0",
-    "podManagementPolicy": "OrderedReady",
+    "procMount": "Default",
     "podReplacementPolicy": "TerminatingOrFailed",
     "preemptionPolicy": "PreemptLowerPriority",
     "progressDeadlineSeconds": "600",
@@ -78,6 +77,27 @@ USUAL = {
     "whenScaled": "Retain",
     "whenUnsatisfiable": "ScheduleAnyway",
 }
+NO_MEANING = "has no meaning here"
+#: Fields whose loss a user has to understand, and true ones that look like misspelt others.
+FIELDS = {
+    "activeDeadlineSeconds": "is not kept: there is no limit to how long a task runs",
+    "loadBalancerSourceRanges": "is not kept: the ports are open to all who reach a node",
+    "podAffinity": "is not kept: tasks are placed whatever else runs on a node",
+    "publishNotReadyAddresses": "is kept only with clusterIP: None; here ready tasks alone answer",
+    "runtimeClassName": "is not kept: the tasks get the usual runtime",
+    "subPathExpr": "is not kept, so the whole volume is mounted; write subPath",
+    **dict.fromkeys(
+        (
+            "appProtocol",
+            "deletionTimestamp",
+            "generateName",
+            "restartPolicyRules",
+            "sessionAffinityConfig",
+            "supplementalGroupsPolicy",
+        ),
+        NO_MEANING,
+    ),
+}
 MISSPELT = 0.8
 
 
@@ -89,10 +109,11 @@ def tell_left_out(spot: Spot) -> None:
             continue
         close = difflib.get_close_matches(key, map(str, known), 1, MISSPELT)
         # protocol and protocols, or hostPID and hostIPC, are two things.
-        if close and re.sub("[A-Z]", "", key) != re.sub("[A-Z]", "", close[0]):
+        is_misspelt = close and re.sub("[A-Z]", "", key) != re.sub("[A-Z]", "", close[0])
+        if is_misspelt and key not in FIELDS and key not in USUAL:
             one.refuse(f"is not known; do you mean {close[0]}?")
         else:
-            one.remark("has no meaning here")
+            one.remark(FIELDS.get(key, NO_MEANING))
 
 
 def _is_usual(key: str, spot: Spot) -> bool:

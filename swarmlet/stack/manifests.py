@@ -19,6 +19,7 @@ from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import NAMESPACE
 from swarmlet.model.devices import is_own
+from swarmlet.model.podnames import DOMAIN, tasks_name
 from swarmlet.model.specs import ORDINAL, OUTSIDE, RECREATE
 from swarmlet.numerals import is_number
 from swarmlet.stack.claims import bind, find_settled, has_data_on_node
@@ -30,7 +31,7 @@ from swarmlet.stack.leftout import KINDS, tell_left_out
 from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
 from swarmlet.stack.payloads import Earlier, Known
 from swarmlet.stack.pods import Document, write_task
-from swarmlet.stack.podvariables import quantity
+from swarmlet.stack.podvariables import JOB_INDEX, quantity, stateful_fields
 from swarmlet.stack.remainder import (
     ANNOTATION,
     Remainder,
@@ -98,7 +99,7 @@ def read_manifests(
     pods: list[tuple[Manifest, Document, Mapping[str, str], Mapping[str, int]]] = []
     kinds: dict[tuple[str, str], str] = {}
     for one in found:
-        if one.kind in WORKLOADS and not one.is_test:
+        if one.kind in WORKLOADS and not one.why_idle:
             if (kind := kinds.setdefault((one.namespace, one.name), one.kind)) != one.kind:
                 one.spot.refuse(
                     f"{kind}/{one.name} has this name too; both would be one service, so rename one"
@@ -197,7 +198,10 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     full = scoped(one.namespace, one.name)
     running = known.earlier.services.get(full)
     known = replace(known, running=running, is_exported=ANNOTATION in one.annotations)
-    task, own = write_task(one.namespace, template, known)
+    fields = stateful_fields(one.name) if one.kind == "StatefulSet" else {}
+    if spot.at("completionMode").text() == "Indexed":
+        fields = dict.fromkeys((JOB_INDEX, JOB_INDEX.replace("annotations", "labels")), ORDINAL)
+    task, own = write_task(one.namespace, template, known, fields)
     image = task["ContainerSpec"]["Image"]
     for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
         labels = {k: v for k, v in container.get("Labels", {}).items() if k != SELECTED}
@@ -205,6 +209,8 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     if one.kind == "StatefulSet":  # each task has a name for good
         for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
             container.setdefault("Hostname", f"{one.name}-{ORDINAL}")
+            if headless := spot.at("serviceName").text():
+                container["Labels"][DOMAIN] = f"{headless}.{one.namespace}.svc.cluster.local"
     if "Networks" not in task:
         aliases = [one.name]
         task["Networks"] = [{"Target": scoped(one.namespace, DEFAULT), "Aliases": aliases}]
@@ -268,7 +274,6 @@ def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
         source = Map({"claimName": f"{name}-{one.name}-{{{{.Task.Slot}}}}"}, claim.place)
         volumes.add(Map({"name": name, "persistentVolumeClaim": source}, claim.place), claim.place)
     pod.put("volumes", volumes, template.place)
-    spot.at("serviceName")
 
 
 def _mode(one: Manifest, spot: Spot, task: Document, own: Document) -> Document:
@@ -279,7 +284,8 @@ def _mode(one: Manifest, spot: Spot, task: Document, own: Document) -> Document:
         update = {"Parallelism": max(count, 1), "Order": "stop-first"}
         return {"Mode": {"Global": {}}, "UpdateConfig": update}
     if one.kind in ("Job", "CronJob"):
-        total = spot.at("completions").number(1)
+        # Without completions the pods work off a queue together.
+        total = spot.at("completions").number(spot.at("parallelism").number(1) or 1)
         counts = {
             "TotalCompletions": total,
             "MaxConcurrent": min(spot.at("parallelism").number(1), total),
@@ -296,6 +302,7 @@ def _mode(one: Manifest, spot: Spot, task: Document, own: Document) -> Document:
     replicas = spot.at("replicas").number(1)
     mode = {"Mode": {"Replicated": {"Replicas": replicas}}}
     if one.kind == "StatefulSet":
+        spot.at("podManagementPolicy")  # they start together
         if spot.at("updateStrategy", "type").text() == "OnDelete":
             spot.at("updateStrategy", "type").remark("tasks are replaced at once, one by one")
         return {**mode, "UpdateConfig": {"Parallelism": 1, "Order": "stop-first"}}
@@ -331,6 +338,10 @@ def _ports(template: Spot, spec: Document) -> dict[str, int]:
             found[port.at("name").text(str(number))] = number
             if host := port.at("hostPort").number():
                 _publish(spec, host, number, protocol, "host")
+                if (address := port.at("hostIP").text()) not in ("", "0.0.0.0"):
+                    bound = {"Target": number, "Published": host, "Protocol": protocol}
+                    ports = spec.setdefault("Swarmlet", {}).setdefault("Ports", [])
+                    ports.append({**bound, "IP": address})
     return found
 
 
@@ -392,10 +403,13 @@ def _name_tasks(one: Manifest, spec: Document) -> None:
 
     When all Services have been read: another one may need the virtual address beside them.
     """
-    if not (spec["EndpointSpec"]["Ports"] or spec.get("Swarmlet", {}).get("InnerPorts")):
+    with_unready = one.spot.at("spec", "publishNotReadyAddresses").flag()
+    if not (
+        with_unready or spec["EndpointSpec"]["Ports"] or spec.get("Swarmlet", {}).get("InnerPorts")
+    ):
         spec["EndpointSpec"]["Mode"] = "dnsrr"
         return
-    names, tasks = _names_of(one), f"{OUTSIDE}tasks.{spec['Name']}"
+    names, tasks = _names_of(one), OUTSIDE + tasks_name(spec["Name"], with_unready=with_unready)
     for network in spec["TaskTemplate"]["Networks"]:
         if "Aliases" in network:
             network["Aliases"] = [a + tasks if a in names else a for a in network["Aliases"]]
@@ -474,7 +488,9 @@ def _part_of(spot: Spot, spec: Document, field: str) -> int:
     others = (spec.get("Swarmlet") or {}).get("Containers") or ()
     lasting = (one for one in others if not one.get("Init") or one.get("Restart", "any") == "any")
     parts = (spec["TaskTemplate"].get("Resources") or {}, *lasting)
-    total = sum((part.get("Reservations") or {}).get(field, 0) for part in parts)
+    # To Kubernetes a limit is the request too, where there is no other.
+    amounts = (part.get("Limits", {}) | part.get("Reservations", {}) for part in parts)
+    total = sum(amount.get(field, 0) for amount in amounts)
     if not total:
         spot.refuse("is a part of what the containers request, and they request nothing")
     return total * spot.number(80) // 100
@@ -492,8 +508,8 @@ def _translate(port: Spot, spec: Document, number: int, inner: int) -> None:
 
 
 def _tell_left_out(one: Manifest) -> None:
-    if one.is_test:
-        one.spot.remark("is a test of the chart, and does not run")
+    if one.kind in WORKLOADS and one.why_idle:
+        one.spot.remark(one.why_idle)
     elif one.kind in KINDS:
         one.spot.remark(KINDS[one.kind])
     elif one.kind in (*WORKLOADS, *OTHERS):

@@ -15,7 +15,15 @@ from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
 from swarmlet.stack.payloads import Known
-from swarmlet.stack.podvariables import FIELDS, environment, expand, literal, quantity
+from swarmlet.stack.podvariables import (
+    FIELDS,
+    environment,
+    expand,
+    literal,
+    quantity,
+    read_amount,
+    read_field,
+)
 from swarmlet.stack.probes import LIVENESS, PROBES, read_hooks, read_probe
 from swarmlet.stack.tree import Spot
 
@@ -29,10 +37,13 @@ TOKENS = "/var/run/secrets/kubernetes.io/serviceaccount"
 PROPAGATION = {"HostToContainer": "rslave", "Bidirectional": "rshared"}
 
 
-def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Document]:
+def write_task(
+    namespace: str, spot: Spot, known: Known, fields: Mapping[str, str]
+) -> tuple[Document, Document]:
     """The TaskTemplate of the pod template at *spot*, and what goes into Spec.Swarmlet.
 
-    The first container is the task's own, and the others are its companions.
+    The first container is the task's own, and the others are its companions. *fields* are what
+    its kind of workload tells a pod of itself.
     """
     pod = spot.at("spec")
     pod.at("ephemeralContainers"), pod.at("tolerations")  # there is nothing to tolerate
@@ -50,6 +61,7 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
         for kind in ("labels", "annotations")
         for key, value in meta.at(kind).pairs().items()
     }
+    marks |= {"metadata.namespace": namespace, **FIELDS, **fields}
     marks["spec.serviceAccountName"] = pod.at("serviceAccountName").text("default")
     policy = pod.at("restartPolicy").text("Always")
     condition = RESTARTS.get(policy, "any")
@@ -69,7 +81,7 @@ def write_task(namespace: str, spot: Spot, known: Known) -> tuple[Document, Docu
         own: Document = {"PullPolicy": PULLS[pull]} if is_said else {}
         own |= read_hooks(one)
         own |= {key: check for key, word in PROBES.items() if (check := _probe(one, word))}
-        own |= _devices(one, pod)
+        own |= _devices(one, pod) | _apparmor(one, pod)
         own |= {"Privileged": True} if one.at("securityContext", "privileged").flag() else {}
         own |= {key: "host" for key in ("Pid", "Ipc") if pod.at(f"host{key.upper()}").flag()}
         if one in first:
@@ -111,12 +123,12 @@ def _probe(one: Spot, key: str) -> Document | None:
 def _container(
     namespace: str, one: Spot, pod: Spot, known: Known, marks: Mapping[str, str]
 ) -> Document:
-    """*marks* are the labels and annotations of the pod, as fieldRef names them."""
+    """*marks* are what the pod knows of itself, by the paths of fieldRef."""
     one.at("name").text()
     image = one.at("image").text()
     if not image:
         one.refuse("has no image")
-    env = environment(namespace, one, known, marks)
+    env = environment(namespace, one, pod, known, marks)
 
     command, args = one.at("command").texts(), one.at("args").texts()
     plain = {name: value for name, value in env.items() if "{{" not in value}
@@ -156,6 +168,7 @@ def _container(
         **_added_and_dropped(own.at("capabilities")),
         "Privileges": {"NoNewPrivileges": not escalates, **_seccomp(own, shared)},
         "Healthcheck": _probe(one, LIVENESS),
+        "StopSignal": one.at("lifecycle", "stopSignal").text(),
         "StopGracePeriod": pod.at("terminationGracePeriodSeconds").number(30) * NANOSECONDS,
         **_files(namespace, one, pod, known, marks),
     }
@@ -192,6 +205,14 @@ def _seccomp(own: Spot, shared: Spot) -> Document:
         case "Localhost":
             profile.refuse("profiles of a node are not read; write RuntimeDefault")
     return {}
+
+
+def _apparmor(one: Spot, pod: Spot) -> Document:
+    first, second = (spot.at("securityContext", "appArmorProfile") for spot in (one, pod))
+    profile = first or second
+    names = {"Unconfined": "unconfined", "Localhost": profile.at("localhostProfile").text()}
+    name = names.get(profile.at("type").text())
+    return {"AppArmor": name} if name else {}
 
 
 def _added_and_dropped(spot: Spot) -> Document:
@@ -301,7 +322,7 @@ def _files(
         volume = volumes[name]
         sources = [volume, *volume.at("projected", "sources").each()]
         mode = volume.at("projected", "defaultMode").number(FILE_MODE)
-        found = [_payload_files(namespace, mount, one, known, marks, mode) for one in sources]
+        found = [_payload_files(namespace, pod, mount, one, known, marks, mode) for one in sources]
         if None not in found:
             mount.at("readOnly")  # as these are anyway
         files = [file for some in found if some is not None for file in some]
@@ -329,7 +350,13 @@ def _is_node(volume: Spot | None) -> bool:
 
 
 def _about(
-    namespace: str, mount: Spot, source: Spot, known: Known, marks: Mapping[str, str], usual: int
+    namespace: str,
+    pod: Spot,
+    mount: Spot,
+    source: Spot,
+    known: Known,
+    marks: Mapping[str, str],
+    usual: int,
 ) -> list[tuple[str, Document]]:
     """The files of a downwardAPI: what a pod is told of itself."""
     files = []
@@ -342,13 +369,14 @@ def _about(
             for key, value in marks.items()
             if key.startswith(beginning)
         ]
-        own = {"metadata.namespace": namespace, **FIELDS, **marks}
-        own |= dict.fromkeys(("metadata.labels", "metadata.annotations"), "")
-        if path.text() not in own:
-            path.refuse(f"{path.text()!r} is not known to a task; there are {', '.join(own)}")
-            continue
+        if amount := item.at("resourceFieldRef"):
+            text = read_amount(amount, pod, pod)
+        elif path.text() in ("metadata.labels", "metadata.annotations"):
+            text = "\n".join(lines)
+        else:
+            text = read_field(path, marks)
         if file := _file(mount, item.at("path").text(), item.at("mode").number(mode)):
-            name = known.keep_template(namespace, "\n".join(lines) or own[path.text()])
+            name = known.keep_template(namespace, text)
             files.append(("Config", {"File": file, "ConfigName": name}))
     return files
 
@@ -363,14 +391,20 @@ def _file(mount: Spot, path: str, mode: int) -> Document | None:
 
 
 def _payload_files(
-    namespace: str, mount: Spot, source: Spot, known: Known, marks: Mapping[str, str], usual: int
+    namespace: str,
+    pod: Spot,
+    mount: Spot,
+    source: Spot,
+    known: Known,
+    marks: Mapping[str, str],
+    usual: int,
 ) -> list[tuple[str, Document]] | None:
     """The files of a ConfigMap, a Secret or a downwardAPI; None if *source* is something else.
 
     *usual* is their mode where it names none.
     """
     if (about := source.at("downwardAPI")).is_given:
-        return _about(namespace, mount, about, known, marks, usual)
+        return _about(namespace, pod, mount, about, known, marks, usual)
     for key, kind, name_key in (
         ("configMap", "Config", "name"),
         ("secret", "Secret", "secretName"),

@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
 
+from swarmlet.model import ORDINAL
 from swarmlet.stack.payloads import Known
 from swarmlet.stack.tree import Spot
 
@@ -21,7 +22,13 @@ FIELDS = {
     "spec.nodeName": "{{.Node.Hostname}}",
     "status.podIP": "{{.Task.Address}}",
     "status.hostIP": "{{.Node.Address}}",
+    "status.podIPs": "{{.Task.Address}}",
+    "status.hostIPs": "{{.Node.Address}}",
 }
+#: The number of a pod of a StatefulSet and of an indexed Job, and the variable with the latter.
+POD_INDEX = "metadata.labels['apps.kubernetes.io/pod-index']"
+JOB_INDEX = "metadata.annotations['batch.kubernetes.io/job-completion-index']"
+JOB_VARIABLE = "JOB_COMPLETION_INDEX"
 
 
 def quantity(text: str) -> Decimal:
@@ -35,10 +42,24 @@ def quantity(text: str) -> Decimal:
     raise ValueError(f"{text!r} is not a quantity; write for example 500m, 2 or 128Mi")
 
 
+def stateful_fields(name: str) -> dict[str, str]:
+    """What the pods of the StatefulSet *name* know of themselves. Their peers go by that name."""
+    named = "metadata.name", "metadata.labels['statefulset.kubernetes.io/pod-name']"
+    return {**dict.fromkeys(named, f"{name}-{ORDINAL}"), POD_INDEX: ORDINAL}
+
+
+def read_field(path: Spot, marks: Mapping[str, str]) -> str:
+    """The value at a fieldRef's *path*. A label or annotation that the pod lacks is empty."""
+    is_mark = path.text().startswith(("metadata.labels['", "metadata.annotations['"))
+    if path.text() not in marks and not is_mark:
+        path.refuse(f"{path.text()!r} is not known to a task; there are {', '.join(marks)}")
+    return marks.get(path.text(), "")
+
+
 def environment(
-    namespace: str, one: Spot, known: Known, marks: Mapping[str, str]
+    namespace: str, one: Spot, pod: Spot, known: Known, marks: Mapping[str, str]
 ) -> dict[str, str]:
-    found: dict[str, str] = {}
+    found = {JOB_VARIABLE: marks[JOB_INDEX]} if JOB_INDEX in marks else {}
     for source in one.at("envFrom").each():
         prefix = source.at("prefix").text()
         for key, kind in (("configMapRef", "ConfigMap"), ("secretRef", "Secret")):
@@ -62,25 +83,25 @@ def environment(
                 elif data and not reference.at("optional").flag():
                     reference.at("key").refuse(f"{wanted!r} is not in it; there are {list(data)}")
         if path := source.at("fieldRef", "fieldPath"):
-            own = {"metadata.namespace": namespace, **FIELDS, **marks}
-            if path.text() not in own:
-                path.refuse(f"{path.text()!r} is not known to a task; there are {', '.join(own)}")
-            found[name] = own.get(path.text(), "")
+            found[name] = read_field(path, marks)
         if amount := source.at("resourceFieldRef"):
-            found[name] = _amount(amount, one)
+            found[name] = read_amount(amount, one, pod)
             if not found[name]:
                 del found[name]
     return found
 
 
-def _amount(spot: Spot, one: Spot) -> str:
+def read_amount(spot: Spot, one: Spot, pod: Spot) -> str:
     """A limit or request of the container, rounded up to units of the divisor; "" for no limit."""
+    if name := spot.at("containerName").text():
+        containers = (*pod.at("containers").each(), *pod.at("initContainers").each())
+        one = next((other for other in containers if other.at("name").text() == name), one)
     kind, _, resource = spot.at("resource").text().partition(".")
     given = one.at("resources", kind, resource) or one.at("resources", "limits", resource)
     divisor = spot.at("divisor").read(quantity, Decimal(1)) or Decimal(1)
     if not given and kind == "limits":
         # Kubernetes says what the node has. Programs find that out themselves: GOMAXPROCS is one.
-        spot.remark(f"the container has no {kind}.{resource}, so the variable is not set")
+        spot.remark(f"the container has no {kind}.{resource}, so this is left out")
         return ""
     return str(math.ceil(given.read(quantity, Decimal(0)) / divisor))
 

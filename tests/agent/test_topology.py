@@ -223,6 +223,13 @@ def test_an_alias_may_be_that_of_one_task() -> None:
     assert not any("{{" in name for name in names)
 
 
+def test_an_alias_may_give_tasks_that_are_not_ready_too() -> None:
+    networks = (ServiceNetwork(network=SHOP, address="", aliases=("peers=all.tasks.web",)),)
+    named = replace(SERVICE, networks=networks)
+    names = {n.name: n.addresses for n in built(usual((Kind.SERVICE, "s1", named))).names}
+    assert names["peers"] == (*names["tasks.web"], *names["t7"])
+
+
 def test_a_tasks_own_network_is_eth0_and_the_ingress_comes_after() -> None:
     (sandbox,) = built(usual()).sandboxes
     assert [(a.network, a.interface) for a in sandbox.attachments] == [

@@ -81,6 +81,8 @@ CONTAINERS = some(
         some(
             a="[{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]",
             b="[{name: B, valueFrom: {configMapKeyRef: {name: page, key: index.html}}}]",
+            c="[{name: C, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]",
+            d="[{name: D, value: $(C).$(NODE)}]",
         ),
     ),
     volumeMounts=MOUNTS,
@@ -112,10 +114,13 @@ WORKLOADS = yaml.safe_load("""
 - [Deployment, {replicas: 8, minReadySeconds: 7, strategy: {type: Recreate}}]
 - [DaemonSet, {updateStrategy: {rollingUpdate: {maxUnavailable: 3}}}]
 - [StatefulSet, {replicas: 2, volumeClaimTemplates: [{metadata: {name: claim}}]}]
+- [StatefulSet, {serviceName: front}]
+- [Job, {completions: 2, completionMode: Indexed}]
 - [Job, {completions: 4, parallelism: 2, backoffLimit: 0}]
 - [CronJob, {schedule: 0 3 * * *, startingDeadlineSeconds: 9, successfulJobsHistoryLimit: 7}]
 """)
 SERVICES = """[{ports: [{port: 80, targetPort: 8080}]}, {clusterIP: None},
+               {clusterIP: None, publishNotReadyAddresses: true},
                {type: NodePort, ports: [{port: 53, protocol: UDP, nodePort: 30053}]},
                {type: LoadBalancer, ports: [{port: 443, targetPort: 8443}]},
                {type: ExternalName, externalName: db.example.com}]"""

@@ -450,7 +450,7 @@ def test_variables_of_resources_are_rounded_up_or_left_out() -> None:
     (stack,), (said,) = read(workload(container=env))
     container = stack.services["default_web"]["TaskTemplate"]["ContainerSpec"]
     assert container["Env"] == ["CPUS=1", "MILLI=500", "LEAST=0"]
-    assert "no limits.memory, so the variable is not set" in said
+    assert "no limits.memory, so this is left out" in said
 
 
 def test_the_tasks_of_a_stateful_set_have_names_for_good() -> None:

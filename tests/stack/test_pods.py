@@ -204,3 +204,28 @@ def test_probes_and_hooks_keep_their_headers():
     assert own["ReadyCheck"]["Test"] == ["CMD-SHELL", *words]
     own = one(workload(container=f"lifecycle: {{preStop: {get}}}"))["Swarmlet"]
     assert own["PreStop"] == [{"Command": words}]
+
+
+def test_a_host_port_opens_only_at_its_address():
+    spec = one(workload(container="ports: [{containerPort: 1, hostPort: 2, hostIP: 127.0.0.1}]"))
+    assert [port.ip for port in read_service_spec(spec).endpoint.ports] == ["127.0.0.1"]
+
+
+def test_the_stop_signal_and_the_apparmor_profile_are_kept():
+    profile = "securityContext: {appArmorProfile: {type: Localhost, localhostProfile: web}}"
+    spec = one(workload(container="lifecycle: {stopSignal: SIGQUIT}", pod=profile))
+    container = read_service_spec(spec).task.container
+    assert (container.stop_signal, container.apparmor) == ("SIGQUIT", "web")
+
+
+def test_a_limit_can_be_read_from_a_file_and_scaled_by():
+    item = "{path: cpu, resourceFieldRef: {containerName: web, resource: limits.cpu}}"
+    text = workload(
+        container="{resources: {limits: {cpu: 2}}, volumeMounts: [{name: a, mountPath: /a}]}",
+        pod=f"volumes: [{{name: a, downwardAPI: {{items: [{item}]}}}}]",
+    )
+    text += """{kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {maxReplicas: 2,
+                scaleTargetRef: {name: web}, targetCPUUtilizationPercentage: 50}}"""
+    assert one(text)["Swarmlet"]["Autoscale"]["NanoCPUs"] == 10**9
+    (stack,), _ = read(text)
+    assert [config["Data"] for config in stack.configs.values()] == ["Mg=="]

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.level5
 #: Its liveness probe would end it at once, if it were asked before the startup probe has passed.
 POD = """
 kind: Pod
-metadata: {name: web, labels: {app: web}}
+metadata: {name: web, labels: {app: web, swarmlet.domain: db.local}}
 spec:
   terminationGracePeriodSeconds: 0
   containers:
@@ -92,6 +92,7 @@ async def test_a_pod_gets_connections_while_it_is_ready() -> None:
         await h1.run("swarmlet", "service", "rm", "default_beside")
         first = await status(s, "default_web", State="starting", Message="not ready yet")
         await trio.sleep(1)
+        assert (await inside("default_web.1", "hostname", "-f")).stdout.endswith(".db.local\n")
         await inside("default_web.1", "touch", "/started")
         await status(s, "default_web", State="starting", Err="not ready: HTTP/1.1 404")
         assert not await answers()
