@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmlet.cli.app import App, Misuse, emit
+from swarmlet.cli.app import App, Misuse, emit, progress
 from swarmlet.cli.base import (
     document_format_option,
     filter_option,
@@ -184,6 +184,7 @@ def update(
     """Change the availability, the role or the labels of a node.
 
     With --availability drain it waits until the node's tasks have stopped.
+    Their volumes stay on the node.
 
     swarmlet node update --availability drain h2
     swarmlet node update --label-add zone=north h2
@@ -195,12 +196,29 @@ def update(
     if missing:
         raise Misuse(f"--label-rm: node {name} has no label {missing[0]!r}")
     kept = {key: value for key, value in labels.items() if key not in removed} | dict(added)
+    if availability == "drain":
+        _warn_of_volumes(app, document["ID"], name)
     _update(app, document, {"Labels": kept, **{k: v for k, v in changes.items() if v}})
     print(name, flush=True)
     if availability == "drain" and not detach:
         from swarmlet.cli.watching import watch_drain
 
         watch_drain(app.client, document["ID"], name, quiet=quiet)
+
+
+def _warn_of_volumes(app: App, node: str, name: str) -> None:
+    """A database that starts empty on another node looks healthy."""
+    from swarmlet.stack.claims import has_data_on_node
+
+    filters = {"node": {node: True}, "desired-state": {"running": True}}
+    here = {task["ServiceID"] for task in app.client.get("/tasks", brief=True, filters=filters)}
+    specs = (one["Spec"] for one in app.client.get("/services") if one["ID"] in here)
+    moving = (spec for spec in specs if "Replicated" in spec["Mode"])
+    if names := ", ".join(sorted(spec["Name"] for spec in moving if has_data_on_node(spec))):
+        progress(
+            f"warning: the volumes of {names} stay on {name}; tasks that move to another node "
+            "start without that data"
+        )
 
 
 def _update(app: App, document: Mapping[str, Any], changes: Mapping[str, Any]) -> None:

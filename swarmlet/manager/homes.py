@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable
 from operator import itemgetter
 
+from swarmlet.docker.volumes import is_of_one_node
 from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
@@ -64,9 +65,7 @@ def has_home(service: Service | None) -> bool:
 
 
 def _is_local_volume(mount: Mount) -> bool:
-    """A device is the node's own if it is a disk or a folder: not `:/export` or `//host/share`."""
-    device = mount.driver_options.get("device", "/")
-    is_local = device.startswith("/") and not device.startswith("//")
+    is_local = is_of_one_node(mount.driver_options)
     return mount.type is MountType.VOLUME and bool(mount.source) and is_local
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from swarmlet.docker.volumes import is_of_one_node
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.naming import scoped
 from swarmlet.stack.payloads import Key, Known
@@ -122,7 +123,8 @@ def check_places(namespace: str, pod: Spot, known: Known) -> None:
 def has_data_on_node(service: Mapping[str, Any]) -> bool:
     """Whether it writes to a volume that outlasts its tasks, and that other nodes do not have."""
     written = (one for one in _mounts(service) if not one.get("ReadOnly"))
-    return any(_place_of_mount(one).startswith(OF_NODE) for one in written)
+    named = (one for one in written if _place_of_mount(one).startswith(OF_NODE))
+    return any(is_of_one_node(_driver_options(one)) for one in named)
 
 
 def _is_meant(key: Key, mounted: Document | None, part: str, known: Known) -> bool:
@@ -189,11 +191,15 @@ def _place_of_mount(mount: Document) -> str:
     if not source or source.startswith("{{.Task.ID}}"):
         return ""
     volume = mount.get("VolumeOptions") or {}
-    options = (volume.get("DriverConfig") or {}).get("Options") or {}
+    options = _driver_options(mount)
     root = f"{OF_NODE}{source}"
     if options.get("type") == "nfs" and options.get("o", "").startswith("addr="):
         root = options["o"].removeprefix("addr=") + options.get("device", "")
     return _below(root, volume.get("Subpath") or "")
+
+
+def _driver_options(mount: Document) -> Mapping[str, str]:
+    return ((mount.get("VolumeOptions") or {}).get("DriverConfig") or {}).get("Options") or {}
 
 
 def _place_of_volume(volume: Spot | None) -> str:
