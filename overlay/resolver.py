@@ -16,7 +16,7 @@ import random
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
@@ -58,10 +58,11 @@ REPLIES_MAX = 16
 #: Questions that are taken in one turn of the loop, which costs more than an answer. A C library
 #: asks for the addresses of both families at once.
 QUESTIONS_AT_ONCE = 8
-#: Open TCP connections of one sandbox, and seconds that one may idle.
+#: TCP connections of one sandbox that are served at a time, and seconds that one may idle.
 CONNECTIONS_MAX = 16
 IDLE_SECONDS = 10.0
-TCP_BACKLOG = 16
+#: Those that wait for their turn: for a long answer, each thread of a program makes its own.
+TCP_BACKLOG = 256
 #: Seconds to wait when no connection can be accepted (no descriptor is free).
 ACCEPT_PAUSE_SECONDS = 0.5
 #: Seconds until a sandbox whose sockets have failed gets new ones.
@@ -112,7 +113,7 @@ class _Served:
     turns: trio.CapacityLimiter = field(
         default_factory=lambda: trio.CapacityLimiter(ASKED_PER_SANDBOX_MAX)
     )
-    connections: int = 0
+    connections: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(CONNECTIONS_MAX))
     asked: dict[tuple[bytes, bool], _Asked] = field(default_factory=dict)
     #: by their questions, both without the id; until the next update
     replies: dict[bytes, bytes] = field(default_factory=dict)
@@ -369,11 +370,14 @@ class Resolver:
             except OSError:
                 await trio.sleep(ACCEPT_PAUSE_SECONDS)
                 continue
-            if served.connections >= CONNECTIONS_MAX:
-                self._counts["refused"] += 1
-                connection.close()
-                continue
-            served.connections += 1
+            with ExitStack() as unserved:
+                unserved.enter_context(connection)
+                with trio.move_on_after(TURN_SECONDS) as patience:
+                    await served.connections.acquire()
+                if patience.cancelled_caught:
+                    self._counts["refused"] += 1
+                    continue
+                unserved.pop_all()
             stream = trio.SocketStream(connection)
             nursery.start_soon(self._contained, served, self._serve_connection, stream)
 
@@ -385,7 +389,7 @@ class Resolver:
         except (OSError, trio.BrokenResourceError):
             pass  # the client went away
         finally:
-            served.connections -= 1
+            served.connections.release()
 
     async def _serve_message(self, served: _Served, stream: trio.SocketStream) -> bool:
         """Answer the next message; False if the connection is to be closed instead."""

@@ -6,7 +6,7 @@ import errno
 import random
 import socket
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import IPv4Address
@@ -19,7 +19,7 @@ import trio
 
 import overlay.upstream
 from overlay import Resolver, dns, views
-from overlay.resolver import ASKED_PER_SANDBOX_MAX, QUESTIONS_AT_ONCE
+from overlay.resolver import ASKED_PER_SANDBOX_MAX, CONNECTIONS_MAX, QUESTIONS_AT_ONCE
 from overlay.topology import IPAddress, Name, SandboxId, Topology
 from overlay.upstream import read_resolv_conf, receive_message, send_message
 from tests.lab import eventually
@@ -409,6 +409,26 @@ async def test_a_hundred_threads_ask_for_outside_names_at_once(
         upstream.answers.set()
         replies = [dnslib.DNSRecord.parse(await sock.recv(512)) for _ in range(100)]
     assert dnslib.RCODE.SERVFAIL not in {reply.header.rcode for reply in replies}
+
+
+async def test_connections_beyond_the_limit_wait_for_their_turn(
+    lab: Lab, resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def connect() -> trio.SocketStream:
+        sock = stack.enter_context(socket_in(lab.hosts[0].sandbox("a"), socket.SOCK_STREAM))
+        sock.settimeout(5)  # the resolver does not run meanwhile
+        sock.connect((ADDRESS, PORT))
+        return trio.SocketStream(trio.socket.from_stdlib_socket(sock))
+
+    with ExitStack() as stack, trio.fail_after(PATIENCE):
+        for number, stream in enumerate([connect() for _ in range(3 * CONNECTIONS_MAX)]):
+            await send_message(stream, dnslib.DNSRecord.question("web").pack())
+            assert await receive_message(stream)
+            if number < 2 * CONNECTIONS_MAX:
+                await stream.aclose()
+        monkeypatch.setattr("overlay.resolver.TURN_SECONDS", 0.01)
+        assert await receive_message(connect()) is None, "no turn came"
+        assert resolver.statistics().refused == 1
 
 
 async def test_no_question_leaves_a_sandbox_that_has_no_way_out(
