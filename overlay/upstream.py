@@ -22,10 +22,19 @@ from overlay.dns import BadMessage, Query, Rcode
 from overlay.topology import IPAddress
 
 Server: TypeAlias = tuple[IPAddress, int]
+#: To a server from a sandbox's namespace, or from the host's.
+_Way: TypeAlias = tuple[Path | None, Server]
 
 #: Seconds that one server gets. glibc's clients ask again after five. After half of them the
 #: question is sent once more, and to the next server: either reply is taken.
 SERVER_SECONDS = 4.0
+#: A server that was silent for that half is still asked first, since it may know names that the
+#: next does not. Until it replies again, the next is asked this soon: some clients wait one second.
+SILENT_SECONDS = 0.3
+#: So often one question waits the whole half for it all the same: it may be far away.
+RETRY_SECONDS = 60.0
+#: Silent servers that are remembered.
+SILENT_MAX = 1024
 #: As many servers as glibc's (MAXNS in resolv.h).
 SERVERS_MAX = 3
 MESSAGE_BYTES_MAX = 65535
@@ -49,6 +58,7 @@ class Upstream:
     def __init__(self, servers: Callable[[], Sequence[Server]], rng: random.Random) -> None:
         self._servers = servers
         self._rng = rng
+        self._silent: dict[_Way, float] = {}  # when each is waited for again
 
     async def ask(
         self,
@@ -68,16 +78,18 @@ class Upstream:
         asked = [(server, DNS_PORT) for server in servers] or self._servers()
         kind = trio.socket.SOCK_STREAM if by_tcp else trio.socket.SOCK_DGRAM
         exchange = _ask_tcp if by_tcp else _ask_udp
+        origin = namespace if servers else None
 
         async def ask_one(server: Server, ended: trio.Event) -> None:
             number = self._rng.getrandbits(16)
             with (
                 suppress(OSError, trio.BrokenResourceError, BadMessage),
                 trio.move_on_after(SERVER_SECONDS),
-                await _socket_to(server, kind, namespace if servers else None) as sock,
+                await _socket_to(server, kind, origin) as sock,
             ):
                 await sock.connect(_pair(server))
                 reply, code = await exchange(sock, query, number, dns.with_id(data, number))
+                self._silent.pop((origin, server), None)
                 if code in (Rcode.SERVFAIL, Rcode.REFUSED):
                     failures.append(reply)
                 else:
@@ -89,10 +101,23 @@ class Upstream:
             for server in asked[:SERVERS_MAX]:
                 ended = trio.Event()
                 nursery.start_soon(ask_one, server, ended)
-                with trio.move_on_after(SERVER_SECONDS / 2):
-                    await ended.wait()
+                await self._give_head_start((origin, server), ended)
         replies = answers or failures[-1:]
         return dns.with_id(replies[0], query.id) if replies else None
+
+    async def _give_head_start(self, way: _Way, ended: trio.Event) -> None:
+        """Return when the next server is to be asked."""
+        now, seconds = trio.current_time(), SERVER_SECONDS / 2
+        if now < self._silent.get(way, now):
+            seconds = SILENT_SECONDS
+        elif way in self._silent:
+            self._silent[way] = now + RETRY_SECONDS
+        with trio.move_on_after(seconds):
+            await ended.wait()
+            return
+        self._silent.setdefault(way, now + RETRY_SECONDS)
+        if len(self._silent) > SILENT_MAX:
+            del self._silent[next(iter(self._silent))]
 
 
 async def _ask_udp(

@@ -57,3 +57,35 @@ async def test_whose_reply_is_taken(
             reply = await upstream.ask(dns.parse_query_untrusted(packet), packet, by_tcp=False)
             nursery.cancel_scope.cancel()
     assert (reply[-1] if reply else None) == answering
+
+
+async def test_a_silent_server_is_seldom_waited_for_until_it_replies(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    delays = {1: NEVER, 2: 0.0}  # by port
+    packet = dnslib.DNSRecord.question("a.example").pack()
+    upstream = Upstream(lambda: [(IPv4Address("127.0.0.1"), p) for p in delays], random.Random(1))
+
+    async def exchange(sock: trio.socket.SocketType, *_: object) -> tuple[bytes, int]:
+        await trio.sleep(delays[sock.getpeername()[1]])
+        return packet, dns.Rcode.NOERROR
+
+    async def two_at_once() -> list[float]:
+        began, seconds = trio.current_time(), []
+
+        async def ask() -> None:
+            assert await upstream.ask(dns.parse_query_untrusted(packet), packet, by_tcp=False)
+            seconds.append(round(trio.current_time() - began, 1))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask)
+            nursery.start_soon(ask)
+        return seconds
+
+    monkeypatch.setattr("overlay.upstream._ask_udp", exchange)
+    assert await two_at_once() == [2, 2]
+    assert await two_at_once() == [0.3, 0.3]
+    delays[1] = 1.5
+    await trio.sleep(60)
+    assert await two_at_once() == [0.3, 1.5]
+    assert await two_at_once() == [1.5, 1.5]
