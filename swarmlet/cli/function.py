@@ -237,6 +237,7 @@ class _Gateway:
         import http.client
         from urllib.parse import urlsplit
 
+        from swarmlet.files.fetching import FinalResponse
         from swarmlet.files.keys import default_context
 
         try:
@@ -247,6 +248,7 @@ class _Gateway:
                 connection = http.client.HTTPSConnection(
                     host, parts.port or 443, timeout=ANSWER_SECONDS, context=default_context()
                 )
+            connection.response_class = FinalResponse
             connection.request(
                 method, parts.path + target, body, {**self._headers, **(headers or {})}
             )

@@ -4,17 +4,53 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from email.message import Message
-from http.client import HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import HTTPHandler, HTTPSHandler, Request, build_opener
 
 from swarmlet.files.keys import default_context
 
 PIECE_BYTES = 1 << 16
+#: Answers before the final one, such as 103 Early Hints.
+INTERIM_MAX = 16
 
 
 class NotFetched(Exception):
     """Says why."""
+
+
+class FinalResponse(HTTPResponse):
+    """Skips all interim answers; http.client skips only 100 Continue."""
+
+    def begin(self) -> None:
+        for _ in range(INTERIM_MAX + 1):
+            super().begin()
+            if not 102 <= self.status < 200:
+                return
+            self.headers = None  # type: ignore[assignment]  # or begin() would read no more
+        raise HTTPException(f"more than {INTERIM_MAX} interim answers")
+
+
+class _Plain(HTTPConnection):
+    response_class = FinalResponse
+
+
+class _Secure(HTTPSConnection):
+    response_class = FinalResponse
+
+
+class _PlainHandler(HTTPHandler):
+    def http_open(self, req: Request) -> HTTPResponse:
+        return self.do_open(_Plain, req)
+
+
+class _SecureHandler(HTTPSHandler):
+    def __init__(self) -> None:
+        self._trust = default_context()
+        super().__init__(context=self._trust)
+
+    def https_open(self, req: Request) -> HTTPResponse:
+        return self.do_open(_Secure, req, context=self._trust)
 
 
 def fetch(url: str, write: Callable[[bytes], object], *, seconds: float) -> Message:
@@ -24,7 +60,7 @@ def fetch(url: str, write: Callable[[bytes], object], *, seconds: float) -> Mess
     """
     try:
         request = Request(url, headers={"User-Agent": "swarmlet"})
-        with urlopen(request, timeout=seconds, context=default_context()) as answer:
+        with build_opener(_PlainHandler, _SecureHandler).open(request, timeout=seconds) as answer:
             while piece := answer.read(PIECE_BYTES):
                 write(piece)
             if answer.length:  # reading in pieces ends without a word when the connection does

@@ -1,0 +1,52 @@
+"""The clients that http.client carries, at servers that answer in unusual ways."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from swarmlet.cli.function import _Gateway
+from swarmlet.files.fetching import NotFetched, fetch
+
+HINT = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"
+SOUP = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 4\r\n\r\nsoup"
+
+
+@contextmanager
+def answering(*answers: bytes) -> Iterator[tuple[str, list[BaseHTTPRequestHandler]]]:
+    """Yield the host of a server that gives *answers* in turn, and its requests."""
+    asked: list[BaseHTTPRequestHandler] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            asked.append(self)
+            self.wfile.write(answers[len(asked) - 1])
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            yield f"127.0.0.1:{server.server_port}", asked
+        finally:
+            server.shutdown()
+
+
+def fetched(url: str) -> bytes:
+    found = bytearray()
+    fetch(url, found.extend, seconds=30)
+    return bytes(found)
+
+
+def test_a_file_comes_after_some_interim_answers() -> None:
+    with answering(HINT * 2 + SOUP, HINT * 100) as (host, _):
+        assert fetched(f"http://{host}") == b"soup"
+        with pytest.raises(NotFetched, match="interim answers"):
+            fetched(f"http://{host}")
+
+
+def test_a_function_answers_after_an_interim_answer() -> None:
+    with answering(HINT + SOUP) as (host, _):
+        assert b"".join(_Gateway({"gateway": host}).stream("GET", "/")) == b"soup"
