@@ -50,3 +50,20 @@ def test_a_file_comes_after_some_interim_answers() -> None:
 def test_a_function_answers_after_an_interim_answer() -> None:
     with answering(HINT + SOUP) as (host, _):
         assert b"".join(_Gateway({"gateway": host}).stream("GET", "/")) == b"soup"
+
+
+def test_an_address_may_have_spaces_and_any_letters() -> None:
+    with answering(SOUP) as (host, asked):
+        fetched(f"http://{host}/menü 1%2B+.txt?a[]=ü&b=/#top")
+    assert asked[0].path == "/men%C3%BC%201%2B+.txt?a[]=%C3%BC&b=/"
+
+
+def test_a_login_in_the_address_goes_to_its_own_server_alone() -> None:
+    moved = b"HTTP/1.1 302 Found\r\nLocation: %s\r\n\r\n"
+    with (
+        answering(SOUP) as (other, elsewhere),
+        answering(moved % b"/new", moved % f"http://{other}/".encode()) as (host, asked),
+    ):
+        assert fetched(f"http://me:a%40b@{host}/old") == b"soup"
+    assert [one.headers["Authorization"] for one in asked] == ["Basic bWU6YUBi"] * 2
+    assert "Authorization" not in elsewhere[0].headers

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Callable
 from email.message import Message
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from string import punctuation
 from urllib.error import HTTPError
-from urllib.request import HTTPHandler, HTTPSHandler, Request, build_opener
+from urllib.parse import quote, unquote_to_bytes, urlsplit
+from urllib.request import BaseHandler, HTTPHandler, HTTPSHandler, Request, build_opener
 
 from swarmlet.files.keys import default_context
 
@@ -53,14 +56,39 @@ class _SecureHandler(HTTPSHandler):
         return self.do_open(_Secure, req, context=self._trust)
 
 
+class _Login(BaseHandler):
+    """Sends the user and password of *url* to its own server, wherever redirects lead."""
+
+    def __init__(self, url: str) -> None:
+        self._parts = urlsplit(url)
+        self._server = urlsplit(_as_sent(url))[:2]
+
+    def http_request(self, request: Request) -> Request:
+        user, password = self._parts.username, self._parts.password or ""
+        if user is not None and urlsplit(request.full_url)[:2] == self._server:
+            word = b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
+            request.add_unredirected_header("Authorization", f"Basic {word}")
+        return request
+
+    https_request = http_request
+
+
+def _as_sent(url: str) -> str:
+    """Return *url* without its login, and with escapes for what no request line may have."""
+    parts = urlsplit(url)
+    path, query = quote(parts.path, punctuation), quote(parts.query, punctuation)
+    return parts._replace(netloc=parts.netloc.rpartition("@")[2], path=path, query=query).geturl()
+
+
 def fetch(url: str, write: Callable[[bytes], object], *, seconds: float) -> Message:
     """Give the file to *write* in pieces, and return its headers. Raises NotFetched.
 
     *seconds* is how long the server may be silent.
     """
     try:
-        request = Request(url, headers={"User-Agent": "swarmlet"})
-        with build_opener(_PlainHandler, _SecureHandler).open(request, timeout=seconds) as answer:
+        request = Request(_as_sent(url), headers={"User-Agent": "swarmlet"})
+        opener = build_opener(_PlainHandler, _SecureHandler, _Login(url))
+        with opener.open(request, timeout=seconds) as answer:
             while piece := answer.read(PIECE_BYTES):
                 write(piece)
             if answer.length:  # reading in pieces ends without a word when the connection does
