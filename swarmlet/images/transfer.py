@@ -275,15 +275,25 @@ class Fetcher:
             NoSpace: It does not fit.
         """
 
-        def ask(source: BlobSource) -> Awaitable[None]:
+        async def ask(source: BlobSource) -> None:
+            kept = 0
+
             def opened(offset: int) -> AbstractAsyncContextManager[BlobStream]:
+                nonlocal kept
+                kept = offset
                 # A source that was written for the first release takes no urls.
                 more = {"urls": blob.urls} if blob.urls else {}
                 return source.open_blob(
                     blob.digest, offset=offset, media_type=blob.media_type, **more
                 )
 
-            return self.ingest(blob.digest, blob.size, opened)
+            try:
+                await self.ingest(blob.digest, blob.size, opened)
+            except DigestMismatch:
+                if not kept:
+                    raise
+                # The wrong bytes may have been in the beginning, which another source sent.
+                await self.ingest(blob.digest, blob.size, opened)
 
         if self._blobs.size(blob.digest) is None:
             await self._ask_each(blob.digest, sources, ask)

@@ -11,7 +11,8 @@ import pytest
 from swarmlet.images.blobs import BLOCK_BYTES, BlobWriter
 from swarmlet.images.manifest import Platform
 from swarmlet.images.store import ImageStore
-from tests.images.making import digest_of
+from tests.images.making import digest_of, make_image, tar_of
+from tests.images.shelf import Shelf
 
 PATIENCE = 30.0
 
@@ -38,3 +39,14 @@ async def test_a_block_is_written_while_the_next_one_comes(
     blob = b"".join(blocks)
     await store.ingest(digest_of(blob), len(blob), chunks())
     assert store.has(digest_of(blob))
+
+
+async def test_a_source_is_not_blamed_for_the_wrong_beginning_of_another(tmp_path: Path) -> None:
+    store = ImageStore(tmp_path, platform=Platform("linux", "amd64"))
+    await store.open()
+    layer = tar_of(("a", b"1"))
+    image, digest = make_image(layer, compress=False), digest_of(layer)
+    mirror = Shelf(image.blobs | {digest: bytes(len(layer))}, breaks_after={digest: 500})
+    registry = Shelf(image.blobs)
+    await store.fetch(image.digest, mirror, registry)
+    assert registry.asked == [(digest, 500), (digest, 0)]
