@@ -15,6 +15,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 from swarmlet.images.errors import RegistryError
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import is_loopback
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +59,7 @@ def _goes_without(host: str, port: int, without: str) -> bool:
         address = ip_address(host)
     except ValueError:
         address = None
-    if host == "localhost" or (address is not None and address.is_loopback):
+    if is_loopback(host):
         return True
     for entry in without.lower().replace(",", " ").split():
         if entry == "*":

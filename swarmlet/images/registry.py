@@ -20,7 +20,6 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import field
-from ipaddress import ip_address
 from typing import TypeVar
 from urllib.parse import urlencode
 
@@ -64,6 +63,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import STALL, BlobStream
 from swarmlet.images.trust import Trust
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.addresses import is_loopback, without_port
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -155,7 +155,8 @@ class Registry:
         # _going_on() mends a silent connection. A silent mirror makes way for the next source.
         self._patience = STALL if host else math.inf
         self._scopes = tuple(scopes)
-        self._insecure = self._policy.is_insecure(self._host) or _is_loopback(self._host)
+        is_local = is_loopback(without_port(self._host).strip("[]"))
+        self._insecure = self._policy.is_insecure(self._host) or is_local
         self._scheme = "https"
         self._client = HttpClient(
             Trust(self._policy, self._host, checks=not self._insecure).context,
@@ -583,11 +584,3 @@ async def pull(
         return await store.fetch(
             pinned.digest, *sources, reference=str(reference), platform=platform, by_hand=by_hand
         )
-
-
-def _is_loopback(host: str) -> bool:
-    name = host.rpartition(":")[0] if re.search(r":[0-9]+\Z", host) else host
-    try:
-        return ip_address(name.strip("[]")).is_loopback
-    except ValueError:
-        return name == "localhost"
