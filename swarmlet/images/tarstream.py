@@ -1,7 +1,8 @@
 """Reading tar from a stream, as a stranger's bytes: bounded, strict, in constant memory.
 
 Pure: it asks a function for blocks and yields entries; it makes no file. The formats are POSIX
-ustar and pax, and GNU's long names. Sparse members are refused: no image builder writes them.
+ustar and pax, and GNU's long names. Of the forms of sparse members it reads pax 1.0, which bsdtar
+writes by default for any file with a hole.
 
 Why not the standard library's tarfile: in a stream it keeps every member it saw, it reads extended
 headers of any announced length into memory, and the versions that our oldest Python carries hang
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import field
+from dataclasses import field, replace
 from enum import Enum
 from typing import TypeAlias
 
@@ -30,10 +31,13 @@ DEPTH_MAX = 256
 ID_MAX = 2**32 - 2
 #: Seconds; beyond are no times but garbage, which utimensat would refuse.
 MTIME_MAX = 2**40
+#: Zeros that the sparse members of one archive may stand for, at no cost to its sender.
+HOLE_BYTES_MAX = 64 << 30
 XATTR_PREFIX = b"SCHILY.xattr."
 
 _HEADER = struct.Struct("100s8s8s8s12s12s8s1s100s8s32s32s8s8s155s12x")
 _ZERO = bytes(BLOCK)
+_HOLE_PIECE_BYTES = 64 * 1024
 
 
 class Kind(Enum):
@@ -136,6 +140,8 @@ class TarReader:
         self._entries_left = self._entries_max = entries_max
         self._content_left = 0
         self._padding = 0
+        self._holes_left = HOLE_BYTES_MAX
+        self._sparse: Iterator[memoryview] | None = None
         self.has_end = False  # a block of zeros was read; not every client writes one
 
     def __iter__(self) -> Iterator[Entry]:
@@ -147,16 +153,21 @@ class TarReader:
 
     def content(self) -> Iterator[memoryview]:
         """Yield the rest of the current entry's content."""
-        while self._content_left:
-            part = self._blocks.some(self._content_left)
+        return self._sparse or self._stored()
+
+    def _stored(self, leave: int = 0) -> Iterator[memoryview]:
+        """Yield what the archive has of the current entry, but for its last *leave* bytes."""
+        while self._content_left > leave:
+            part = self._blocks.some(self._content_left - leave)
             if not part:
                 raise BadLayer("the archive ends in the middle of a file")
             self._content_left -= len(part)
             yield part
 
     def _next_header(self) -> bytes | None:
+        self._sparse = None
         if self._content_left:
-            for _ in self.content():
+            for _ in self._stored():
                 pass
         if self._padding:
             self._blocks.take(self._padding)  # less at an end as docker's client writes it
@@ -192,7 +203,46 @@ class TarReader:
             header = following
         entry, padding = parse_header(header, pax, long_name, long_link)
         self._content_left, self._padding = entry.size, padding
-        return entry
+        return self._open_sparse(entry, pax) if pax and _is_sparse(pax) else entry
+
+    def _open_sparse(self, entry: Entry, pax: Mapping[bytes, bytes]) -> Entry:
+        """Return the file that *entry* stands for, and have content() fill its holes."""
+        size = _pax_number(pax, b"GNU.sparse.realsize", b"0")
+        path = split_path(pax[b"GNU.sparse.name"]) if b"GNU.sparse.name" in pax else entry.path
+        try:
+            runs = _runs_of(self._read_map(), size, self._content_left)
+        except ValueError:
+            raise BadLayer(f"{show(path)} has a wrong or too long map of its holes") from None
+        self._holes_left -= size - self._content_left
+        if self._holes_left < 0:
+            raise BadLayer(
+                f"the archive's files have more than {HOLE_BYTES_MAX >> 30} GiB of holes"
+            )
+        self._sparse = self._filled(runs)
+        return replace(entry, path=path, size=size)
+
+    def _read_map(self) -> list[int]:
+        """Take the lines before the data: a count, then so many offsets, each with a length.
+
+        Raises ValueError.
+        """
+        numbers: list[int] = []
+        rest = b""
+        for _ in range(min(self._content_left, EXTENDED_BYTES_MAX) // BLOCK):
+            *lines, rest = (rest + b"".join(self._stored(self._content_left - BLOCK))).split(b"\n")
+            numbers += map(int, lines)
+            if not lines:
+                break
+            if len(numbers) == 1 + 2 * numbers[0]:
+                return numbers[1:]
+        raise ValueError
+
+    def _filled(self, runs: list[tuple[int, int]]) -> Iterator[memoryview]:
+        zeros = memoryview(bytes(_HOLE_PIECE_BYTES))
+        for hole, length in runs:
+            for left in range(hole, 0, -len(zeros)):
+                yield zeros[:left]
+            yield from self._stored(self._content_left - length)
 
     def _extended(self, header: bytes) -> bytes:
         _check_sum(header)
@@ -206,6 +256,21 @@ class TarReader:
         return data
 
 
+def _is_sparse(pax: Mapping[bytes, bytes]) -> bool:
+    return (pax.get(b"GNU.sparse.major"), pax.get(b"GNU.sparse.minor")) == (b"1", b"0")
+
+
+def _runs_of(places: list[int], size: int, stored: int) -> list[tuple[int, int]]:
+    """Return the length of each hole and of the data behind it. Raises ValueError."""
+    runs, end = [], 0
+    for offset, length in (*zip(places[::2], places[1::2], strict=True), (size, 0)):
+        runs.append((offset - end, length))
+        end = offset + length
+    if min(map(min, runs)) < 0 or sum(places[1::2]) != stored:
+        raise ValueError
+    return runs
+
+
 def parse_header(
     header: bytes, pax: Mapping[bytes, bytes], long_name: bytes | None, long_link: bytes | None
 ) -> tuple[Entry, int]:
@@ -214,8 +279,11 @@ def parse_header(
     name, mode, uid, gid, size, mtime, _, flag, link, magic, *rest = _HEADER.unpack(header)
     *_, major, minor, prefix = rest
     kind = _KINDS.get(flag)
-    if flag == b"S" or (pax and any(key.startswith(b"GNU.sparse") for key in pax)):
-        raise BadLayer("the archive has sparse files; make it without --sparse")
+    has_holes = pax and any(key.startswith(b"GNU.sparse") for key in pax)
+    if flag == b"S" or (has_holes and not _is_sparse(pax)):
+        raise BadLayer(
+            "the archive has sparse files of an old form; make it without --sparse, or with --posix"
+        )
     if kind is None:
         raise BadLayer(f"the archive has an entry of the unknown type {flag!r}")
     raw = name.partition(b"\0")[0]

@@ -258,6 +258,39 @@ def test_path_never_leads_out(raw: bytes) -> None:
     assert not any(b"/" in part or b"\0" in part for part in parts)
 
 
+def sparse(places: bytes, data: bytes, size: int) -> tuple[tarfile.TarInfo, bytes]:
+    info = member("GNUSparseFile.0/f")
+    said = {"major": "1", "minor": "0", "name": "f", "realsize": str(size)}
+    info.pax_headers = {f"GNU.sparse.{key}": value for key, value in said.items()}
+    return info, places + bytes(-len(places) % 512) + data
+
+
+@pytest.mark.parametrize("count", [0, 1, 100])
+def test_sparse_file_has_zeros_in_its_holes(count: int) -> None:
+    places = b"%d\n" % count + b"".join(b"%d\n2\n" % (1000 * n) for n in range(count))
+    data = tar_of(sparse(places, b"ab" * count, 200_001), ("next", b"1"))
+    whole = ((b"ab" + bytes(998)) * count).ljust(200_001, b"\0")
+    found = [(entry.name, entry.size, content) for entry, content in read_all(data)]
+    assert found == [("/f", 200_001, whole), ("/next", 1, b"1")]
+    unread = TarReader(Blocks(io.BytesIO(data).read), entries_max=9)
+    assert [entry.name for entry in unread] == ["/f", "/next"]
+
+
+@pytest.mark.parametrize(
+    "places",
+    [b"x\n", b"9\n0\n2\n", b"1\n-1\n2\n", b"1\n9\n2\n", b"1\n0\n1\n", b"2\n5\n1\n5\n1\n"],
+)
+def test_sparse_file_with_a_wrong_map_is_refused(places: bytes) -> None:
+    with pytest.raises(BadLayer, match="map of its holes"):
+        read_all(tar_of(sparse(places, b"ab", 10)))
+
+
+def test_holes_of_all_files_together_have_a_bound() -> None:
+    data = tar_of(*[sparse(b"0\n", b"", 40 << 30)] * 2)
+    with pytest.raises(BadLayer, match="64 GiB of holes"):
+        list(TarReader(Blocks(io.BytesIO(data).read), entries_max=9))
+
+
 # Compression.
 @given(st.lists(st.binary(max_size=3000), min_size=1, max_size=4), st.integers(1, 500))
 def test_members_of_a_gzip_stream_are_one_stream(parts: list[bytes], piece: int) -> None:
