@@ -36,10 +36,10 @@ from swarmlet.agent.standalone.users import find_user
 from swarmlet.build.errors import BuildError
 from swarmlet.build.modes import apply_mode
 from swarmlet.build.patterns import WILD, Excluded, Ignored, translate
-from swarmlet.images.compression import CHUNK_BYTES, Pushback, decompress
+from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr
-from swarmlet.images.tarstream import BLOCK, DEPTH_MAX, parse_header
+from swarmlet.images.tarstream import BLOCK, DEPTH_MAX, Blocks, parse_header
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
@@ -565,13 +565,13 @@ def _is_folder(root: int, path: str) -> bool:
 def _is_archive(folder: int, name: str) -> bool:
     """Whether the file is a tar, compressed or not."""
     with open(os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=folder), "rb") as file:
-        first = file.read(CHUNK_BYTES)
+        chunks = decompress(file.read)
         try:
-            plain = next(decompress(Pushback(first, file.read).read), b"")
+            plain = Blocks(lambda: next(chunks, b"")).take(BLOCK)
             if len(plain) < BLOCK:
                 return False
             if plain[USTAR] != b"ustar":  # Automake's old format has only its checksum
-                parse_header(bytes(plain[:BLOCK]), {}, None, None)
+                parse_header(plain, {}, None, None)
         except BadLayer:
             return False
     return True

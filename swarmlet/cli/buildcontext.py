@@ -19,8 +19,7 @@ from swarmlet.cli.app import Failure
 from swarmlet.files.tarheads import encode_head
 
 PIECE_BYTES = 256 * 1024
-#: Of a tar, compressed or not, as the daemon tells it from a Dockerfile.
-MAGICS = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ\0", b"BZh")
+#: Where a tar says that it is one.
 USTAR = slice(257, 262)
 
 
@@ -150,8 +149,10 @@ def _content(file: IO[bytes], size: int) -> Iterator[bytes]:
 
 def send_file(file: IO[bytes]) -> tuple[bytes | None, Iterator[bytes]]:
     """Return the Dockerfile if *file* is one, and else none and the tar that it is."""
+    from swarmlet.images.compression import sniff  # most contexts are folders
+
     first = file.read(PIECE_BYTES)
-    if first.startswith(MAGICS) or first[USTAR] == b"ustar":
+    if sniff(first) or first[USTAR] == b"ustar":
         return None, _chain(first, file)
     return first + file.read(), iter((bytes(2 * tarfile.BLOCKSIZE),))
 

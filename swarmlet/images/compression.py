@@ -20,6 +20,8 @@ from swarmlet.images.errors import BadLayer
 
 GZIP_MAGIC = b"\x1f\x8b"
 ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
+#: A frame that readers skip (RFC 8878, 3.1.2); pzstd begins with one.
+ZSTD_SKIPPED = re.compile(rb"[\x50-\x5f]\x2a\x4d\x18")
 XZ_MAGIC = b"\xfd7zXZ\0"
 #: bzip2's first four bytes are letters, as the name of a file in a tar could be; a block follows.
 BZIP2_MAGIC = re.compile(rb"BZh[1-9](1AY&SY|\x17rE8P\x90)")
@@ -115,6 +117,8 @@ def sniff(head: bytes) -> str:
     for kind, magic in (("gzip", GZIP_MAGIC), ("zstd", ZSTD_MAGIC), ("xz", XZ_MAGIC)):
         if head.startswith(magic):
             return kind
+    if ZSTD_SKIPPED.match(head):
+        return "zstd"
     return "bzip2" if BZIP2_MAGIC.match(head) else ""
 
 

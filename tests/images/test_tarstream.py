@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.images.compression import CHUNK_BYTES, decompress
+from swarmlet.images.compression import CHUNK_BYTES, decompress, sniff
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.tarstream import Blocks, Entry, Kind, TarReader, parse_pax, split_path
 from tests.images.making import directory, hard_link, member, symlink, tar_of
@@ -300,7 +300,7 @@ def test_members_of_a_gzip_stream_are_one_stream(parts: list[bytes], piece: int)
 
 @given(st.binary(max_size=300), st.integers(1, 50))
 def test_stream_without_compression_passes(data: bytes, piece: int) -> None:
-    if data.startswith((b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ\0", b"BZh")):
+    if sniff(data):
         return  # gzip, zstd, xz, bzip2
     stream = io.BytesIO(data)
     assert b"".join(decompress(lambda _: stream.read(piece))) == data
