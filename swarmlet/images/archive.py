@@ -35,6 +35,7 @@ from swarmlet.images.config import decode_config_untrusted
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, LIST_BYTES_MAX, read_json, read_object
 from swarmlet.images.errors import BadArchive, BadLayer, BadManifest, BadReference
 from swarmlet.images.manifest import (
+    CONFIGS,
     INDEXES,
     MANIFESTS,
     OCI_CONFIG,
@@ -201,9 +202,19 @@ def _read_oci(contents: _Contents) -> list[Loaded]:
             continue
         if not contents.holds(target.digest):
             raise BadArchive(f"the archive speaks of {target.digest} but does not hold it")
+        if _is_attached(contents.document(_blob_path(target))):
+            continue
         _, names = images.setdefault(target.digest, (_plain(target), []))
         names.extend(_oci_names(target))
     return [Loaded(target, tuple(dict.fromkeys(names))) for target, names in images.values()]
+
+
+def _is_attached(manifest: bytes) -> bool:
+    """Whether it is about an image and is not one itself: a signature, a list of packages."""
+    document = read_object(manifest, what="a manifest")
+    if not (document["subject"].is_given and document["config"].is_given):
+        return False
+    return document["config"]["mediaType"].text("") not in CONFIGS
 
 
 def _oci_names(target: Descriptor) -> Iterator[Reference]:

@@ -135,6 +135,14 @@ def describe(data: bytes, media_type: str) -> dict[str, Any]:
     return {"mediaType": media_type, "digest": digest_of(data), "size": len(data)}
 
 
+def referrer_of(image: MadeImage) -> bytes:
+    """Return a manifest as `oras attach` writes it; its only blob is b"{}"."""
+    empty = describe(b"{}", "application/vnd.oci.empty.v1+json")
+    subject = describe(image.manifest, OCI_MANIFEST)
+    document = {"schemaVersion": 2, "config": empty, "layers": [empty], "subject": subject}
+    return json.dumps(document).encode()
+
+
 def oci_archive(image: MadeImage, *names: str, media_type: str = OCI_MANIFEST) -> bytes:
     """Return the tar of an OCI layout, index last, as some tools write it."""
     listed = []

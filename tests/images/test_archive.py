@@ -13,7 +13,7 @@ from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.inventory.archives import read_images
-from tests.images.making import describe, make_image, oci_archive, stream, tar_of
+from tests.images.making import describe, make_image, oci_archive, referrer_of, stream, tar_of
 from tests.images.test_store import open_store
 
 ONE, TWO, THREE = (make_image(tar_of((n, b"1")), tar_of((n, b"2"))) for n in "abc")
@@ -105,3 +105,9 @@ async def test_what_was_saved_is_loaded_however_many_names_it_has(tmp_path: Path
     await there.load(stream(data))
     assert set(there.resolve(ONE.id).names) == set(names)
     assert len(read_images([data], lambda *_: False)[0].names) == len(names)
+
+
+async def test_a_signature_beside_its_image_is_left_out(tmp_path: Path) -> None:
+    store = await open_store(tmp_path)
+    await store.load(stream(with_both_lists([THREE.manifest, referrer_of(THREE)])))
+    assert [image.digest for image in store.images()] == [THREE.digest]
