@@ -258,6 +258,6 @@ def named_in(data: bytes) -> list[Descriptor]:
     found = [document["config"]] if document["config"].is_given else []
     for key in ("layers", "blobs", "manifests"):
         found += document[key].items()
-    if not found:
+    if not found and not document["manifests"].is_given:
         raise BadManifest("it names no blobs: not a manifest")
     return [replace(read_descriptor(item), annotations={}) for item in found]

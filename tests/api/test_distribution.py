@@ -20,12 +20,20 @@ from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.serving import Registry
 from swarmlet.images.errors import RegistryError
-from swarmlet.images.manifest import OCI_INDEX, Descriptor, Platform
+from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Descriptor, Platform
 from swarmlet.images.pushing import push
 from swarmlet.images.reference import digest_of, parse_reference
+from swarmlet.images.registry import Registry as Client
 from swarmlet.images.registry import pull
 from swarmlet.images.store import ImageStore
-from tests.images.making import make_image, make_index, oci_archive, stream, tar_of
+from tests.images.making import (
+    describe,
+    make_image,
+    make_index,
+    oci_archive,
+    stream,
+    tar_of,
+)
 from tests.images.registries import Fault, faulty_proxy
 
 pytestmark = pytest.mark.level5
@@ -174,3 +182,23 @@ async def test_images_of_the_outside_are_read_once_for_other_engines(tmp_path: P
         with pytest.raises(RegistryError, match="405"):
             await push(here, parse_reference(f"{name}:2"))
         nursery.cancel_scope.cancel()
+
+
+async def status_of(port: int, method: str, path: str, body: bytes = b"") -> int:
+    async with (
+        Client(parse_reference(f"127.0.0.1:{port}/any")) as client,
+        client.ask(method, f"http://127.0.0.1:{port}/v2/{path}", {}, body) as answer,
+    ):
+        return answer.status
+
+
+def index_of(*manifests: bytes) -> bytes:
+    listed = [describe(one, OCI_MANIFEST) for one in manifests]
+    return json.dumps({"schemaVersion": 2, "manifests": listed}).encode()
+
+
+async def test_an_index_may_be_empty(tmp_path: Path) -> None:
+    async with served(await new_store(tmp_path)) as port:
+        assert await status_of(port, "PUT", "shop/manifests/1", index_of()) == 201
+        assert await status_of(port, "PUT", "shop/manifests/2", b"{}") == 400
+    assert (await new_store(tmp_path)).shelf.find("shop", "1")
