@@ -31,6 +31,7 @@ from tests.images.making import (
     make_image,
     make_index,
     oci_archive,
+    referrer_of,
     stream,
     tar_of,
 )
@@ -202,3 +203,21 @@ async def test_an_index_may_be_empty(tmp_path: Path) -> None:
         assert await status_of(port, "PUT", "shop/manifests/1", index_of()) == 201
         assert await status_of(port, "PUT", "shop/manifests/2", b"{}") == 400
     assert (await new_store(tmp_path)).shelf.find("shop", "1")
+
+
+async def test_a_signature_is_only_in_the_repositories_that_it_was_pushed_to(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await new_store(tmp_path)
+    await store.ingest(digest_of(b"{}"), 2, stream(b"{}"))
+    signature = referrer_of(IMAGE)
+    path = f"manifests/{digest_of(signature)}"
+    async with served(store) as port:
+        assert await status_of(port, "PUT", f"test/{path}", signature) == 201
+        assert await status_of(port, "HEAD", f"test/{path}") == 200
+        assert await status_of(port, "HEAD", f"shop/{path}") == 404
+        await store.shelf.put(
+            "shop", IMAGE.digest.replace(":", "-"), index_of(signature), OCI_INDEX
+        )
+        monkeypatch.setattr(store.shelf, "entries", dict)  # as if pushed to another node
+        assert await status_of(port, "HEAD", f"shop/{path}") == 200

@@ -137,12 +137,30 @@ class Registry:
         except BlobNotFound as error:
             text = f"{name}:{reference}: no node that is up has it ({error})"
             raise Refusal(404, "MANIFEST_UNKNOWN", text) from None
+        if request.method == "HEAD" and is_digest(reference) and await self._lacks(name, data):
+            raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}@{reference} was not pushed here")
         headers = (
             ("Content-Type", media_type or _media_type_of(data)),
             ("Docker-Content-Digest", digest),
             ("Etag", f'"{digest}"'),
         )
         return Response(200, data, headers)
+
+    async def _lacks(self, name: str, manifest: bytes) -> bool:
+        """Whether *manifest* refers to an image, as a signature does, and is not in *name*.
+
+        All else is shared by all repositories. But a client lists a referrer under the tag
+        `sha256-…` of its image only when it pushes it, and it pushes only what is missing.
+        """
+        subject, digest = read_document(manifest, what="a manifest")["subject"], digest_of(manifest)
+        shelved = (one for (home, _), one in self.store.shelf.entries().items() if home == name)
+        if not subject.is_given or any(digest in one.content for one in shelved):
+            return False
+        repository = await self.repositories.find(name)
+        known = list(repository.tags.values())
+        if listing := repository.tags.get(subject["digest"].text("").replace(":", "-")):
+            known += named_in(await self.store.read_document(listing.digest, repository.sources))
+        return all(one.digest != digest for one in known)
 
     async def put_manifest(self, request: Request, name: str, reference: str) -> Answer:
         data = await request.body.read(DOCUMENT_BYTES_MAX)
