@@ -48,6 +48,9 @@ async def collect_images(
             if not is_full and trio.current_time() - collected_at < COLLECT_INTERVAL:
                 continue
             if (pins := needed()) is None and not is_alone():
+                # Any image may be the last copy of one that a service has come to need.
+                if is_full:
+                    await prune_builds()
                 continue
             collected_at = trio.current_time()
             with _contained(boundary):

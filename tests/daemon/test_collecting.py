@@ -151,3 +151,21 @@ async def test_on_a_full_disk_images_with_a_tag_go_last(
     nursery.start_soon(collecting.collect_images, *arguments, prune)
     await around.has_looked()
     assert store.has(pulled.digest) == (filler != "other files")
+
+
+@pytest.mark.parametrize("is_alone", [False, True])
+async def test_a_full_node_without_a_manager_loses_its_build_cache_and_no_image(
+    is_alone: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    store = ImageStore(tmp_path)
+    await store.open()
+    copy = make_image(tar_of(("a", b"1")))
+    await store.fetch(copy.digest, Shelf(copy.blobs))
+    monkeypatch.setattr("swarmlet.images.pressure._free", AsyncMock(return_value=0.0))
+    monkeypatch.setattr(collecting, "LOOK_INTERVAL", 0.005)
+    around: Any = Around()
+    arguments = store, tmp_path, around.needed, lambda: is_alone, around, around
+    nursery.start_soon(collecting.collect_images, *arguments, prune := AsyncMock())
+    await around.has_looked()
+    assert prune.called != is_alone
+    assert store.is_complete(copy.digest)
