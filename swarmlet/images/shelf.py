@@ -238,7 +238,7 @@ def _content_of(data: bytes, blobs: Blobs, depth: int = 0) -> set[Digest]:
     is_index = read_document(data, what="a manifest")["manifests"].is_given
     for named in named_in(data):
         if blobs.size(named.digest) is None:
-            if "foreign" in named.media_type or named.media_type.startswith(FOREIGN_LAYER):
+            if is_foreign(named):
                 continue  # it is fetched from its maker
             raise BlobNotFound(f"{named.digest} is not here; push it before its manifest")
         content.add(named.digest)
@@ -248,6 +248,11 @@ def _content_of(data: bytes, blobs: Blobs, depth: int = 0) -> set[Digest]:
             inner = blobs.read(named.digest, DOCUMENT_BYTES_MAX)
             content |= _content_of(inner, blobs, depth + 1)
     return content
+
+
+def is_foreign(blob: Descriptor) -> bool:
+    """Whether it is a layer that a registry need not have."""
+    return "foreign" in blob.media_type or blob.media_type.startswith(FOREIGN_LAYER)
 
 
 def named_in(data: bytes) -> list[Descriptor]:

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 from urllib.request import urlopen
 
 import pytest
@@ -36,6 +37,7 @@ from tests.images.making import (
     tar_of,
 )
 from tests.images.registries import Fault, faulty_proxy
+from tests.images.shelf import Shelf
 
 pytestmark = pytest.mark.level5
 
@@ -221,3 +223,17 @@ async def test_a_signature_is_only_in_the_repositories_that_it_was_pushed_to(
         )
         monkeypatch.setattr(store.shelf, "entries", dict)  # as if pushed to another node
         assert await status_of(port, "HEAD", f"shop/{path}") == 200
+
+
+@pytest.mark.parametrize("name", ["shop", "new"])
+async def test_an_index_that_another_node_has_gets_a_tag_here(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    index = make_index((ARM, "arm64"))
+    found = {"shop": Repository({}, [Shelf(index.blobs)]), "new": Repository()}
+    monkeypatch.setattr(Alone, "names", AsyncMock(return_value=["shop"]))
+    monkeypatch.setattr(Alone, "find", AsyncMock(side_effect=found.get))
+    store = await new_store(tmp_path)
+    async with served(store) as port:
+        assert await status_of(port, "PUT", f"{name}/manifests/2", index.manifest) == 201
+    assert all(map(store.has, index.blobs))

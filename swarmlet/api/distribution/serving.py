@@ -29,11 +29,11 @@ from swarmlet.images.errors import (
     DigestMismatch,
     ImageError,
 )
-from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST
+from swarmlet.images.manifest import DEPTH_MAX, INDEXES, MANIFESTS, OCI_INDEX, OCI_MANIFEST
 from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest, parse_reference
-from swarmlet.images.shelf import named_in
+from swarmlet.images.shelf import is_foreign, named_in
 from swarmlet.images.store import ImageStore
-from swarmlet.images.transfer import SOURCE_FAULTS, BlobStream
+from swarmlet.images.transfer import SOURCE_FAULTS, BlobSource, BlobStream
 from swarmlet.images.uploads import OutOfOrder, Upload, UploadNotFound
 from swarmlet.quickclass import dataclass
 
@@ -172,13 +172,7 @@ class Registry:
         media_type = request.headers.get("content-type", "").partition(";")[0].strip()
         if not media_type or media_type == "application/json":
             media_type = _media_type_of(data)
-        missing = [blob for blob in named_in(data) if not self.store.has(blob.digest)]
-        if missing:
-            # Its client was told that another node has them.
-            repository = await self.repositories.find(name)
-            for blob in missing:
-                with suppress(BlobNotFound):
-                    await self.store.fetch_blob(blob, repository.sources)
+        await self._gather(name, data)
         shelf, swarm = self.store.shelf, self.repositories.swarm
         if swarm and not is_digest(reference):
             # The swarm must hear only of what is kept here, and the tag moves only if it agrees.
@@ -188,6 +182,36 @@ class Registry:
         logger.info("manifest pushed name=%s reference=%s digest=%s", name, reference, digest)
         where = ("Location", f"/v2/{name}/manifests/{digest}")
         return Response(201, b"", (where, ("Docker-Content-Digest", digest)))
+
+    async def _gather(self, name: str, manifest: bytes) -> None:
+        """Bring what *manifest* needs from other nodes, as far as they have it.
+
+        A client sends nothing below a manifest that it finds here, though this node may only have
+        passed that on, and for another repository than *name*.
+        """
+        if await self._complete(manifest, ()):
+            return
+        others = set(await self.repositories.names()) - {name}
+        for home in (name, *sorted(others)):
+            sources = (await self.repositories.find(home)).sources
+            if sources and await self._complete(manifest, sources):
+                return
+
+    async def _complete(
+        self, manifest: bytes, sources: Sequence[BlobSource], depth: int = 0
+    ) -> bool:
+        """Fetch what is missing below *manifest*; return whether all of it is here now."""
+        is_index = read_document(manifest, what="a manifest")["manifests"].is_given
+        is_whole = True
+        for blob in named_in(manifest):
+            try:
+                await self.store.fetch_blob(blob, sources)
+                if is_index and blob.media_type in MANIFESTS | INDEXES and depth < DEPTH_MAX:
+                    inner = await self.store.read_document(blob.digest)
+                    is_whole &= await self._complete(inner, sources, depth + 1)
+            except BlobNotFound:
+                is_whole &= is_foreign(blob)
+        return is_whole
 
     async def delete_manifest(self, request: Request, name: str, reference: str) -> Answer:
         """A tag alone, or with a digest all tags that mean it."""
