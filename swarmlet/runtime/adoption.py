@@ -18,6 +18,7 @@ import trio
 
 from swarmlet.runtime.client import Client
 from swarmlet.runtime.state import ContainerState, Status, read_exit, read_state
+from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.texts import shared_labels, shared_texts
 
@@ -35,7 +36,8 @@ async def load(table: ContainerTable) -> None:
     """Read what earlier daemons left; folders without a whole state file are removed."""
     folder = table.state_dir / "containers"
     deadline = trio.current_time() + DEATH_SECONDS
-    for name in await trio.to_thread.run_sync(os.listdir, folder):
+    # The folder may be a disk of its own, with a lost+found.
+    for name in filter(is_container_id, await trio.to_thread.run_sync(os.listdir, folder)):
         with table.contained(name):
             state = await trio.to_thread.run_sync(read_state, str(folder / name))
             if state is None or state.id != name:

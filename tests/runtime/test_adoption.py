@@ -286,9 +286,10 @@ async def test_remains_without_a_state_file_are_removed(lab: Lab) -> None:
     folder.mkdir(parents=True)
     (folder / "state.json").write_text('{"swarmlet-container": 1, "id"')
     (folder / "upper").mkdir()
+    folder.with_name("lost+found").mkdir()
     async with lab.supervisor() as supervisor:
         assert supervisor.containers == {}
-    assert not folder.exists()
+    assert os.listdir(folder.parent) == ["lost+found"]
 
 
 async def test_another_boot_makes_running_ones_lost(lab: Lab) -> None:
