@@ -36,7 +36,7 @@ def changes(root: Path, files: dict[str, Any], asked: dict[str, Any]) -> dict[st
     group.mkdir(parents=True)
     for name, value in files.items():
         (group / name).write_text(f"{value}\n")
-    v1 = (Hierarchy(str(root), ("memory", "cpu", "pids")),) if MEMORY in files else ()
+    v1 = (Hierarchy(str(root), ("memory", "cpu", "pids", "blkio")),) if MEMORY in files else ()
     driver = cgroups.driver(Host(unified=str(root), hierarchies=v1), "p")
     _, writes = plan_update(Field(asked, "resources"), driver, "c")
     last = {Path(write.path).name: write.value for write in writes}
@@ -74,6 +74,16 @@ def changes(root: Path, files: dict[str, Any], asked: dict[str, Any]) -> dict[st
             {QUOTA: -1, PERIOD: 9000},
         ),
         ({"pids": {"limit": -1}}, {"pids.max": "max"}, {"pids.max": "max"}),
+        (
+            {"blockIO": {"throttleReadBpsDevice": [{"major": 8, "minor": 0, "rate": 9}]}},
+            {"io.max": "8:0 rbps=9"},
+            {"blkio.throttle.read_bps_device": "8:0 9"},
+        ),
+        (
+            {"blockIO": {"throttleWriteIOPSDevice": [{"major": 8, "minor": 0, "rate": 0}]}},
+            {"io.max": "8:0 wiops=max"},
+            {"blkio.throttle.write_iops_device": "8:0 0"},
+        ),
     ],
 )
 def test_only_what_is_named_changes(

@@ -131,13 +131,18 @@ def _swap(node: Field, limit: Field) -> int | None:
     return value
 
 
-def _throttles(node: Field) -> Iterator[IoLimit]:
+def read_rates(node: Field) -> dict[str, dict[str, int]]:
+    """Return the rates that a blockIO names, by device and field of IoLimit; 0 lifts one."""
     found: dict[str, dict[str, int]] = {}
     for name, field in _THROTTLES.items():
         for item in node[name].items():
             major, minor = (item[n].integer(least=0, most=2**20 - 1) for n in ("major", "minor"))
             found.setdefault(f"{major}:{minor}", {})[field] = item["rate"].integer(least=0)
-    for device, limits in found.items():
+    return found
+
+
+def _throttles(node: Field) -> Iterator[IoLimit]:
+    for device, limits in read_rates(node).items():
         values = {name: value or None for name, value in limits.items()}
         yield IoLimit(device=device, **values)
 

@@ -13,7 +13,7 @@ from swarmlet.fields.reader import Field
 from swarmlet.runtime.cgroups import V1_UNLIMITED, Driver, HybridDriver
 from swarmlet.runtime.controls import read_if_there, read_number
 from swarmlet.runtime.oci.bundleplan import written
-from swarmlet.runtime.oci.resources import check_resources, read_resources
+from swarmlet.runtime.oci.resources import check_resources, read_rates, read_resources
 from swarmlet.runtime.parts import Resources
 from swarmlet.runtime.steps import SetLimit
 from swarmlet.runtime.values import changed
@@ -24,6 +24,13 @@ _LIFTED = {
     "memory_reservation_bytes": ("memory", "reservation"),
     "cpu_quota_us": ("cpu", "quota"),
     "pids_max": ("pids", "limit"),
+}
+#: A rate of a disk: its name in a spec, in cgroup v1 and in v2.
+_RATES = {
+    "read_bytes_per_second": ("read_bps", "rbps"),
+    "write_bytes_per_second": ("write_bps", "wbps"),
+    "read_operations_per_second": ("read_iops", "riops"),
+    "write_operations_per_second": ("write_iops", "wiops"),
 }
 
 
@@ -56,7 +63,13 @@ def plan_update(node: Field, driver: Driver, group: str) -> tuple[Resources, lis
         free.append(_period_alone(driver, group, new.cpu_period_us))
     # Without its controller there is no limit to lift.
     free = [write for write in free if os.path.exists(write.path)]
-    return new, [*free, *driver.limits(group, new), *written(files, driver, group)]
+    limits = driver.limits(group, changed(new, io=()))
+    rates = [
+        _rate_alone(driver, group, device, name, rate)
+        for device, named in read_rates(node["blockIO"]).items()
+        for name, rate in named.items()
+    ]
+    return new, [*free, *limits, *rates, *written(files, driver, group)]
 
 
 def _memory_of(driver: Driver, group: str) -> tuple[int | None, int | None]:
@@ -87,3 +100,12 @@ def _period_alone(driver: Driver, group: str, period: int) -> SetLimit:
     if isinstance(driver, HybridDriver):
         return SetLimit(f"{driver.path('cpu', group)}/cpu.cfs_period_us", str(period))
     return SetLimit(f"{driver.unified(group)}/cpu.max", f"max {period}")
+
+
+def _rate_alone(driver: Driver, group: str, device: str, name: str, rate: int) -> SetLimit:
+    """The disk keeps its other rates. A rate has no sign, so it is 0 that lifts it."""
+    v1, v2 = _RATES[name]
+    if isinstance(driver, HybridDriver):
+        path = f"{driver.path('blkio', group)}/blkio.throttle.{v1}_device"
+        return SetLimit(path, f"{device} {rate}")
+    return SetLimit(f"{driver.unified(group)}/io.max", f"{device} {v2}={rate or 'max'}")
