@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import os
+import signal
+import subprocess
 
 import pytest
+import trio
 
 from swarmlet.runtime.oci.bundlechild import HookFailure, call_quietly
+from tests.lab import eventually
 from tests.runtime.bundles import IDS, Bench, document, with_users
 
 pytestmark = pytest.mark.level4
@@ -103,3 +107,24 @@ def test_the_time_of_a_hook_holds_if_it_does_not_read_a_long_state() -> None:
     hook = ("/bin/sleep", ("sleep", "10"), (), 0.01)
     with pytest.raises(HookFailure, match="took more than"):
         call_quietly("prestart", hook, bytes(100_000), "/")
+
+
+@pytest.mark.parametrize(
+    ("kind", "how"),
+    [("createRuntime", "delete"), ("startContainer", "delete"), ("prestart", "interrupt")],
+)
+def test_a_container_whose_hook_hangs_can_be_given_up(bench: Bench, kind: str, how: str) -> None:
+    made = document("true")
+    root = "" if kind == "startContainer" else bench.rootfs
+    made["hooks"] = {kind: shell(f"echo > {root}/hangs; exec /bin/sleep 70")}
+    argv = [*bench.argv, "run", "-d", "-b", str(bench.bundle(made)), "c"]
+    # The shell that runs the tests may have them ignore SIGINT.
+    argv = ["env", "--default-signal=INT", *argv]
+    with subprocess.Popen(argv, stderr=subprocess.PIPE) as run:
+        trio.run(eventually, (bench.rootfs / "hangs").exists)
+        if how == "delete":
+            bench.call("delete", "--force", "c")
+        else:
+            run.send_signal(signal.SIGINT)
+        assert b"Traceback" not in run.communicate()[1]
+    assert not any(bench.picture().values())

@@ -19,14 +19,13 @@ import errno
 import os
 import select
 import stat
-import time
 
 from swarmlet.files.memory import memory_file
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import Channel, pair, recv_fd, send_fds
 from swarmlet.runtime.child import READY, Child
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError
-from swarmlet.runtime.light import suppress
+from swarmlet.runtime.light import signal, suppress
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.runtime.oci.mounts import VIEWS
 from swarmlet.runtime.oci.records import GO
@@ -305,7 +304,7 @@ def state_file(state: bytes) -> BinaryIO:
     return file
 
 
-def call_quietly(kind: str, hook: HookCall, state: bytes, folder: str) -> None:
+def call_quietly(kind: str, hook: HookCall, state: bytes, folder: str, first: int = -1) -> None:
     """Run a *hook* of the host's in *folder*; only its failure tells what it wrote.
 
     Our own streams are the container's, and engines show their users nothing but the failure.
@@ -322,7 +321,7 @@ def call_quietly(kind: str, hook: HookCall, state: bytes, folder: str) -> None:
     try:
         with suppress(FileNotFoundError):  # a bundle may be removed before its container
             os.chdir(folder)
-        call_hook(kind, hook, state, spawn)
+        call_hook(kind, hook, state, spawn, first)
     except HookFailure as failure:
         start = max(0, os.fstat(output).st_size - OUTPUT_BYTES_MAX)
         if words := os.pread(output, OUTPUT_BYTES_MAX, start).decode(errors="replace").split():
@@ -334,8 +333,13 @@ def call_quietly(kind: str, hook: HookCall, state: bytes, folder: str) -> None:
         os.close(output)
 
 
-def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int]) -> None:
-    """Run *hook* with *state* on its standard input; raise HookFailure unless it exits with 0."""
+def call_hook(
+    kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int], first: int = -1
+) -> None:
+    """Run *hook* with *state* on its standard input; raise HookFailure unless it exits with 0.
+
+    *first* is a pidfd of the container's process, if the hook is to be killed when that ends.
+    """
     path, arguments, environment, seconds = hook
     variables = dict(entry.split("=", 1) for entry in environment)
     with state_file(state) as given:
@@ -344,23 +348,29 @@ def call_hook(kind: str, hook: HookCall, state: bytes, spawn: Callable[..., int]
         except OSError as failure:
             text = f"{kind} hook {path}: {failure.strerror}"
             raise HookFailure(failure.errno, text, path) from None
-    _await(kind, path, pid, seconds)
+    _await(kind, path, pid, seconds, first)
 
 
-def _await(kind: str, path: str, pid: int, seconds: float) -> None:
+def _await(kind: str, path: str, pid: int, seconds: float, first: int) -> None:
     pidfd = syscalls.pidfd_open(pid)
     poll = select.poll()
     poll.register(pidfd, select.POLLIN)
-    deadline = time.monotonic() + seconds
-    while not poll.poll((deadline - time.monotonic()) * 1000 if seconds else None):
-        if time.monotonic() >= deadline:
-            syscalls.pidfd_send_signal(pidfd, 9)
-            os.waitpid(pid, 0)
-            os.close(pidfd)
-            text = f"{kind} hook {path}: took more than {seconds:g} s"
-            raise HookFailure(errno.ETIMEDOUT, text, path)
-    os.close(pidfd)
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    if first >= 0:
+        poll.register(first, select.POLLIN)
+    ended: dict[int, int] = {}
+    try:
+        ended = dict(poll.poll(seconds * 1000 if seconds else None))
+    finally:
+        if pidfd not in ended:
+            syscalls.pidfd_send_signal(pidfd, signal.SIGKILL)
+        os.close(pidfd)
+        code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    if not ended:
+        raise HookFailure(
+            errno.ETIMEDOUT, f"{kind} hook {path}: took more than {seconds:g} s", path
+        )
+    if first in ended:
+        raise HookFailure(errno.ECANCELED, f"{kind} hook {path}: the container was killed", path)
     if code:
         how = f"exit {code}" if code > 0 else f"killed by signal {-code}"
         raise HookFailure(errno.ECANCELED, f"{kind} hook {path}: {how}", path)

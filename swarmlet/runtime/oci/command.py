@@ -493,6 +493,8 @@ def run() -> int:
         note(options, text)
         print(f"swarmlet-oci: {text}", file=sys.stderr)
         return EXEC_FAILED if words[:1] == ["exec"] else FAILED
+    except KeyboardInterrupt:
+        return 128 + signal.SIGINT
 
 
 if __name__ == "__main__":

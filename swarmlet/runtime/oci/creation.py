@@ -182,7 +182,7 @@ class Maker(Runtime):
                     state = state_of(record, "creating", config.annotations)
                     data = dumps(state).encode()
                     for kind in ("prestart", "createRuntime"):
-                        self._call(record, kind, config, data)
+                        self._call(record, kind, config, data, child.pidfd)
                     with state_file(data) as file:
                         send_fds(child.channel, [HOOKS], [file.fileno()])
                 case bytes() as word if word == READY:

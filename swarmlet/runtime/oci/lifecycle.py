@@ -67,14 +67,16 @@ class Runtime:
             with warning(record.id):
                 self._call(record, kind, config, state)
 
-    def _call(self, record: Record, kind: str, config: Config, state: bytes) -> None:
+    def _call(
+        self, record: Record, kind: str, config: Config, state: bytes, pidfd: int = -1
+    ) -> None:
         from swarmlet.runtime.oci import bundleplan
         from swarmlet.runtime.oci.bundlechild import HookFailure, call_quietly
 
         first: HookFailure | None = None
         for call in bundleplan.calls(config.hooks.get(kind, ())):
             try:
-                call_quietly(kind, call, state, record.bundle)
+                call_quietly(kind, call, state, record.bundle, pidfd)
             except HookFailure as failure:
                 first = first or failure
                 if kind not in ("poststart", "poststop"):  # runtime.md of VERSION, Lifecycle
@@ -150,6 +152,10 @@ class Runtime:
                 raise
 
     def _delete(self, container_id: str, force: bool) -> None:
+        if force:
+            # A create or start that hangs, as in a hook, has the lock until its process ends.
+            with suppress(RuntimeFailure):
+                self.kill(container_id, signal.SIGKILL)
         with self.store.locked(container_id):
             try:
                 record = self.store.read(container_id)
