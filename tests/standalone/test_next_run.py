@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 from contextlib import aclosing
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -162,3 +163,15 @@ async def test_no_file_of_a_log_is_compressed_while_a_start_moves_them(engine, m
     await run_once(engine, container)
     await run_once(engine, container)
     assert seen[0] == seen[1]
+
+
+async def test_a_log_that_cannot_be_saved_stays_with_its_run(engine, monkeypatch):
+    config = ContainerConfig(image="busybox", command=("echo", "hello"), network="none")
+    container = await engine.create(config)
+    await run_once(engine, container)
+    with monkeypatch.context() as patch:
+        patch.setattr(SavedLog, "save", Mock(side_effect=OSError(errno.ENOSPC, "no inode")))
+        with pytest.raises(LocalError):
+            await engine.start(container)
+    await run_once(engine, container)
+    assert await hellos(await engine.logs(container)) == 2

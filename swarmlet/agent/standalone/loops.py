@@ -152,12 +152,12 @@ class Loops:
         if not self._own.folder.is_dir():
             return [], {}
         found, damaged = [], {}
-        for place in sorted(self._own.folder.iterdir()):
+        for place in sorted(p for p in self._own.folder.iterdir() if is_container_id(p.name)):
             try:
                 record = recordfiles.find(place)
             except DamagedRecord as exc:
                 logger.error("container not read reason=%s", exc)
-                if place.is_dir() and is_container_id(place.name):
+                if place.is_dir():
                     damaged[place.name] = str(exc)
                 continue
             if record is None:
@@ -345,6 +345,8 @@ class Loops:
         try:
             await trio.to_thread.run_sync(self._own.starter.saved_log(record).save)
         except OSError as exc:
+            if (run := self._own.supervisor.state_of(record.id)) and run.status is Status.EXITED:
+                return  # its folder keeps the log, and the next start tries again
             logger.warning("log of a container not kept id=%s reason=%s", record.id, exc)
         await self._own.remove_from_runtime(record.id)
 
