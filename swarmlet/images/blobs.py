@@ -248,6 +248,11 @@ class Blobs:
         disk = os.statvfs(self._ingest)
         free = disk.f_bavail * disk.f_frsize
         if free - wanted < self._free_bytes_min:
+            if not disk.f_blocks:
+                raise NoSpace(
+                    f"{self._folder.parent.parent} is on a file system without a size, such as"
+                    " ramfs; choose a --state-dir on a disk, or on a tmpfs with a size"
+                )
             what = f"{wanted >> 20} MiB do not fit" if wanted >> 20 > 0 else "the disk is full"
             raise NoSpace(
                 f"{what}: {free >> 20} MiB are free on the disk of"

@@ -38,9 +38,12 @@ async def test_a_pull_that_goes_on_needs_room_only_for_the_rest(tmp_path, monkey
     source = Shelf(IMAGE.blobs, breaks_after={digest_of(LAYER): len(LAYER) - 1000})
     with pytest.raises(BlobNotFound):
         await store.fetch(IMAGE.digest, source)
-    disk = SimpleNamespace(f_bavail=999, f_frsize=1)
+    disk = SimpleNamespace(f_blocks=9999, f_bavail=999, f_frsize=1)
     monkeypatch.setattr(os, "statvfs", lambda _: disk)
     with pytest.raises(NoSpace):
+        await store.fetch(IMAGE.digest, source)
+    disk.f_blocks = 0
+    with pytest.raises(NoSpace, match="such as ramfs"):
         await store.fetch(IMAGE.digest, source)
     disk.f_bavail = 1000
     await store.fetch(IMAGE.digest, source)

@@ -49,8 +49,8 @@ FLUSH_GOOD_SECONDS = 0.05
 FLUSHES = 5
 MEMORY_GOOD_BYTES = GIB // 4
 #: Where an overlay cannot have its upper layer, or the state does not outlive a reboot.
-BAD_FILE_SYSTEMS = {"nfs", "nfs4", "overlay", "cifs", "vfat", "9p", "fuseblk"}
-FLEETING_FILE_SYSTEMS = {"tmpfs", "ramfs"}
+BAD_FILE_SYSTEMS = {"nfs", "nfs4", "overlay", "cifs", "vfat", "9p", "fuseblk", "ramfs"}
+FLEETING_FILE_SYSTEMS = {"tmpfs"}
 #: A clock that is before this was never set: the year of this program.
 YEAR_MIN = 2025
 STA_UNSYNC = 0x40  # <sys/timex.h>
