@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import math
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -19,6 +20,8 @@ logger = logging.getLogger(__name__)
 EVERY_ADDRESS = "0.0.0.0"
 #: Seconds between two tries to listen, and between two looks at the address on the detour.
 LISTEN_RETRY = 1.0
+#: A node is told its address on the detour before the host has it: by so many seconds at most.
+DETOUR_SECONDS = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,16 +53,18 @@ async def open_doors(host: str, port: int, *, ipv6: bool = False) -> Doors:
     return doors
 
 
-async def open_when_possible(host: str, port: int, *, ipv6: bool = False) -> Doors:
+async def open_when_possible(
+    host: str, port: int, *, ipv6: bool = False, quiet_seconds: float = 0.0
+) -> Doors:
     """As open_doors(), but wait for the address to come and the port to be free."""
-    complained = False
+    complains_at = trio.current_time() + quiet_seconds
     while True:
         try:
             doors = await open_doors(host, port, ipv6=ipv6)
         except OSError as exc:
-            if not complained:
+            if trio.current_time() >= complains_at:
                 logger.warning("not listening, tried again every second reason=%s", exc)
-            complained = True
+                complains_at = math.inf
             await trio.sleep(LISTEN_RETRY)
         else:
             logger.info("listening address=%s port=%d", host, port)
@@ -75,7 +80,7 @@ async def follow_detour(
     """
 
     async def serve_at(own: str) -> None:
-        with closing(await open_when_possible(own, port)) as doors:
+        with closing(await open_when_possible(own, port, quiet_seconds=DETOUR_SECONDS)) as doors:
             await serve(doors)
 
     if host == EVERY_ADDRESS or is_loopback(host):
