@@ -127,7 +127,7 @@ class Shelf:
                 for named in named_in(data):
                     hold(named.digest)
                 hold(digest)
-                content = await self._workers.run(partial(_content_of, data, self._blobs))
+                content = await self._workers.run(partial(_content_of, data, self._blobs, set()))
                 await self._workers.run(partial(self._blobs.put, data))
                 target = Descriptor(digest, len(data), media_type)
                 entry = Entry(target, int(time.time()), swarm, frozenset({digest, *content}))
@@ -224,7 +224,7 @@ def _read_table(data: bytes, blobs: Blobs) -> Iterator[tuple[tuple[str, str], En
             target = read_descriptor(item)
             try:
                 document = blobs.read(target.digest, DOCUMENT_BYTES_MAX)
-                content = _content_of(document, blobs)
+                content = _content_of(document, blobs, set())
             except ImageError as error:
                 logger.warning("pushed image dropped %s:%s reason=%s", repository, tag, error)
                 continue
@@ -232,8 +232,11 @@ def _read_table(data: bytes, blobs: Blobs) -> Iterator[tuple[tuple[str, str], En
             yield (repository, tag), Entry(target, at, swarm, frozenset({target.digest, *content}))
 
 
-def _content_of(data: bytes, blobs: Blobs, depth: int = 0) -> set[Digest]:
-    """Return what the manifest *data* needs, to the last blob. Raises BlobNotFound."""
+def _content_of(data: bytes, blobs: Blobs, read: set[Digest], depth: int = 0) -> set[Digest]:
+    """Return what the manifest *data* needs, to the last blob. Raises BlobNotFound.
+
+    Manifests that were *read* are passed over: indexes can name one millions of times.
+    """
     content: set[Digest] = set()
     is_index = read_document(data, what="a manifest")["manifests"].is_given
     for named in named_in(data):
@@ -245,8 +248,10 @@ def _content_of(data: bytes, blobs: Blobs, depth: int = 0) -> set[Digest]:
         if is_index and ("manifest" in named.media_type or "index" in named.media_type):
             if depth >= DEPTH_MAX:
                 raise BadManifest("indexes in indexes in indexes are not taken")
-            inner = blobs.read(named.digest, DOCUMENT_BYTES_MAX)
-            content |= _content_of(inner, blobs, depth + 1)
+            if named.digest not in read:
+                read.add(named.digest)
+                inner = blobs.read(named.digest, DOCUMENT_BYTES_MAX)
+                content |= _content_of(inner, blobs, read, depth + 1)
     return content
 
 

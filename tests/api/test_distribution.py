@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, patch
 from urllib.request import urlopen
 
 import pytest
@@ -20,6 +20,7 @@ from swarmlet.api.calls.listening import serve_tcp
 from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.serving import Registry
+from swarmlet.images.blobs import Blobs
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Descriptor, Platform
 from swarmlet.images.pushing import push
@@ -237,3 +238,12 @@ async def test_an_index_that_another_node_has_gets_a_tag_here(
     async with served(store) as port:
         assert await status_of(port, "PUT", f"{name}/manifests/2", index.manifest) == 201
     assert all(map(store.has, index.blobs))
+
+
+async def test_a_manifest_that_indexes_repeat_is_not_read_again_and_again(tmp_path):
+    inner = index_of(*[index_of()] * 20)
+    async with served(await new_store(tmp_path)) as port:
+        with patch.object(Blobs, "read", autospec=True, side_effect=Blobs.read) as read:
+            for tag, index in enumerate((index_of(), inner, index_of(*[inner] * 20))):
+                assert await status_of(port, "PUT", f"shop/manifests/{tag}", index) == 201
+    assert 0 < read.call_count < 20

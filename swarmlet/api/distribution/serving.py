@@ -189,26 +189,29 @@ class Registry:
         A client sends nothing below a manifest that it finds here, though this node may only have
         passed that on, and for another repository than *name*.
         """
-        if await self._complete(manifest, ()):
+        if await self._complete(manifest, (), set()):
             return
         others = set(await self.repositories.names()) - {name}
         for home in (name, *sorted(others)):
             sources = (await self.repositories.find(home)).sources
-            if sources and await self._complete(manifest, sources):
+            if sources and await self._complete(manifest, sources, set()):
                 return
 
     async def _complete(
-        self, manifest: bytes, sources: Sequence[BlobSource], depth: int = 0
+        self, manifest: bytes, sources: Sequence[BlobSource], seen: set[Digest], depth: int = 0
     ) -> bool:
         """Fetch what is missing below *manifest*; return whether all of it is here now."""
         is_index = read_document(manifest, what="a manifest")["manifests"].is_given
         is_whole = True
         for blob in named_in(manifest):
+            if blob.digest in seen:
+                continue
+            seen.add(blob.digest)
             try:
                 await self.store.fetch_blob(blob, sources)
                 if is_index and blob.media_type in MANIFESTS | INDEXES and depth < DEPTH_MAX:
                     inner = await self.store.read_document(blob.digest)
-                    is_whole &= await self._complete(inner, sources, depth + 1)
+                    is_whole &= await self._complete(inner, sources, seen, depth + 1)
             except BlobNotFound:
                 is_whole &= is_foreign(blob)
         return is_whole
