@@ -100,6 +100,20 @@ async def test_cp_of_a_root_brings_volumes_and_nothing_of_the_kernels(
         assert "localhost" in await b.out("exec", "live", "cat", "/etc/hosts")
 
 
+async def test_a_path_need_not_be_utf_8(tmp_path: Path) -> None:
+    odd = "caf\udce9"
+    (tmp_path / odd).mkdir()
+    (tmp_path / "menu").write_text("tea")
+    async with box() as b:
+        await b.docker("create", "--name", "still", "busybox", "true")
+        await b.docker("cp", str(tmp_path / odd), "still:/")
+        await b.docker("cp", str(tmp_path / "menu"), f"still:/{odd}")
+        await b.docker("cp", f"still:/{odd}/menu", str(tmp_path / "back"))
+        assert (tmp_path / "back").read_text() == "tea"
+        for call in ("changes", "archive?path=/caf%E9/none"):
+            assert rb"/caf\ufffd/" in (await b.host.api("GET", f"/containers/still/{call}")).body
+
+
 async def test_a_container_leads_no_copy_out_of_its_root(tmp_path: Path) -> None:
     """CVE-2018-15664: links that the container made, and swaps while it is copied."""
     async with box() as b:

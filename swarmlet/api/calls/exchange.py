@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import select
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
@@ -82,13 +83,19 @@ class Query:
     @cached_property
     def _pairs(self) -> list[tuple[str, str]]:
         try:
-            return parse_qsl(
-                self._text, keep_blank_values=True, max_num_fields=QUERY_FIELDS_MAX, errors="strict"
+            pairs = parse_qsl(
+                self._text,
+                keep_blank_values=True,
+                max_num_fields=QUERY_FIELDS_MAX,
+                errors="surrogateescape",
             )
+            # Only the name of a file may be any bytes.
+            "".join(name + value for name, value in pairs if name != "path").encode()
         except ValueError:
             raise ApiError(
                 400, "the query cannot be read: it has too many fields, or a name that is not UTF-8"
             ) from None
+        return pairs
 
     @cached_property
     def _values(self) -> dict[str, str]:
@@ -391,6 +398,11 @@ def with_warning(answer: A, warning: str) -> A:
     return replace(answer, headers=headers)
 
 
+def as_unicode(text: str) -> str:
+    """*text* with U+FFFD for bytes that were not UTF-8: strict readers of JSON refuse those."""
+    return text if text.isascii() else re.sub("[\ud800-\udfff]", "\ufffd", text)
+
+
 def as_json(document: Any) -> bytes:
     """Without blanks, as Go writes it: scripts look for `"Action":"die"` in what curl prints."""
     return json.dumps(document, separators=(",", ":")).encode()
@@ -462,4 +474,4 @@ def error_response(status: int, message: str) -> Response:
     if len(message) > MESSAGE_CHARACTERS_MAX:
         half = MESSAGE_CHARACTERS_MAX // 2
         message = f"{message[:half]} ... {message[-half:]}"
-    return json_response({"message": message}, status)
+    return json_response({"message": as_unicode(message)}, status)

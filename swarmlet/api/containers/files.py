@@ -24,6 +24,7 @@ from swarmlet.api.calls.exchange import (
     Response,
     Send,
     Streamed,
+    as_unicode,
     json_list_response,
     json_response,
 )
@@ -141,7 +142,9 @@ async def list_changes(call: Call) -> Answer:
         changes = await archives.pack_changes(subject)
     if not changes:
         return json_response(None)
-    return await json_list_response({"Path": path, "Kind": kind} for path, kind in changes)
+    return await json_list_response(
+        {"Path": as_unicode(path), "Kind": kind} for path, kind in changes
+    )
 
 
 async def commit_container(call: Call) -> Answer:
