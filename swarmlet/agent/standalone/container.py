@@ -114,6 +114,7 @@ class Container:
     _removers: int = 0
     _restarters: int = 0
     _returners: int = 0
+    _held_up: int = 0
 
     @property
     def id(self) -> str:
@@ -226,7 +227,7 @@ class Container:
         """Hold the lock; with *at_rest*, once no visitor writes to the resting container."""
         while True:
             if at_rest:
-                await self.wait_until(lambda: not any(self.visitors.values()))
+                await self.wait_for_writer()
             async with self.lock:
                 if not (at_rest and any(self.visitors.values())):
                     yield
@@ -324,6 +325,19 @@ class Container:
     def part(self, visitor: trio.CancelScope) -> None:
         del self.visitors[visitor]
         self.bell.ring()
+
+    async def wait_for_writer(self) -> None:
+        """Return when no visitor writes to the resting container."""
+        self._held_up += 1
+        try:
+            await self.wait_until(lambda: not any(self.visitors.values()))
+        finally:
+            self._held_up -= 1
+
+    @property
+    def is_held_up(self) -> bool:
+        """Whether a start, a removal or another copy waits for a visitor that writes."""
+        return self._held_up > 0
 
     def turn_out(self) -> None:
         """Cancel the calls that work in its files."""

@@ -513,7 +513,7 @@ class Loops:
             with trio.move_on_at(container.restart_at):
                 await container.bell.wait_beyond(rung)
                 return
-        await container.wait_until(lambda: not any(container.visitors.values()))
+        await container.wait_for_writer()
         # One that may wait for a server holds up no other start.
         is_apart = await may_wait(self._own.volumes, container.record)
         turn = trio.Semaphore(1) if is_apart else self._starts

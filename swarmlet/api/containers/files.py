@@ -11,15 +11,18 @@ from __future__ import annotations
 import base64
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from swarmlet.agent.building import as_image
+from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.rootfs import Subject
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
+    Body,
     Headers,
     Response,
     Send,
@@ -28,6 +31,7 @@ from swarmlet.api.calls.exchange import (
     json_list_response,
     json_response,
 )
+from swarmlet.api.calls.http import BODY_SECONDS
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
@@ -35,12 +39,15 @@ from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.whole import complete_image
+from swarmlet.waiting import Stopped, run_unless
 
 if TYPE_CHECKING:
     from swarmlet.agent.standalone.archives import PathStat
 
 TAR = ("Content-Type", "application/x-tar")
 STAT_HEADER = "X-Docker-Container-Path-Stat"
+#: Between two looks whether a silent copy holds up its container.
+LOOK_SECONDS = 1.0
 
 
 @asynccontextmanager
@@ -110,12 +117,28 @@ async def _put_archive(call: Call) -> Response:
         await archives.receive_path(
             subject.view,
             path,
-            call.request.body.receive,
+            partial(_receive_giving_way, call.request.body, container.standalone),
             keep_kinds=query.flag("noOverwriteDirNonDir"),
             user=user,
         )
     tell(call.node, container, "extract-to-dir")
     return Response(200)
+
+
+async def _receive_giving_way(body: Body, container: Container | None) -> bytes:
+    """The next piece of a copy, which may pause for long only while nothing waits for it."""
+    if container is None or container.runs:
+        return await body.receive()
+    try:
+        return await run_unless(
+            body.receive, lambda: container.is_held_up, every=LOOK_SECONDS, after=BODY_SECONDS
+        )
+    except Stopped:
+        raise ApiError(
+            408,
+            f"the copy is incomplete: no data came for {BODY_SECONDS:.0f} s, "
+            f"and container {container.name} was waiting for it; copy again",
+        ) from None
 
 
 async def export_container(call: Call) -> Answer:
