@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from unittest.mock import Mock
 
@@ -34,6 +35,20 @@ async def test_input_ends_with_a_client_that_dies_with_output_unread(ends_input:
         with pytest.raises(ClientLeft):
             await carry(raw, session, Wanted(stdin=True, ends_input=ends_input))
     assert bool(ends) == ends_input
+
+
+async def test_a_client_that_dies_with_input_unread_is_let_go_and_its_input_kept() -> None:
+    ours, client = trio.socket.socketpair()
+    typed = random.Random(0).randbytes(100_000)
+    async with trio.SocketStream(client) as stream:
+        await stream.send_all(typed)
+    reader, stdin = map(trio.lowlevel.FdStream, os.pipe())
+    stdout = trio.testing.MemoryReceiveStream()
+    session = Session(stdin=stdin, stdout=stdout, stderr=None, wait=trio.sleep_forever)
+    async with reader, session, RawStream(trio.SocketStream(ours)) as raw:
+        with trio.fail_after(10), pytest.raises(ClientLeft):
+            await carry(raw, session, Wanted(stdin=True))
+        assert b"".join([data async for data in reader]) == typed
 
 
 @pytest.mark.parametrize("size", [10, UNSENT_BYTES_MAX * 9 // 10, UNSENT_BYTES_MAX * 2])

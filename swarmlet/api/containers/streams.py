@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -30,6 +31,8 @@ UNSENT_BYTES_MAX, PIECE_BYTES = 1 << 20, 128
 BEHIND_MAX, UNSENT_BYTES_MIN = 16, 64 * 1024
 #: For which a container waits for a client that only watches; less than pump.STALL_SECONDS.
 WATCHER_SECONDS = 10.0
+#: For the input that a client leaves behind: more than its Unix socket holds.
+LEFT_INPUT_BYTES = 1 << 20
 LEFT_OUT = "swarmlet: {} bytes are left out here, which this client did not read in time"
 
 _behind = trio.CapacityLimiter(BEHIND_MAX)
@@ -130,6 +133,7 @@ class _Carrier:
                     if self._wanted.ends_input and not self._wanted.stdin:
                         await self._session.close_stdin()
                     nursery.start_soon(self._follow_client)
+                    nursery.start_soon(self._make_room_for_left_input)
                     end = await self._session.wait()
                     self._has_ended = True
                     nursery.start_soon(tell_late, end)
@@ -250,6 +254,14 @@ class _Carrier:
             if not self._detached:
                 await self._raw.wait_hung_up()
         self._scope.cancel()
+
+    async def _make_room_for_left_input(self) -> None:
+        """What a client has sent before it left waits in the pipe, so its connection can end."""
+        pipe = self._session.stdin
+        if self._wanted.stdin and isinstance(pipe, trio.lowlevel.FdStream):
+            await RawStream.wait_hung_up(self._raw)  # that of a WebSocket would drop the input
+            with suppress(OSError, ValueError):  # it is closed, or the kernel has no room
+                fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, LEFT_INPUT_BYTES)
 
     async def _carry_input(self) -> None:
         watch = KeyScan(self._wanted.keys) if self._wanted.keys else None
