@@ -28,6 +28,11 @@ def has_arrived(stream: trio.SocketStream) -> bool:
     return not (_read(stream, _UNACKED) or _read(stream, _NOTSENT_BYTES))
 
 
+def is_held_back(stream: trio.SocketStream) -> bool:
+    """Whether data wait here because the other host, which has acknowledged the rest, is full."""
+    return bool(_read(stream, _NOTSENT_BYTES)) and not _read(stream, _UNACKED)
+
+
 def _read(stream: trio.SocketStream, offset: int) -> int:
     try:
         info = stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LENGTH)

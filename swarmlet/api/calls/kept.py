@@ -22,6 +22,7 @@ from swarmlet.api.calls.upstream import Broken, Reusable, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
 from swarmlet.quickclass import dataclass
+from swarmlet.streams.keepalive import allow_pause
 from swarmlet.streams.tcpinfo import has_arrived, round_trip
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.errors import BROKEN
@@ -261,6 +262,9 @@ class _Call(Reusable):
 
     async def wait_send_all_might_not_block(self) -> None:
         await self._stream.wait_send_all_might_not_block()
+
+    async def allow_pause(self) -> None:
+        await allow_pause(self._stream.transport_stream)
 
     def give_back(self) -> None:
         if not self._is_given_back:

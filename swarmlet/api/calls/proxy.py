@@ -41,7 +41,7 @@ from swarmlet.manager.errors import ControlError, Unavailable, Unclear
 from swarmlet.model import NodeId, Role
 from swarmlet.numerals import is_number
 from swarmlet.streams.splicing import splice
-from swarmlet.waiting import Stopped, run_unless
+from swarmlet.waiting import Stopped, run_unless, wait_any
 
 T = TypeVar("T")
 
@@ -58,6 +58,8 @@ BREAKS_MAX = 3
 ANSWER_SECONDS = 60.0
 #: The time of a container's node to answer: a container may take long to stop.
 NODE_ANSWER_SECONDS = 3600.0
+#: For a slow process on another node to read what its client has left behind.
+LEFT_INPUT_SECONDS = 60.0
 UNCLEAR = "the change may have been made or not; look, and repeat it if it is not there"
 #: Nodes of the first release refuse a newer version of the API. What came later is in every answer.
 VERSION_BETWEEN_NODES = (1, 50)
@@ -225,8 +227,14 @@ async def _relay(head: Head, upstream: Upstream, whom: str) -> Answer:
     if head.is_upgraded:
         type_ = next(iter(values_of(headers, "content-type")), "")
 
+        async def bear_pauses(client: RawStream) -> None:
+            """`exec -i db psql < dump` reads nothing while it builds an index."""
+            await upstream.allow_pause()
+            await client.wait_hung_up()
+            await trio.sleep(LEFT_INPUT_SECONDS)
+
         async def join(client: RawStream) -> None:
-            await splice(client, upstream.raw())
+            await wait_any([partial(splice, client, upstream.raw()), partial(bear_pauses, client)])
 
         return Upgraded(join, type_ or "application/vnd.docker.raw-stream", upstream.aclose)
     if _length(head) <= WHOLE_BYTES_MAX:

@@ -67,6 +67,10 @@ class Reusable(trio.abc.HalfCloseableStream):
     def give_back(self) -> None:
         """The call is over and nothing of it is left to read. aclose() does nothing from now on."""
 
+    async def allow_pause(self) -> None:
+        """Wait until the other node stops reading, and keep the connection in spite of that."""
+        await trio.sleep_forever()
+
 
 class Upstream:
     """One request to another node. Used by one task at a time; close it with aclose()."""
@@ -165,6 +169,12 @@ class Upstream:
         """The stream behind an answer that ended HTTP (Head.is_upgraded)."""
         leftover, _ = self._wire.protocol.trailing_data
         return RawStream(self._wire.stream, leftover)
+
+    async def allow_pause(self) -> None:
+        """As that of Reusable; with another stream it never returns."""
+        if not isinstance(self._wire.stream, Reusable):
+            await trio.sleep_forever()
+        await self._wire.stream.allow_pause()
 
     async def aclose(self) -> None:
         stream, (leftover, _) = self._wire.stream, self._wire.protocol.trailing_data
