@@ -314,13 +314,15 @@ class _Connection:
         await self._send_bytes(data)
 
     def _closing(self, request: Request) -> Headers:
-        """For an answer that leaves more of the body unread than may be drained.
+        """For an answer that leaves a body unread which is too long to drain, or may never come.
 
         A client that is not told sends its next request into a connection that is being closed.
         """
         is_long = "transfer-encoding" in request.headers or (request.length or 0) > DRAIN_BYTES_MAX
         is_unread = self._wire.their_state is h11.SEND_BODY
-        return (("Connection", "close"),) if is_long and is_unread else ()
+        is_held_back = self._wire.they_are_waiting_for_100_continue and request.length
+        is_missing = is_held_back or self._body_is_late
+        return (("Connection", "close"),) if (is_long or is_missing) and is_unread else ()
 
     async def _send_streamed(self, request: Request, answer: Streamed) -> bool:
         """Return False when the client is gone, or the body broke off."""
