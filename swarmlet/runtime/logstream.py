@@ -228,7 +228,8 @@ class LogStream:
         has_ended = bool(events & (select.EPOLLERR | select.EPOLLHUP | select.EPOLLRDHUP))
         try:
             if events & select.EPOLLIN:
-                self._hear(self._socket.recv(HEARD_BYTES_MAX))
+                self._hear(data := self._socket.recv(HEARD_BYTES_MAX))
+                has_ended |= not data  # TLS's farewell, after which a server may wait for us
         except BlockingIOError:
             pass
         except OSError:

@@ -471,6 +471,35 @@ def test_a_server_with_tls_may_come_later(tmp_path: Path, monkeypatch: pytest.Mo
     stream.tend(float("inf"))
 
 
+def test_a_server_may_say_farewell_and_wait_for_the_close(tmp_path: Path) -> None:
+    made = make_certificate(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(made.certificate, made.key)
+    file, poller = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1), Poller()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        tls = {"name": "127.0.0.1", "ca": str(made.certificate)}
+        options: Any = {"connects": True, "poller": poller, "tls": tls}
+        log = RemoteLog(file, server.getsockname(), "unix", 3, "box", "web", {}, **options)
+        log.append("stdout", [b"x\n"], SECOND)
+        accepted, _ = server.accept()
+    accepted.setblocking(False)
+    accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    (stream,) = poller.minded
+    with context.wrap_socket(accepted, True, False) as client:
+        heard = b""
+        while not heard:
+            poller.turn(0)
+            with suppress(ssl.SSLWantReadError):
+                heard = client.recv()
+        with suppress(ssl.SSLWantReadError):
+            client.unwrap()
+        poller.turn(10)
+        log.append("stdout", [b"y\n"], SECOND)
+        assert stream.blocked  # the line waits for the next connection
+    log.close()
+    stream.tend(float("inf"))
+
+
 def _event_time(code: int, data: bytes) -> int:
     """Fluentd's EventTime, in nanoseconds."""
     assert code == 0
