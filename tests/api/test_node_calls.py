@@ -576,6 +576,8 @@ async def test_a_doubled_slash_before_the_path_is_redirected(api: Api) -> None:
     for target in ("//_ping", "//v1.45/info", "/v1.45//containers/json?all=1"):
         reply = await api.call("GET", target)
         assert (reply.status, reply.headers["location"]) == (301, target.replace("//", "/"))
+    reply = await api.call("POST", "//volumes/create", {})
+    assert (reply.status, reply.headers["location"]) == (308, "/volumes/create")
     assert (await api.call("GET", "/containers//json")).status == 404  # an id is missing
 
 

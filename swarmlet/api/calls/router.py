@@ -133,9 +133,10 @@ class Router:
         return self._finished(answer, request)
 
     async def _respond(self, request: Request) -> Answer:
-        if request.method in ("GET", "HEAD") and (doubled := DOUBLED.fullmatch(request.target)):
+        if doubled := DOUBLED.fullmatch(request.target):
             # Not answered here: a proxy that allows calls by their paths must see the real one.
-            return Response(301, b"", (("Location", "".join(doubled.groups(""))),))
+            status = 301 if request.method in ("GET", "HEAD") else 308  # which keeps the method
+            return Response(status, b"", (("Location", "".join(doubled.groups(""))),))
         if request.version != ARCHIVES_VERSION or not ARCHIVES.fullmatch(request.path):
             check_version(request.version)
         if request.method == "OPTIONS":
