@@ -193,6 +193,14 @@ async def test_one_capability_needs_no_list(api: Api) -> None:
     assert (host["CapAdd"], host["CapDrop"]) == (["NET_ADMIN"], ["ALL"])
 
 
+async def test_a_config_has_what_typed_clients_require(api: Api) -> None:
+    await add_image(api, "box")
+    await add(api, "containers", "new")
+    for path in ("/images/box/json", "/containers/new/json"):
+        config = (await ask(api, "GET", path))["Config"]
+        assert (config["ExposedPorts"], config["Tty"], config["Domainname"]) == ({}, False, "")
+
+
 async def test_filters_of_containers(api: Api) -> None:
     await api.call("POST", "/services/create", SPEC)
     api.fake.run_containers()

@@ -227,7 +227,7 @@ def _write_config(container: Found) -> dict[str, Any]:
         "AttachStdin": config.attach_stdin,
         "AttachStdout": config.attach_stdout,
         "AttachStderr": config.attach_stderr,
-        "ExposedPorts": {port: {} for port in config.exposed} or None,
+        "ExposedPorts": {port: {} for port in config.exposed},  # never null in Docker
         "StdinOnce": config.stdin_once,
         "Env": list(config.env),
         "Cmd": list(config.command) if config.command is not None else None,

@@ -118,7 +118,7 @@ def write_image(
 def _write_config(config: ImageConfig) -> dict[str, Any]:
     document: dict[str, Any] = {
         "User": config.user,
-        "ExposedPorts": {port: {} for port in config.exposed_ports} or None,
+        "ExposedPorts": {port: {} for port in config.exposed_ports},  # never null in Docker
         "Env": list(config.env) or None,
         "Cmd": list(config.cmd) if config.cmd is not None else None,
         "Volumes": {path: {} for path in config.volumes} or None,

@@ -133,7 +133,7 @@ async def inspect_image(call: Call) -> Answer:
     if call.request.query.flag("manifests"):
         users = _ids_of(users_of_images(call.node))
         document["Manifests"] = write_manifests(image, store.summary, users)
-    if call.request.is_before(1, 50):
+    if call.request.version < (1, 50):  # or none is named: typed clients require these
         document["Config"] |= CONTAINER_FIELDS
     # Debian 12's docker-compose asks for the newest API, and recreates nothing without this.
     is_old_compose = call.request.headers.get("user-agent", "").startswith("docker-compose/1.")
