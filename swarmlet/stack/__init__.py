@@ -11,8 +11,9 @@ The life of one file
     5. cli/stack.py compares that with what the swarm has, and sends the difference.
 
 Manifests share yamltext.py and tree.py: manifests.py sorts the objects (kubeobjects.py) and writes
-services, whose tasks pods.py makes (podvariables.py, probes.py). partial.py keeps what manifests
-that are not applied this time gave them, and claims.py finds their volumes.
+services, whose tasks pods.py makes (podvariables.py, probes.py), and whose names and ports
+kubeservices.py adds. partial.py keeps what manifests that are not applied this time gave them, and
+claims.py finds their volumes.
 
 The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests, with
 an annotation for what they cannot say (remainder.py).
