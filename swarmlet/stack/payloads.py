@@ -10,11 +10,13 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import field
 from typing import Any
 
 from swarmlet.model import CERTIFICATE, CONTAINER_NAME, NAMESPACE
+from swarmlet.model.validation import NAME
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.container import encode
 from swarmlet.stack.naming import labelled, scoped
@@ -24,6 +26,8 @@ from swarmlet.stack.tree import Spot
 CONFIG_MAP, FILE = "swarmlet.kubernetes.configmap", "swarmlet.kubernetes.file"
 #: The largest secret (manager/payloads.py), and the largest config that every release takes.
 KEPT_BYTES_MAX = 500 * 1024
+#: A name has 64 characters at most, and a later content adds a number such as `.12` to it.
+NAME_MAX = 60
 #: Namespace and name of an object.
 Key = tuple[str, str]
 
@@ -133,17 +137,27 @@ class Known:
 
     def keep(self, kind: str, namespace: str, name: str, file: str, data: bytes) -> str:
         """Have a file in the swarm, and return its name there."""
-        safe = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in file)
-        full = scoped(namespace, f"{name}-{safe}")
+        full = _full_name(
+            namespace, name, file, is_taken=self._clashes(kind, namespace, name, file)
+        )
         labels = labelled(namespace, {FILE: f"{name}/{file}"})
         # The swarm keeps no empty file, and charts have some: to programs an empty line is as good.
         document = {"Name": full, "Labels": labels, "Data": encode(data or b"\n")}
         self.used["Secret" if kind == "Secret" else "Config"][full] = document
         return full
 
+    def _clashes(self, kind: str, namespace: str, name: str, file: str) -> bool:
+        """Whether another object or file is spelt so too: `db` `root-key`, and `db-root` `key`."""
+        joined = f"{name}-{file}"
+        return any(
+            other == joined or (joined.startswith(f"{other}-") and joined[len(other) + 1 :] in data)
+            for (at, other), data in self.data[kind].items()
+            if at == namespace and other != name
+        )
+
     def keep_certificate(self, namespace: str, name: str, pem: bytes) -> None:
         """Have one in the swarm for `swarmlet ingress serve`."""
-        full = scoped(namespace, f"{name}-tls.pem")
+        full = _full_name(namespace, name, "tls.pem")
         labels = labelled(namespace, {CERTIFICATE: ""})
         self.used["Secret"][full] = {"Name": full, "Labels": labels, "Data": encode(pem)}
 
@@ -155,7 +169,7 @@ class Known:
                 continue
             if len(content) > KEPT_BYTES_MAX:
                 continue  # it has to be in the files of all that use it
-            full = scoped(namespace, name)
+            full = _full_name(namespace, name)
             labels = labelled(namespace, {CONFIG_MAP: name})
             document = {"Name": full, "Labels": labels, "Data": encode(content.encode())}
             self.used["Config"][full] = document
@@ -164,3 +178,12 @@ class Known:
                 is_placed = ("Secret", namespace, name) in self.placed
                 if 0 < len(text) <= KEPT_BYTES_MAX and not is_placed:
                     self.keep("Secret", namespace, name, file, text)
+
+
+def _full_name(namespace: str, *parts: str, is_taken: bool = False) -> str:
+    """The name of an object or its file. One that the swarm cannot take ends with a checksum."""
+    full = scoped(namespace, re.sub(r"[^-.\w]", "-", "-".join(parts), flags=re.ASCII))
+    if len(full) <= NAME_MAX and NAME.match(full) and not is_taken:
+        return full
+    end = "-" + hashlib.sha256(json.dumps([namespace, *parts]).encode()).hexdigest()[:8]
+    return full.replace(".", "-")[: NAME_MAX - len(end)] + end
