@@ -90,6 +90,11 @@ def _holds(rule: Spot, labels: Mapping[str, str]) -> bool:
     }.get(rule.at("operator").text(), False)
 
 
+def mount_path(mount: Spot) -> str:
+    """Kubernetes takes a path without its first slash, too."""
+    return "/" + mount.at("mountPath").text().strip("/")
+
+
 def check_places(namespace: str, pod: Spot, known: Known) -> None:
     """Remark where a claim of *pod* gets another place; refuse it if that may be an accident."""
     for claim, mount, mounted, before in _claimed(pod, known):
@@ -149,7 +154,7 @@ def _claimed(pod: Spot, known: Known) -> Iterator[tuple[Spot, Spot, Document | N
     for container in (*pod.at("containers").each(), *pod.at("initContainers").each()):
         there = {one["Target"]: one for one in known.as_it_runs(container).get("Mounts") or ()}
         mounts = container.at("volumeMounts").each()
-        pairs += [(mount, there.get(mount.at("mountPath").text())) for mount in mounts]
+        pairs += [(mount, there.get(mount_path(mount))) for mount in mounts]
     kept = [mounted for _, mounted in pairs]
     lost = [one for one in _mounts(known.running) if one not in kept] if known.running else []
     for mount, mounted in pairs:

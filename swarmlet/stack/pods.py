@@ -10,7 +10,7 @@ from typing import Any
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
 from swarmlet.model.specs import IMAGE_USER
-from swarmlet.stack.claims import check_places
+from swarmlet.stack.claims import check_places, mount_path
 from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
@@ -34,6 +34,8 @@ FILE_MODE = 0o644
 #: Types of a hostPath that are devices, and where a pod finds the account that it has not got here.
 NODES = ("CharDevice", "BlockDevice")
 TOKENS = "/var/run/secrets/kubernetes.io/serviceaccount"
+#: Where a hostPath is a part of the node, and no place for data.
+OF_SYSTEM = ("/dev/", "/etc/", "/proc/", "/run/", "/sys/", "/var/run/")
 PROPAGATION = {"HostToContainer": "rslave", "Bidirectional": "rshared"}
 
 
@@ -167,7 +169,7 @@ def _container(
         "Sysctls": {s.at("name").text(): s.at("value").text() for s in shared.at("sysctls").each()},
         **_added_and_dropped(own.at("capabilities")),
         "Privileges": {"NoNewPrivileges": not escalates, **_seccomp(own, shared)},
-        "Healthcheck": _probe(one, LIVENESS),
+        "Healthcheck": _probe(one, LIVENESS) or {"Test": ["NONE"]},  # never that of the image
         "StopSignal": one.at("lifecycle", "stopSignal").text(),
         "StopGracePeriod": pod.at("terminationGracePeriodSeconds").number(30) * NANOSECONDS,
         **_files(namespace, one, pod, known, marks),
@@ -326,8 +328,10 @@ def _files(
         if None not in found:
             mount.at("readOnly")  # as these are anyway
         files = [file for some in found if some is not None for file in some]
-        if not files and None not in found:  # its folder is there all the same
-            written["Mounts"].append({"Type": "tmpfs", "Target": mount.at("mountPath").text()})
+        is_file = any(reference["File"]["Name"] == mount_path(mount) for _, reference in files)
+        if any(some is not None for some in found) and not is_file:
+            # It hides what the image has in that folder, such as a server's default site.
+            written["Mounts"].append(_in_memory(mount))
         for kind, reference in files:
             if group := pod.at("securityContext", "fsGroup").text():  # which may read them all
                 reference["File"] |= {"GID": group, "Mode": reference["File"]["Mode"] | 0o440}
@@ -383,7 +387,7 @@ def _about(
 
 def _file(mount: Spot, path: str, mode: int) -> Document | None:
     """Where the file at *path* in a volume is in the container; None if it is not mounted."""
-    folder, part = mount.at("mountPath").text().rstrip("/"), mount.at("subPath").text().strip("/")
+    folder, part = mount_path(mount).rstrip("/"), mount.at("subPath").text().strip("/")
     if part and not f"{path}/".startswith(f"{part}/"):
         return None
     target = f"{folder}{path.removeprefix(part)}" if part else f"{folder}/{path}"
@@ -443,27 +447,52 @@ def _driven(namespace: str, options: Document, labels: Mapping[str, str]) -> Doc
     return {"Labels": labelled(namespace, labels), "DriverConfig": driver}
 
 
+def _in_memory(mount: Spot, size: int = 0) -> Document:
+    """Programs unpack libraries into such a /tmp, and load them."""
+    options = {"Options": [["exec"]], **({"SizeBytes": size} if size else {})}
+    return {"Type": "tmpfs", "Target": mount_path(mount), "TmpfsOptions": options}
+
+
+def _may_be_made(path: Spot, mount: Spot) -> bool:
+    """Whether a node makes the folder of a hostPath, or its subPath, if that is missing.
+
+    Without a type Kubernetes makes any, even where a socket or a device is to appear.
+    """
+    if kind := path.at("type").text():
+        return kind == "DirectoryOrCreate"
+    is_data = not (mount.at("readOnly").flag() or path.at("path").text().startswith(OF_SYSTEM))
+    return is_data and path.path[-1] == "hostPath"
+
+
+def _is_empty(volume: Spot) -> bool:
+    """Whether it begins empty for each pod, as one that names no source does."""
+    fields = volume.value if isinstance(volume.value, Mapping) else {}
+    sources = {key for key, value in fields.items() if value is not None} - {"name"}
+    return sources <= {"emptyDir", "ephemeral"}
+
+
 def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> Document:
     """*volume* is one of the pod, or a PersistentVolume. *name* is for a share that has one."""
-    written: Document = {"Type": "volume", "Target": mount.at("mountPath").text()}
+    written: Document = {"Type": "volume", "Target": mount_path(mount)}
     part = mount.at("subPath").text()
     if (claim := volume.at("persistentVolumeClaim")).is_given:
         written["Source"] = scoped(namespace, claim.at("claimName").text())
         group = pod.at("securityContext", "fsGroup").text()
-        labels = {ACCESS: group or "0"} if group or part else {}
+        labels = {ACCESS: group or ALL} if group or part else {}
         wanted = {"Subpath": part, "Labels": labels}
         written["VolumeOptions"] = {key: value for key, value in wanted.items() if value}
     elif (path := volume.at("hostPath")).is_given or (path := volume.at("local")).is_given:
         source = path.at("path").text().rstrip("/") or "/"
         written |= {"Type": "bind", "Source": f"{source}/{part}" if part else source}
         options: Document = {}
-        if path.at("type").text() == "DirectoryOrCreate":
+        if _may_be_made(path, mount):
             options["CreateMountpoint"] = True
         if (way := mount.at("mountPropagation").text()) in PROPAGATION:
             options["Propagation"] = PROPAGATION[way]
         written |= {"BindOptions": options} if options else {}
-    elif (empty := volume.at("emptyDir")).is_given or (empty := volume.at("ephemeral")).is_given:
-        empty.at("volumeClaimTemplate")
+    elif _is_empty(volume):
+        volume.at("ephemeral")
+        empty = volume.at("emptyDir")
         in_memory = empty.at("medium").text() == "Memory"
         size = int(empty.at("sizeLimit").read(quantity, Decimal(0))) if in_memory else 0
         if _is_shared(pod, volume.at("name").text()) or not in_memory:
@@ -476,7 +505,7 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
                 options = {key: value for key, value in options.items() if value}
                 written["VolumeOptions"] |= _driven(namespace, options, {ACCESS: ALL})
         elif in_memory:
-            written |= {"Type": "tmpfs", "TmpfsOptions": {"SizeBytes": size} if size else {}}
+            written = _in_memory(mount, size)
     elif (share := volume.at("nfs")).is_given:
         options = {
             "type": "nfs",

@@ -1,11 +1,13 @@
 """The files and folders that the programs in a pod expect."""
 
+from typing import Any
+
 import pytest
 
 from swarmlet.manager.payloads import NAME_CHARACTERS_MAX
 from swarmlet.model.validation import check_name
 from tests.stack.test_exports import applied, comes_back
-from tests.stack.test_manifests import workload
+from tests.stack.test_manifests import one, workload
 
 
 def mounting(volume: str, mount: str = "mountPath: /v") -> str:
@@ -28,3 +30,42 @@ def test_each_file_has_a_name_of_its_own_that_the_swarm_takes(name):
     for full in stack.configs:
         check_name(full, "", "config", NAME_CHARACTERS_MAX - len(".100"))
     comes_back(stack, "kubernetes")
+
+
+def mounts(text: str) -> list[dict[str, Any]]:
+    return list(one(text)["TaskTemplate"]["ContainerSpec"].get("Mounts", ()))
+
+
+def test_a_config_map_hides_the_folder_of_the_image_unless_one_file_is_mounted():
+    page, volume = document("ConfigMap", "page", "data: {a: 1}"), "configMap: {name: page}"
+    (folder,) = mounts(page + mounting(volume, "mountPath: etc/conf.d/"))
+    assert (folder["Type"], folder["Target"]) == ("tmpfs", "/etc/conf.d")
+    assert not mounts(page + mounting(volume, "mountPath: /etc/a, subPath: a"))
+
+
+@pytest.mark.parametrize(
+    ("path", "more", "is_made"),
+    [
+        ("/mnt/data", "", True),
+        ("/mnt/data", "readOnly: true", False),
+        ("/mnt/data, type: Directory", "", False),
+        ("/var/run/some.sock", "", False),
+    ],
+)
+def test_a_missing_folder_for_data_is_made(path, more, is_made):
+    (mount,) = mounts(mounting(f"hostPath: {{path: {path}}}", f"mountPath: /v, {more}"))
+    assert ("BindOptions" in mount) == is_made
+
+
+def test_an_empty_folder_needs_no_braces_and_runs_programs():
+    assert mounts(mounting("emptyDir: ")) == mounts(mounting("emptyDir: {}"))
+    (mount,) = mounts(mounting("emptyDir: {medium: Memory}"))
+    assert mount["TmpfsOptions"] == {"Options": [["exec"]]}
+
+
+CLAIM = "persistentVolumeClaim: {claimName: data}"
+
+
+def test_every_user_may_write_to_a_new_part_of_a_claim():
+    (mount,) = mounts(mounting(CLAIM, "mountPath: /v, subPath: a"))
+    assert mount["VolumeOptions"]["Labels"] == {"swarmlet.access": "all"}

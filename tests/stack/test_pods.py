@@ -45,7 +45,7 @@ def test_a_probe_asks_as_a_health_check_does(probe: str, field: str, asked: str)
     )
     checks = {**spec["TaskTemplate"]["ContainerSpec"], **spec.get("Swarmlet", {})}
     found = {key: check["Test"] for key, check in checks.items() if key.lower().endswith("check")}
-    assert found == {field: ["CMD-SHELL", asked]}
+    assert found == {"Healthcheck": ["NONE"], field: ["CMD-SHELL", asked]}
 
 
 def test_docker_s_client_keeps_the_checks_that_it_does_not_know() -> None:
