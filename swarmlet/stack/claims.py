@@ -29,7 +29,14 @@ def bind(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, S
     free, bound = dict(volumes), {}
     for fits in (_is_named, _is_selected):
         for key, claim in claims.items():
-            name = next((name for name, one in free.items() if fits(claim, one)), None)
+            name = next(
+                (
+                    name
+                    for name, one in free.items()
+                    if fits(claim, one) and _is_open_to(key[0], one)
+                ),
+                None,
+            )
             if key not in bound and name is not None:
                 bound[key] = free.pop(name).at("spec")
     for key, claim in claims.items():
@@ -38,6 +45,13 @@ def bind(claims: Mapping[Key, Spot], volumes: Mapping[str, Spot]) -> dict[Key, S
             asked.remark(
                 "no PersistentVolume in these files is free for it, so it is a node's volume"
             )
+    for volume in free.values():
+        for field in ("hostPath", "local", "nfs", "nodeAffinity"):
+            volume.at("spec", field)
+        volume.remark(
+            "is not used: name it as volumeName in a PersistentVolumeClaim of these files; "
+            "volumeClaimTemplates always get volumes of their nodes"
+        )
     return bound
 
 
@@ -45,11 +59,12 @@ def find_settled(
     claims: Mapping[Key, Spot], volumes: Mapping[str, Spot], bound: Mapping[Key, Spot]
 ) -> set[Key]:
     """The claims whose place is not guessed: they have a volume by name, or ask for none."""
+    ways = "volumeName", "selector", "storageClassName"
     return {
         key
         for key, claim in claims.items()
         if (key in bound and any(_is_named(claim, one) for one in volumes.values()))
-        or not any(claim.at("spec", how) for how in ("volumeName", "selector", "storageClassName"))
+        or not (key in bound or any(claim.at("spec", how) for how in ways))
     }
 
 
@@ -58,6 +73,10 @@ def _is_named(claim: Spot, volume: Spot) -> bool:
         claim.at("spec", "volumeName").text() == volume.at("metadata", "name").text()
         or volume.at("spec", "claimRef", "name").text() == claim.at("metadata", "name").text()
     )
+
+
+def _is_open_to(namespace: str, volume: Spot) -> bool:
+    return volume.at("spec", "claimRef", "namespace").text(namespace) == namespace
 
 
 def _class_of(one: Spot) -> str:
@@ -73,7 +92,7 @@ def _is_like(claim: Spot, volume: Spot) -> bool:
 def _is_selected(claim: Spot, volume: Spot) -> bool:
     selector, labels = claim.at("spec", "selector"), volume.at("metadata", "labels").pairs()
     return (
-        bool(selector or _class_of(claim))
+        (bool(selector) or claim.at("spec", "storageClassName").is_given)  # "" is a class, too
         and _is_like(claim, volume)
         and selector.at("matchLabels").pairs().items() <= labels.items()
         and all(_holds(rule, labels) for rule in selector.at("matchExpressions").each())
@@ -93,6 +112,22 @@ def _holds(rule: Spot, labels: Mapping[str, str]) -> bool:
 def mount_path(mount: Spot) -> str:
     """Kubernetes takes a path without its first slash, too."""
     return "/" + mount.at("mountPath").text().strip("/")
+
+
+def volumes_of(namespace: str, pod: Spot, known: Known) -> list[Spot]:
+    """The specs of the PersistentVolumes that *pod* mounts."""
+    keys = dict.fromkeys((namespace, claim.text()) for claim, *_ in _claimed(pod, known))
+    return [known.volumes[key] for key in keys if key in known.volumes]
+
+
+def writes_to_host_path(namespace: str, pod: Spot, known: Known) -> bool:
+    """Whether a claim of *pod* is a folder that another node would make empty."""
+    written = (
+        claim for claim, mount, *_ in _claimed(pod, known) if not mount.at("readOnly").flag()
+    )
+    volumes = filter(None, (known.volumes.get((namespace, claim.text())) for claim in written))
+    paths = filter(None, (volume.at("hostPath") for volume in volumes))
+    return any(path.at("type").text() in ("", "DirectoryOrCreate") for path in paths)
 
 
 def check_places(namespace: str, pod: Spot, known: Known) -> None:

@@ -22,7 +22,7 @@ from swarmlet.model.devices import is_own
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.specs import ORDINAL, RECREATE
 from swarmlet.numerals import is_number
-from swarmlet.stack.claims import bind, find_settled, has_data_on_node
+from swarmlet.stack.claims import bind, find_settled, has_data_on_node, writes_to_host_path
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import add_routes, certificate_in
@@ -210,7 +210,8 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
         spec["Labels"][OWN_ROUTES] = spec["Labels"][ROUTES]
     own |= schedule
     if "Replicated" in spec["Mode"]:
-        if has_data_on_node({**spec, "Swarmlet": own}):
+        in_folder = writes_to_host_path(one.namespace, template.at("spec"), known)
+        if in_folder or has_data_on_node({**spec, "Swarmlet": own}):
             own["Offline"] = "pin"  # on another node its claim would be empty
         size = (running or {}).get("Mode", {}).get("Replicated")
         if size and one.kind != "Pod" and not spot.at("replicas").is_given:

@@ -10,7 +10,7 @@ from typing import Any
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
 from swarmlet.model.specs import IMAGE_USER
-from swarmlet.stack.claims import check_places, mount_path
+from swarmlet.stack.claims import check_places, mount_path, volumes_of
 from swarmlet.stack.companions import as_companion
 from swarmlet.stack.naming import labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
@@ -94,7 +94,8 @@ def write_task(
         resources = {key: value for key, value in resources.items() if value}
         parts.append(({"ContainerSpec": written, "Resources": resources}, own))
     (task, own), *others = parts
-    task |= {"RestartPolicy": {"Condition": condition}, "Placement": _placement(pod, labels)}
+    placement = _placement(pod, labels, volumes_of(namespace, pod, known))
+    task |= {"RestartPolicy": {"Condition": condition}, "Placement": placement}
     if pod.at("hostNetwork").flag():
         task["Networks"] = [{"Target": "host"}]
     if others:
@@ -261,11 +262,15 @@ def _resources(spot: Spot) -> Document:
     return {key: value for key, value in found.items() if value}
 
 
-def _placement(pod: Spot, labels: Mapping[str, str]) -> Document:
+def _placement(pod: Spot, labels: Mapping[str, str], volumes: list[Spot]) -> Document:
     placement: Document = {}
     affinity = pod.at("affinity")
     required = affinity.at("nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution")
     constraints = read_constraints(pod.at("nodeSelector").pairs(), required)
+    if node := pod.at("nodeName").text():
+        constraints.append(f"node.hostname=={node}")
+    for volume in volumes:
+        constraints += read_constraints({}, volume.at("nodeAffinity", "required"))
     wishes = affinity.at("nodeAffinity", "preferredDuringSchedulingIgnoredDuringExecution")
     if wishes:
         wishes.remark("is not kept: only what is required of a node is")

@@ -7,7 +7,7 @@ import pytest
 from swarmlet.manager.payloads import NAME_CHARACTERS_MAX
 from swarmlet.model.validation import check_name
 from tests.stack.test_exports import applied, comes_back
-from tests.stack.test_manifests import one, workload
+from tests.stack.test_manifests import one, read, workload
 
 
 def mounting(volume: str, mount: str = "mountPath: /v") -> str:
@@ -69,3 +69,28 @@ CLAIM = "persistentVolumeClaim: {claimName: data}"
 def test_every_user_may_write_to_a_new_part_of_a_claim():
     (mount,) = mounts(mounting(CLAIM, "mountPath: /v, subPath: a"))
     assert mount["VolumeOptions"]["Labels"] == {"swarmlet.access": "all"}
+
+
+def claiming(claim: str, *volumes: str) -> str:
+    text = mounting(CLAIM) + document("PersistentVolumeClaim", "data", f"spec: {{{claim}}}")
+    for number, fields in enumerate(volumes):
+        spec = f"spec: {{hostPath: {{path: /srv/{number}}}, {fields}}}"
+        text += document("PersistentVolume", f"v{number}", spec)
+    return text
+
+
+def test_a_pod_runs_and_stays_where_its_folder_is():
+    rule = "{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [h2]}]}"
+    affinity = f"nodeAffinity: {{required: {{nodeSelectorTerms: [{rule}]}}}}"
+    by_volume = one(claiming("storageClassName: ''", affinity))
+    assert by_volume["Swarmlet"]["Offline"] == "pin"
+    for spec in (by_volume, one(workload(pod="nodeName: h2"))):
+        assert spec["TaskTemplate"]["Placement"] == {"Constraints": ["node.hostname==h2"]}
+
+
+def test_a_claim_does_not_get_the_volume_of_its_namesake_in_another_namespace():
+    kept = (f"claimRef: {{name: data, namespace: {at}}}" for at in ("live", "default"))
+    (stack,), (said,) = read(claiming("", *kept))
+    (mount,) = stack.services["default_web"]["TaskTemplate"]["ContainerSpec"]["Mounts"]
+    assert mount["Source"] == "/srv/1"
+    assert "PersistentVolume/v0: is not used" in said
