@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from swarmlet.model.podnames import tasks_name
 from swarmlet.model.specs import ORDINAL, OUTSIDE
@@ -12,10 +13,17 @@ from swarmlet.stack.ingresses import Backend
 from swarmlet.stack.kubeobjects import Manifest
 from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, labelled, scoped
 from swarmlet.stack.pods import Document
+from swarmlet.stack.podvariables import INDEX_LABEL, NAME_LABEL
 from swarmlet.stack.tree import Spot
 
 OUTSIDE_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\Z")
-Workload = tuple[Manifest, Document, Mapping[str, str], Mapping[str, int]]
+
+
+class Workload(NamedTuple):
+    manifest: Manifest
+    spec: Document  # of its service
+    labels: Mapping[str, str]  # of its pods
+    ports: Mapping[str, int]  # of its containers, by name
 
 
 def add_services(
@@ -23,22 +31,35 @@ def add_services(
 ) -> dict[str, dict[str, Backend]]:
     """Read the Services among *found*. Both *services* and the result are by namespace and name."""
     backends: dict[str, dict[str, Backend]] = {}
-    for one in found:
-        if one.kind == "Service":
-            if one.spot.at("spec", "type").text() == "ExternalName":
-                _stand_for(one, services.setdefault(one.namespace, {}))
-                continue
-            mine = [pod[1:] for pod in pods if pod[0].namespace == one.namespace]
-            backends.setdefault(one.namespace, {})[one.name] = _service(one, mine)
-    for one in found:
-        if (
-            one.kind == "Service"
-            and one.is_headless
-            and one.name in backends.get(one.namespace, {})
-        ):
-            for spec in backends[one.namespace][one.name].specs:
-                _name_tasks(one, spec)
+    served: list[tuple[Manifest, Document]] = []
+    for one in (one for one in found if one.kind == "Service"):
+        if one.spot.at("spec", "type").text() == "ExternalName":
+            _stand_for(one, services.setdefault(one.namespace, {}))
+            continue
+        mine = [pod for pod in pods if pod.manifest.namespace == one.namespace]
+        chosen = _choose(one, mine)
+        for pod in mine if chosen else ():
+            if pod.manifest.name == one.name and pod not in chosen:  # the name is the Service's
+                _set_aliases(pod.spec, (a for a in _aliases(pod.spec) if a != one.name))
+        if _name_member(one, chosen):
+            chosen = []
+        backends.setdefault(one.namespace, {})[one.name] = _service(one, chosen)
+        served += [(one, pod.spec) for pod in chosen]
+    balanced = {spec["Name"] for one, spec in served if not one.is_headless}
+    for one, spec in served:
+        if one.is_headless:
+            _name_tasks(one, spec, needs_address=spec["Name"] in balanced)
     return backends
+
+
+def gives_up_port(spec: Document, running: Mapping[str, Any]) -> bool:
+    """Whether it frees a port of the nodes, which a Service may now lead to another workload."""
+
+    def published(one: Mapping[str, Any]) -> set[int]:
+        ports = (one.get("EndpointSpec") or {}).get("Ports") or ()
+        return {port["PublishedPort"] for port in ports if port.get("PublishedPort")}
+
+    return bool(published(running) - published(spec))
 
 
 def read_ports(template: Spot, spec: Document) -> dict[str, int]:
@@ -69,63 +90,126 @@ def _publish(spec: Document, published: int, target: int, protocol: str, mode: s
     )
 
 
-def _service(
-    one: Manifest, pods: Iterable[tuple[Document, Mapping[str, str], Mapping[str, int]]]
-) -> Backend:
-    """Give its names and ports to the services whose pods it selects."""
-    known: dict[str, int] = {}
-    spot = one.spot.at("spec")
-    kind, selector = spot.at("type").text("ClusterIP"), spot.at("selector").pairs()
-    chosen = [pod for pod in pods if selector and selector.items() <= pod[1].items()]
+def _aliases(spec: Document) -> list[str]:
+    return list(spec["TaskTemplate"]["Networks"][0].get("Aliases", ()))
+
+
+def _set_aliases(spec: Document, aliases: Iterable[str]) -> None:
+    if not _is_on_host(spec):
+        spec["TaskTemplate"]["Networks"][0]["Aliases"] = list(dict.fromkeys(aliases))
+
+
+def _is_on_host(spec: Document) -> bool:
+    return "Aliases" not in spec["TaskTemplate"]["Networks"][0]
+
+
+def _target_port(port: Spot, pod: Workload) -> int:
+    """Where *pod* listens for a Service's *port*; 0 if it has no port of that name."""
+    wanted = port.at("targetPort").text(str(port.at("port").number()))
+    return int(wanted) if is_number(wanted) else pod.ports.get(wanted, 0)
+
+
+def _member(selector: Mapping[str, str], pod: Workload) -> dict[str, str]:
+    """The labels of the one pod of a StatefulSet that *selector* may mean."""
+    number = selector.get(INDEX_LABEL) or selector.get(NAME_LABEL, "").rpartition("-")[2]
+    if pod.manifest.kind != "StatefulSet" or not is_number(number):
+        return {}
+    return {NAME_LABEL: f"{pod.manifest.name}-{number}", INDEX_LABEL: number}
+
+
+def _choose(one: Manifest, pods: Sequence[Workload]) -> list[Workload]:
+    """The workloads behind a Service.
+
+    Its name gives the virtual address of each, so one that cannot answer would refuse its share
+    of the connections. Charts often give their jobs and workers the labels of their server.
+    """
+    spot, ports = one.spot.at("spec", "selector"), one.spot.at("spec", "ports")
+    selector = spot.pairs()
+    if not selector:
+        spot.remark("is missing, so the name leads nowhere; for a host outside write ExternalName")
+        return []
+    chosen = [p for p in pods if selector.items() <= {**p.labels, **_member(selector, p)}.items()]
     if not chosen:
-        spot.at("selector").remark("selects no pod in these files, and so it has no effect")
-        spot.at("ports")
-    names = _names_of(one)
-    for spec, _, ports in chosen:
+        spot.remark("selects no pod in these files, and so it has no effect")
+    if one.is_headless:
+        return chosen
+    chosen = [p for p in chosen if any(_target_port(port, p) for port in ports.each())] or chosen
+    chosen = [p for p in chosen if "ReplicatedJob" not in p.spec["Mode"]] or chosen
+    running = [p for p in chosen if p.spec["Mode"] != {"Replicated": {"Replicas": 0}}] or chosen
+    if idle := ", ".join(p.manifest.name for p in chosen if p not in running):
+        spot.remark(f"does not lead to {idle} with 0 replicas; to change that, apply it with more")
+    return running
+
+
+def _name_member(one: Manifest, chosen: Sequence[Workload]) -> bool:
+    """If the Service is for one pod of a StatefulSet, have its names give that task's address."""
+    spot = one.spot.at("spec")
+    if not chosen or not (member := _member(spot.at("selector").pairs(), chosen[0])):
+        return False
+    pod = chosen[0]
+    names = [f"{name}{OUTSIDE}{member[NAME_LABEL]}.{one.name}" for name in _names_of(one)]
+    each = f"{pod.manifest.name}-{ORDINAL}.{one.name}"
+    _set_aliases(pod.spec, [*_aliases(pod.spec), *names, each])
+    spot.at("publishNotReadyAddresses")
+    is_published = spot.at("type").text("ClusterIP") != "ClusterIP"
+    for port in spot.at("ports").each():
+        port.at("name"), port.at("protocol"), port.at("nodePort")
+        if is_published or _target_port(port, pod) != port.at("port").number():
+            port.remark("is not kept: a single pod is reached inside the swarm, at its own ports")
+    return True
+
+
+def _service(one: Manifest, chosen: Sequence[Workload]) -> Backend:
+    """Give its names and ports to the *chosen* workloads."""
+    known: dict[str, int] = {}
+    spot, names = one.spot.at("spec"), _names_of(one)
+    for spec in (pod.spec for pod in chosen):
         hostname = spec["TaskTemplate"]["ContainerSpec"].get("Hostname", "")
         own = [f"{hostname}.{name}" for name in names] if ORDINAL in hostname else []
-        for network in spec["TaskTemplate"]["Networks"]:
-            if "Aliases" in network:
-                network["Aliases"] = list(dict.fromkeys([*network["Aliases"], *names, *own]))
-            else:
-                spot.at("selector").remark(
-                    f"{spec['Name']} has hostNetwork, so this name does not lead to it; use the "
-                    "address of its node"
-                )
-        for port in spot.at("ports").each():
-            number, target = port.at("port").number(), port.at("targetPort")
-            wanted = target.text(str(number))
-            if not is_number(wanted) and wanted not in ports:
-                if not any(wanted in known_as for _, _, known_as in chosen):
-                    target.refuse(f"no port of the pod has the name {wanted!r}")
-                continue  # it is a port of others that are selected, too
-            inner = ports.get(wanted, int(wanted) if is_number(wanted) else 0)
+        _set_aliases(spec, [*_aliases(spec), *names, *own])
+        if _is_on_host(spec):
+            spot.at("selector").remark(
+                f"{spec['Name']} has hostNetwork, so this name does not lead to it; use the "
+                "address of its node, and the container's own port"
+            )
+    for port in spot.at("ports").each() if chosen else ():
+        number, target = port.at("port").number(), port.at("targetPort")
+        port.at("name"), port.at("protocol"), port.at("nodePort")
+        listening = [(pod.spec, inner) for pod in chosen if (inner := _target_port(port, pod))]
+        if not listening and not one.is_headless:
+            target.refuse(f"no port of the pod has the name {target.text()!r}")
+        for spec, inner in listening:
             known |= dict.fromkeys((str(number), port.at("name").text(str(number))), inner)
-            if kind == "LoadBalancer":
-                port.at("nodePort")
-                _publish(spec, number, inner, _protocol(port), "ingress")
-            elif kind == "NodePort":
-                _publish(spec, port.at("nodePort").number(), inner, _protocol(port), "ingress")
-            if _protocol(port) and inner != number and not one.is_headless:
+            if inner != number and not one.is_headless and not _is_on_host(spec):
                 _translate(port, spec, number, inner)
-    return Backend(tuple(pod[0] for pod in chosen), known)
+        _open(
+            spot.at("type").text(), port, [pair for pair in listening if not _is_on_host(pair[0])]
+        )
+    return Backend(tuple(pod.spec for pod in chosen), known)
 
 
-def _name_tasks(one: Manifest, spec: Document) -> None:
+def _open(kind: str, port: Spot, listening: Sequence[tuple[Document, int]]) -> None:
+    """Publish a Service's *port*, if its *kind* does that. One service alone can have it."""
+    if kind not in ("LoadBalancer", "NodePort") or not listening:
+        return
+    (spec, inner), *others = listening
+    outer = port.at("nodePort" if kind == "NodePort" else "port").number()
+    _publish(spec, outer, inner, _protocol(port), "ingress")
+    if names := ", ".join(other["Name"] for other, _ in others):
+        port.remark(f"from outside the swarm it leads to {spec['Name']} alone, and not to {names}")
+
+
+def _name_tasks(one: Manifest, spec: Document, *, needs_address: bool) -> None:
     """Have the names of a headless Service give the addresses of the tasks of *spec*.
 
-    When all Services have been read: another one may need the virtual address beside them.
+    *needs_address*: another Service gives the virtual one, which clients may keep for good.
     """
     with_unready = one.spot.at("spec", "publishNotReadyAddresses").flag()
-    if not (
-        with_unready or spec["EndpointSpec"]["Ports"] or spec.get("Swarmlet", {}).get("InnerPorts")
-    ):
+    if not (with_unready or needs_address or spec["EndpointSpec"]["Ports"]):
         spec["EndpointSpec"]["Mode"] = "dnsrr"
         return
     names, tasks = _names_of(one), OUTSIDE + tasks_name(spec["Name"], with_unready=with_unready)
-    for network in spec["TaskTemplate"]["Networks"]:
-        if "Aliases" in network:
-            network["Aliases"] = [a + tasks if a in names else a for a in network["Aliases"]]
+    _set_aliases(spec, (a + tasks if a in names else a for a in _aliases(spec)))
 
 
 def _stand_for(one: Manifest, services: dict[str, Document]) -> None:

@@ -27,7 +27,7 @@ from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import add_routes, certificate_in
 from swarmlet.stack.kubeobjects import Manifest, data_of, each_object
-from swarmlet.stack.kubeservices import Workload, add_services, read_ports
+from swarmlet.stack.kubeservices import Workload, add_services, gives_up_port, read_ports
 from swarmlet.stack.leftout import KINDS, tell_left_out
 from swarmlet.stack.naming import DEFAULT, IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
 from swarmlet.stack.payloads import Earlier, Known
@@ -107,7 +107,7 @@ def read_manifests(
             spec, template = _workload(one, known)
             services.setdefault(one.namespace, {})[spec["Name"]] = spec
             labels = template.at("metadata", "labels").pairs()
-            pods.append((one, spec, labels, read_ports(template, spec)))
+            pods.append(Workload(one, spec, labels, read_ports(template, spec)))
     backends = add_services(found, pods, services)
     certificates: dict[str, dict[str, tuple[str, ...]]] = {}
     for one in found:
@@ -166,7 +166,9 @@ def _stack(
     for kind, reference in (one for spec in specs.values() for one in references(spec)):
         if (full := reference[f"{kind}Name"]) not in (*files[kind], *external[kind.lower()]):
             external[kind.lower()].append(full)
-    waits: dict[str, dict[str, str]] = {full: {} for full in specs}
+    running = known.earlier.services
+    first = [full for full in specs if gives_up_port(specs[full], running.get(full, {}))]
+    waits: dict[str, dict[str, str]] = {full: {} for full in (*first, *specs)}
     return Stack(name, specs, networks, files["Secret"], files["Config"], external, waits=waits)
 
 

@@ -64,8 +64,9 @@ def _selected_by(spec: Document, namespace: str) -> set[str]:
 def _keep_services(spec: Document, current: Document, stack: Stack) -> Iterator[Part]:
     """All or none: nothing tells which port is of which Service."""
     had = _selected_by(current, stack.name)
-    if absent := had - {name for kind, name in stack.objects if kind == "Service"}:
-        if is_kept := absent == had and not _selected_by(spec, stack.name):
+    has = _selected_by(spec, stack.name)  # also by the note of an export
+    if absent := had - has - {name for kind, name in stack.objects if kind == "Service"}:
+        if is_kept := absent == had and not has:
             _keep_names_and_ports(spec, current)
         yield f"the names and ports of Service {', '.join(sorted(absent))}", is_kept
 

@@ -25,8 +25,10 @@ FIELDS = {
     "status.podIPs": "{{.Task.Address}}",
     "status.hostIPs": "{{.Node.Address}}",
 }
+#: Labels that each pod of a StatefulSet gets.
+NAME_LABEL, INDEX_LABEL = "statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index"
 #: The number of a pod of a StatefulSet and of an indexed Job, and the variable with the latter.
-POD_INDEX = "metadata.labels['apps.kubernetes.io/pod-index']"
+POD_INDEX = f"metadata.labels['{INDEX_LABEL}']"
 JOB_INDEX = "metadata.annotations['batch.kubernetes.io/job-completion-index']"
 JOB_VARIABLE = "JOB_COMPLETION_INDEX"
 
@@ -44,7 +46,7 @@ def quantity(text: str) -> Decimal:
 
 def stateful_fields(name: str) -> dict[str, str]:
     """What the pods of the StatefulSet *name* know of themselves. Their peers go by that name."""
-    named = "metadata.name", "metadata.labels['statefulset.kubernetes.io/pod-name']"
+    named = "metadata.name", f"metadata.labels['{NAME_LABEL}']"
     return {**dict.fromkeys(named, f"{name}-{ORDINAL}"), POD_INDEX: ORDINAL}
 
 
