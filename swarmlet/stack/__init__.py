@@ -13,7 +13,7 @@ The life of one file
 Manifests share yamltext.py and tree.py: manifests.py sorts the objects (kubeobjects.py) and writes
 services, whose tasks pods.py makes (podvariables.py, probes.py), and whose names and ports
 kubeservices.py adds. partial.py keeps what manifests that are not applied this time gave them, and
-claims.py finds their volumes.
+claims.py finds their volumes. leftout.py and unreachable.py say what a pod does not get.
 
 The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests, with
 an annotation for what they cannot say (remainder.py).

@@ -17,6 +17,10 @@ KINDS = {
     "IngressClass": "is not needed: `swarmlet ingress serve` takes them all",
     "NetworkPolicy": "is not supported; services of other namespaces are in other networks",
     **dict.fromkeys(
+        ("Endpoints", "EndpointSlice"),
+        "is not kept; give an address outside a name with hostAliases in the pods that use it",
+    ),
+    **dict.fromkeys(
         ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"),
         "has no meaning here: containers have no accounts in the swarm",
     ),
@@ -81,6 +85,12 @@ NO_MEANING = "has no meaning here"
 #: Fields whose loss a user has to understand, and true ones that look like misspelt others.
 FIELDS = {
     "activeDeadlineSeconds": "is not kept: there is no limit to how long a task runs",
+    "dnsPolicy": "is not kept: tasks find Services by name, but with hostNetwork they never do",
+    "externalIPs": "is not kept; type: LoadBalancer opens the ports on every node",
+    "ordinals": "is not kept: the numbers of the tasks begin with 0",
+    "rollingUpdate": "is not kept: an update replaces all tasks, one by one",
+    "sessionAffinity": "is not kept: each connection of a client may reach another task",
+    "subdomain": "is not kept: only the pods of a StatefulSet have names below a Service",
     "loadBalancerSourceRanges": "is not kept: the ports are open to all who reach a node",
     "podAffinity": "is not kept: tasks are placed whatever else runs on a node",
     "publishNotReadyAddresses": "is kept only with clusterIP: None; here ready tasks alone answer",

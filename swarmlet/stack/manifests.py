@@ -40,6 +40,7 @@ from swarmlet.stack.remainder import (
     with_remainder,
 )
 from swarmlet.stack.tree import Findings, Items, Map, Place, Spot
+from swarmlet.stack.unreachable import tell_other_namespaces, tell_unreachable
 
 WORKLOADS = (
     "Deployment",
@@ -123,8 +124,13 @@ def read_manifests(
     for one in found:
         if one.kind == "HorizontalPodAutoscaler":
             _autoscale(one, services.get(one.namespace, {}))
+    named = {(one.namespace, one.name) for one in found if one.kind == "Service"}
+    for pod in pods:
+        tell_unreachable(pod.manifest.spot, pod.manifest.namespace, pod.spec, known, named)
     for one in found:
-        _tell_left_out(one)
+        if one.kind == "Service" and (outside := one.spot.at("spec", "externalName")):
+            tell_other_namespaces(outside, outside.text(), one.namespace, named)
+        _tell_left_out(one, known)
     known.keep_all()
     for at, remainder in remainders:
         specs = services.get(at, {})
@@ -137,7 +143,7 @@ def read_manifests(
         noted = [one for at, one in remainders if at == name]
         objects = [(m.kind, m.name) for m in found if m.namespace == name]
         stacks.append(replace(_stack(name, services.get(name, {}), known, noted), objects=objects))
-    if not stacks and not findings.refusals:
+    if not (stacks or findings.refusals or any(m.kind in WORKLOADS for m in found)):
         place = found[0].spot.place if found else Place("", 0)
         Spot(None, findings, (), place).refuse(f"has nothing that runs: {', '.join(WORKLOADS)}")
     return stacks
@@ -361,9 +367,11 @@ def _part_of(spot: Spot, spec: Document, field: str) -> int:
     return total * spot.number(80) // 100
 
 
-def _tell_left_out(one: Manifest) -> None:
+def _tell_left_out(one: Manifest, known: Known) -> None:
     if one.kind in WORKLOADS and one.why_idle:
-        one.spot.remark(one.why_idle)
+        full = scoped(one.namespace, one.name)
+        earlier = f"; {full} of an earlier apply goes on unless it is pruned or removed"
+        one.spot.remark(one.why_idle + (earlier if full in known.earlier.services else ""))
     elif one.kind in KINDS:
         one.spot.remark(KINDS[one.kind])
     elif one.kind in (*WORKLOADS, *OTHERS):

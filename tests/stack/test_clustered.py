@@ -3,7 +3,10 @@
 import pytest
 import yaml
 
-from tests.stack.test_exports import FORMS, applied, comes_back, deployed
+from swarmlet.cli.exporting import FORMS
+from swarmlet.stack.payloads import Earlier
+from tests.stack.reading import deployed
+from tests.stack.test_exports import applied, comes_back
 from tests.stack.test_manifests import one, read, service, workload
 
 ENV = """env:
@@ -76,3 +79,9 @@ def test_a_job_for_another_time_does_not_run(hook, suspend, runs):
 def test_true_fields_are_not_taken_for_misspelt_ones(text):
     findings = applied(text)[1]
     assert (len(findings.refusals), len(findings.remarks)) == (0, 1)
+
+
+def test_suspending_a_job_says_that_it_does_not_stop_the_one_that_runs():
+    earlier = Earlier(services={"default_web": one(workload("Job"))})
+    _, (said,) = read(workload("Job", suspend=True), earlier)
+    assert "default_web of an earlier apply goes on" in said

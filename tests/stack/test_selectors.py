@@ -3,9 +3,10 @@
 import pytest
 import yaml
 
+from swarmlet.cli.exporting import FORMS
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.payloads import Earlier
-from tests.stack.test_exports import FORMS, applied, comes_back, is_taken
+from tests.stack.test_exports import applied, comes_back, is_taken
 from tests.stack.test_manifests import one, read, service, workload
 
 WEB, HTTP = {"app": "web"}, "ports: [{name: http, containerPort: 80}]"
@@ -63,3 +64,17 @@ def test_a_headless_service_leaves_another_its_lasting_address():
 def test_a_pod_on_the_network_of_its_host_may_have_a_load_balancer():
     front = service(type="LoadBalancer", selector=WEB, ports=[{"port": 80, "targetPort": 8123}])
     assert is_taken(applied(workload(pod="hostNetwork: true") + front)[0])
+
+
+@pytest.mark.parametrize(
+    ("setting", "words"),
+    [
+        ("mqtt://db-0.db.data.svc.cluster.local:1883", "cannot reach db.data from"),
+        ("https://kubernetes.default.svc", "no API of Kubernetes"),
+        ("$(DB_SERVICE_HOST)", "does not get DB_SERVICE_HOST"),
+        ("db.default.svc www.example.com", ""),
+    ],
+)
+def test_a_name_that_will_not_be_found_is_told(setting, words):
+    said = read(workload(container=f"args: ['{setting}']"))[1]
+    assert [words in line for line in said] == ([True] if words else [])
