@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,6 +14,12 @@ from swarmlet.stack.tree import Spot
 #: Annotations of the controllers that others have, and of what orders certificates.
 CONTROLLERS = ("nginx.ingress.kubernetes.io/", "traefik.ingress.kubernetes.io/")
 ORDERS = "cert-manager.io/"
+#: Those with which any controller keeps clients out.
+GUARDS = re.compile(
+    r"(ingress|haproxy|nginx).*/(auth-(type|url|tls-secret)|basic-auth-secret"
+    r"|(white|allow|black|deny)-?list(-source-range)?)\Z"
+)
+MIDDLEWARES = "traefik.ingress.kubernetes.io/router.middlewares"
 #: "false": requests without TLS are answered, and not sent on to HTTPS.
 REDIRECT = "nginx.ingress.kubernetes.io/ssl-redirect"
 #: Files of a Secret that is a certificate.
@@ -60,7 +67,16 @@ def add_routes(
                 secret.remark(f"is a certificate for {there}, and not for {host}")
     is_plain = annotations.get(REDIRECT) == "false"
     for name in annotations:
-        if name.startswith(ORDERS):
+        if GUARDS.search(name) and annotations[name]:
+            spot.at("metadata", "annotations", name).refuse(
+                "is not supported, and without it the pages would be open to all; guard them "
+                "another way, and take it out"
+            )
+        elif name == MIDDLEWARES:
+            spot.at("metadata", "annotations", name).remark(
+                "is not kept: if one of them asks for a login, the pages are open to all here"
+            )
+        elif name.startswith(ORDERS):
             spot.at("metadata", "annotations", name).remark(
                 "certificates are not ordered here; apply a Secret with tls.crt and tls.key"
             )

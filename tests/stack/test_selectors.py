@@ -78,3 +78,17 @@ def test_a_pod_on_the_network_of_its_host_may_have_a_load_balancer():
 def test_a_name_that_will_not_be_found_is_told(setting, words):
     said = read(workload(container=f"args: ['{setting}']"))[1]
     assert [words in line for line in said] == ([True] if words else [])
+
+
+@pytest.mark.parametrize(
+    ("name", "is_refused"),
+    [
+        ("nginx.ingress.kubernetes.io/auth-type", True),
+        ("nginx.ingress.kubernetes.io/whitelist-source-range", True),
+        ("haproxy.org/allow-list", True),
+        ("nginx.ingress.kubernetes.io/proxy-body-size", False),
+    ],
+)
+def test_an_ingress_does_not_open_what_its_annotations_guard(name, is_refused):
+    ingress = f"{{kind: Ingress, metadata: {{name: a, annotations: {{{name}: x}}}}}}"
+    assert bool(applied(workload() + ingress)[1].refusals) == is_refused
