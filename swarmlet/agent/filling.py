@@ -134,6 +134,8 @@ def _fill(
         access = wish.labels.get(ACCESS, "")
         # The part of a pod's volume that is made here begins empty, as in Kubernetes.
         no_copy = wish.no_copy or bool(access and wish.subpath)
+        if access == ALL and not wish.subpath and _is_taken_over(data):
+            access = ""
         if no_copy:
             settle(data, wish.subpath)
         if access:
@@ -157,6 +159,13 @@ def view_of(layers: tuple[str, ...], volumes: Volumes) -> Stored:
     place = volumes.folder / VIEW_FOLDER
     place.mkdir(mode=0o700, exist_ok=True)
     return Stored(layers=layers, place=str(place))
+
+
+def _is_taken_over(data: Path) -> bool:
+    """Whether a user has made it its own. PostgreSQL does not start in a folder open to all."""
+    with suppress(OSError), os.scandir(data) as entries:
+        return data.stat().st_uid != 0 and any(entries)
+    return False
 
 
 def _open_to(data: Path, access: str) -> None:

@@ -483,8 +483,7 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
     if (claim := volume.at("persistentVolumeClaim")).is_given:
         written["Source"] = scoped(namespace, claim.at("claimName").text())
         group = pod.at("securityContext", "fsGroup").text()
-        labels = {ACCESS: group or ALL} if group or part else {}
-        wanted = {"Subpath": part, "Labels": labels}
+        wanted = {"Subpath": part, "Labels": {ACCESS: group or ALL}}
         written["VolumeOptions"] = {key: value for key, value in wanted.items() if value}
     elif (path := volume.at("hostPath")).is_given or (path := volume.at("local")).is_given:
         source = path.at("path").text().rstrip("/") or "/"

@@ -229,3 +229,9 @@ def test_a_limit_can_be_read_from_a_file_and_scaled_by():
     assert one(text)["Swarmlet"]["Autoscale"]["NanoCPUs"] == 10**9
     (stack,), _ = read(text)
     assert [config["Data"] for config in stack.configs.values()] == ["Mg=="]
+
+
+def test_any_user_may_write_to_a_claim():
+    mounts = "volumeMounts: [{name: a, mountPath: /a}]"
+    spec = one(workload("StatefulSet", mounts, volumeClaimTemplates=[{"metadata": {"name": "a"}}]))
+    assert read_service_spec(spec).task.container.mounts[0].labels == {"swarmlet.access": "all"}
