@@ -28,6 +28,7 @@ from swarmlet.agent.standalone.servers import (
 )
 from swarmlet.agent.standalone.volumefill import (
     fill_volume,
+    is_empty,
     refusing_to_be_filled,
     settle,
     with_directory,
@@ -134,14 +135,13 @@ def _fill(
         access = wish.labels.get(ACCESS, "")
         # The part of a pod's volume that is made here begins empty, as in Kubernetes.
         no_copy = wish.no_copy or bool(access and wish.subpath)
-        if access == ALL and not wish.subpath and _is_taken_over(data):
-            access = ""
+        is_kept = access == ALL and _is_used(data)  # its programs have chosen its mode
         if no_copy:
             settle(data, wish.subpath)
-        if access:
+        if access and not is_kept:
             _open_to(data, access)
-            if wish.subpath:
-                make_part(str(data), wish.subpath)
+        if access and wish.subpath:
+            make_part(str(data), wish.subpath)
         if no_copy:
             continue
         stored = view_of(spec.root.layers, volumes)
@@ -149,7 +149,7 @@ def _fill(
         is_mounted = volumes.is_mounted(data.parent.name)
         with refusing_to_be_filled() if is_mounted else nullcontext():
             fill_volume(stored, mount.target, data, go_on, wish.subpath)
-        if access:  # the image has a say in it, too
+        if access and not is_kept:  # the image has a say in it, too
             _open_to(data, access)
 
 
@@ -161,16 +161,17 @@ def view_of(layers: tuple[str, ...], volumes: Volumes) -> Stored:
     return Stored(layers=layers, place=str(place))
 
 
-def _is_taken_over(data: Path) -> bool:
-    """Whether a user has made it its own. PostgreSQL does not start in a folder open to all."""
-    with suppress(OSError), os.scandir(data) as entries:
-        return data.stat().st_uid != 0 and any(entries)
-    return False
+def _is_used(data: Path) -> bool:
+    with refusing_to_be_filled():
+        return not is_empty(data)
+    return True
 
 
 def _open_to(data: Path, access: str) -> None:
     """Let others than root write to a volume: all, or a group."""
     found = data.stat()
+    if access == ALL and not found.st_mode & 0o007:
+        return  # closed on purpose: PostgreSQL does not start in a folder that is open to all
     mode = 0o777 if access == ALL else found.st_mode & 0o7777 | 0o2070
     with suppress(OSError):  # of a server that knows better
         if is_number(access) and found.st_gid != int(access):

@@ -105,11 +105,14 @@ async def test_a_part_of_a_volume_of_a_pod_is_made_but_never_outside(tmp_path: P
     assert not list(outside.iterdir())
     await mount("d", "1001")
     assert ((data / "d").stat().st_gid, data.stat().st_gid) == (1001, 1001)
-    for owner, mode in ((0, 0o777), (70, 0o700)):  # a database makes the folder its own
-        os.chown(data, owner, owner)
-        data.chmod(0o700)
-        await mount("", ALL)
-        assert data.stat().st_mode & 0o777 == mode
+    data.chmod(0o755)
+    for part in ("", "e"):  # one that is in use keeps its mode
+        await mount(part, ALL)
+        assert data.stat().st_mode & 0o777 == 0o755
+    shutil.rmtree(data)
+    data.mkdir(mode=0o700)  # as an image or an init container leaves it for a database
+    await mount("", ALL)
+    assert data.stat().st_mode & 0o777 == 0o700
 
 
 @pytest.mark.parametrize("cut_at", ["copy", "move"])
