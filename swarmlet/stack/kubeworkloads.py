@@ -311,8 +311,9 @@ class Writer:
             claim = self.name_of(claim) + slot
             self.claims.add(claim)
             kind = {"persistentVolumeClaim": {"claimName": claim}}
-        known = source.removeprefix("{{.Task.ID}}-") or mount["Target"]
-        name = self.name_of(known)
+        name = self.name_of(source.removeprefix("{{.Task.ID}}-") or mount["Target"])
+        if not source:  # it is neither the volume of that name, nor another container's folder
+            name = dns_label(f"own-{len(volumes)}-{name}")
         volumes[name] = {"name": name, **kind}
         written = {"name": name, "mountPath": mount["Target"], "readOnly": mount.get("ReadOnly")}
         ways = {theirs: ours for ours, theirs in PROPAGATION.items()}

@@ -4,8 +4,10 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cli.exporting import FORMS
 from swarmlet.manager.payloads import NAME_CHARACTERS_MAX
 from swarmlet.model.validation import check_name
+from tests.stack.reading import deployed
 from tests.stack.test_exports import applied, comes_back
 from tests.stack.test_manifests import one, read, workload
 
@@ -94,3 +96,12 @@ def test_a_claim_does_not_get_the_volume_of_its_namesake_in_another_namespace():
     (mount,) = stack.services["default_web"]["TaskTemplate"]["ContainerSpec"]["Mounts"]
     assert mount["Source"] == "/srv/1"
     assert "PersistentVolume/v0: is not used" in said
+
+
+def test_an_export_does_not_put_a_folder_in_memory_in_the_place_of_a_claim():
+    text = document("ConfigMap", "page", "data: {a: 1}") + workload(
+        container="volumeMounts: [{name: v, mountPath: /v}, {name: c, mountPath: /data}]",
+        pod=f"volumes: [{{name: v, {CLAIM}}}, {{name: c, configMap: {{name: page}}}}]",
+    )
+    present = deployed(applied(text)[0])
+    assert "claimName: data" in FORMS["kubernetes"][0]("shop", dict(present.service), present)
