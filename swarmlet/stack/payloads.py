@@ -149,9 +149,15 @@ class Known:
     def _clashes(self, kind: str, namespace: str, name: str, file: str) -> bool:
         """Whether another object or file is spelt so too: `db` `root-key`, and `db-root` `key`."""
         joined = f"{name}-{file}"
+        is_map = kind == "ConfigMap"  # which is kept as a whole, too
+        objects = {
+            **(self.earlier.config_maps if is_map else self.earlier.secrets),
+            **self.data[kind],
+        }
         return any(
-            other == joined or (joined.startswith(f"{other}-") and joined[len(other) + 1 :] in data)
-            for (at, other), data in self.data[kind].items()
+            (is_map and other == joined)
+            or (joined.startswith(f"{other}-") and joined[len(other) + 1 :] in data)
+            for (at, other), data in objects.items()
             if at == namespace and other != name
         )
 

@@ -105,3 +105,10 @@ def test_an_export_does_not_put_a_folder_in_memory_in_the_place_of_a_claim():
     )
     present = deployed(applied(text)[0])
     assert "claimName: data" in FORMS["kubernetes"][0]("shop", dict(present.service), present)
+
+
+@pytest.mark.parametrize("other", ["db-root", "db-root-key"])
+def test_a_secret_keeps_its_name_when_it_is_applied_alone(other):
+    alone = document("Secret", "db", "stringData: {root-key: a}")
+    both = applied(alone + document("Secret", other, "stringData: {key: b}"))[0]
+    assert applied(alone, deployed(both))[0].secrets.keys() < both.secrets.keys()
