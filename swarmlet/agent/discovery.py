@@ -156,9 +156,12 @@ def names(
     )
     unready = _by_service((e for e in endpoints if not e.ready), networks)
     of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
-    for service, entry, network, tasks in _entries(services, networks, ready):
+    entries = list(_entries(services, networks, ready))
+    answering = {(on.id, a) for _, entry, on, tasks in entries if tasks for a in entry.aliases}
+    for service, entry, network, tasks in entries:
         key, basis = (service.id, network.id), (service.name, entry, network, tasks)
-        others = starting.get(key, []), unready.get(key, [])
+        ceded = [] if tasks else [a for a in entry.aliases if (network.id, a) in answering]
+        others = starting.get(key, []), unready.get(key, []), ceded
         yield from drafts.each((key, "names"), _names_of_service, *basis, *others)
         of_tasks.setdefault(key, []).extend(
             name for name in (service.name, *entry.aliases) if ORDINAL in name
@@ -181,7 +184,9 @@ def _names_of_service(
     ready: Sequence[IPAddress],
     starting: Sequence[IPAddress],
     unready: Sequence[IPAddress],
+    ceded: Collection[str],
 ) -> Iterator[Name]:
+    """*ceded* are aliases at which other services answer, while this one would refuse."""
     network = NetworkId(view.id)
     tasks = tuple(ready)
     virtual = tuple(_served(view, entry, tasks)) if entry.address else None
@@ -200,7 +205,7 @@ def _names_of_service(
             continue
         if virtual is None:
             yield of_tasks(name=name)
-        else:
+        elif name == service or name not in ceded:
             yield Name(network=network, name=name, addresses=virtual, canonical=name == service)
         yield of_tasks(name=f"tasks.{name}")
 

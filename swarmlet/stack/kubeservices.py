@@ -135,10 +135,8 @@ def _choose(one: Manifest, pods: Sequence[Workload]) -> list[Workload]:
         return chosen
     chosen = [p for p in chosen if any(_target_port(port, p) for port in ports.each())] or chosen
     chosen = [p for p in chosen if "ReplicatedJob" not in p.spec["Mode"]] or chosen
-    running = [p for p in chosen if p.spec["Mode"] != {"Replicated": {"Replicas": 0}}] or chosen
-    if idle := ", ".join(p.manifest.name for p in chosen if p not in running):
-        spot.remark(f"does not lead to {idle} with 0 replicas; to change that, apply it with more")
-    return running
+    # The first gets the published ports.
+    return sorted(chosen, key=lambda p: p.spec["Mode"] == {"Replicated": {"Replicas": 0}})
 
 
 def _name_member(one: Manifest, chosen: Sequence[Workload]) -> bool:

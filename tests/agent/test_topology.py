@@ -214,6 +214,13 @@ def test_names_mean_the_virtual_address_the_tasks_and_the_task() -> None:
     assert names["web.7.t7"] == names["t7"] == ["10.128.0.7"]
 
 
+def test_a_shared_alias_passes_over_a_service_without_ready_tasks() -> None:
+    networks = (ServiceNetwork(network=SHOP, address="10.128.0.3", aliases=("www", "next")),)
+    idle = replace(SERVICE, id=ServiceId("s2"), name="idle", networks=networks, ports=())
+    names = built(usual((Kind.SERVICE, "s2", idle))).names
+    assert {n.name for n in names if "10.128.0.3" in map(str, n.addresses)} == {"idle", "next"}
+
+
 def test_an_alias_may_be_that_of_one_task() -> None:
     alias = "web-{{.Task.Ordinal}}.web"
     networks = (ServiceNetwork(network=SHOP, address="10.128.0.2", aliases=(alias,)),)

@@ -25,17 +25,23 @@ def aliases(stack: Stack, name: str) -> list[str]:
     "other",
     [
         workload("Job", HTTP),
-        workload(container=HTTP, replicas=0),
         workload(),
         workload(container=HTTP).replace("app: web", "app: old"),
     ],
-    ids=["job", "no replicas", "no such port", "only a namesake"],
+    ids=["job", "no such port", "only a namesake"],
 )
 def test_the_name_leads_only_to_what_can_answer(other):
     front = service(selector=WEB, ports=[{"port": 80, "targetPort": "http"}])
     stack = applied(workload(container=HTTP) + called("front", other) + front)[0]
     assert "front" in aliases(stack, "web")
     assert not aliases(stack, "front")
+
+
+def test_a_workload_without_replicas_has_the_name_for_later_but_not_the_published_port():
+    front = service(type="LoadBalancer", selector=WEB, ports=[{"port": 80}])
+    stack = applied(called("idle", workload(replicas=0)) + workload() + front)[0]
+    assert "front" in aliases(stack, "idle")
+    assert stack.services["shop_web"]["EndpointSpec"]["Ports"]
 
 
 def test_one_workload_has_a_published_port_and_frees_it_before_the_next_takes_it():
