@@ -34,8 +34,6 @@ FILE_MODE = 0o644
 #: Types of a hostPath that are devices, and where a pod finds the account that it has not got here.
 NODES = ("CharDevice", "BlockDevice")
 TOKENS = "/var/run/secrets/kubernetes.io/serviceaccount"
-#: Where a hostPath is a part of the node, and no place for data.
-OF_SYSTEM = ("/dev/", "/etc/", "/proc/", "/run/", "/sys/", "/var/run/")
 PROPAGATION = {"HostToContainer": "rslave", "Bidirectional": "rshared"}
 
 
@@ -461,12 +459,13 @@ def _in_memory(mount: Spot, size: int = 0) -> Document:
 def _may_be_made(path: Spot, mount: Spot) -> bool:
     """Whether a node makes the folder of a hostPath, or its subPath, if that is missing.
 
-    Without a type Kubernetes makes any, even where a socket or a device is to appear.
+    Without a type Kubernetes makes any. Here only that of a PersistentVolume is made, whose tasks
+    are pinned: others would move to another node at an update, and go on without their data.
     """
     if kind := path.at("type").text():
         return kind == "DirectoryOrCreate"
-    is_data = not (mount.at("readOnly").flag() or path.at("path").text().startswith(OF_SYSTEM))
-    return is_data and path.path[-1] == "hostPath"
+    is_persistent = path.path[1:] == ("spec", "hostPath")
+    return is_persistent and not mount.at("readOnly").flag()
 
 
 def _is_empty(volume: Spot) -> bool:

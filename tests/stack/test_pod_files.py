@@ -45,18 +45,10 @@ def test_a_config_map_hides_the_folder_of_the_image_unless_one_file_is_mounted()
     assert not mounts(page + mounting(volume, "mountPath: /etc/a, subPath: a"))
 
 
-@pytest.mark.parametrize(
-    ("path", "more", "is_made"),
-    [
-        ("/mnt/data", "", True),
-        ("/mnt/data", "readOnly: true", False),
-        ("/mnt/data, type: Directory", "", False),
-        ("/var/run/some.sock", "", False),
-    ],
-)
-def test_a_missing_folder_for_data_is_made(path, more, is_made):
-    (mount,) = mounts(mounting(f"hostPath: {{path: {path}}}", f"mountPath: /v, {more}"))
-    assert ("BindOptions" in mount) == is_made
+def test_a_missing_folder_is_made_only_if_that_is_asked_or_the_pod_stays_on_its_node():
+    assert "BindOptions" not in mounts(mounting("hostPath: {path: /srv}"))[0]
+    assert "BindOptions" in mounts(mounting("hostPath: {path: /srv, type: DirectoryOrCreate}"))[0]
+    assert "BindOptions" in mounts(claiming("volumeName: v0", ""))[0]
 
 
 def test_an_empty_folder_needs_no_braces_and_runs_programs():
