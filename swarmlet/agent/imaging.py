@@ -84,6 +84,12 @@ class PeerSource:
     def __str__(self) -> str:
         return f"node {self._node.name}"
 
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, PeerSource) and other._node.id == self._node.id
+
+    def __hash__(self) -> int:
+        return hash(self._node.id)
+
     @asynccontextmanager
     async def open_blob(
         self,

@@ -351,9 +351,12 @@ class ImageStore:
         await self.results.drop(image.digest for image in images)
         return joined
 
-    async def fetch_blob(self, blob: Descriptor, sources: Sequence[BlobSource]) -> None:
-        """Bring one blob, unless it is here. Raises BlobNotFound, NoSpace."""
-        await self._fetcher.fetch(blob, list(sources))
+    async def fetch_blob(self, blob: Descriptor, sources: list[BlobSource]) -> None:
+        """Bring one blob, unless it is here. Raises BlobNotFound, NoSpace.
+
+        A source that fails is taken out of *sources*.
+        """
+        await self._fetcher.fetch(blob, sources)
 
     async def read_document(self, digest: Digest, sources: Sequence[BlobSource] = ()) -> bytes:
         """Return a manifest, or whatever small a digest means; it is brought if it is not here.

@@ -127,7 +127,7 @@ async def test_transfer_in_a_thread_ends_when_it_is_given_up(tmp_path: Path) -> 
         source = PeerSource(peer.node, peer.dial)
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(here.fetch_blob, BLOB, [source])
+                nursery.start_soon(partial(here.fetch_blob, BLOB, [source]))
                 await begun.wait()
                 nursery.cancel_scope.cancel()
 

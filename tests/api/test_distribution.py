@@ -15,11 +15,13 @@ from urllib.request import urlopen
 import pytest
 import trio
 
+from swarmlet.agent.imaging import PeerSource
 from swarmlet.api.calls.exchange import Answer, Request
 from swarmlet.api.calls.listening import serve_tcp
 from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.api.distribution.repositories import Repository
 from swarmlet.api.distribution.serving import Registry
+from swarmlet.api.sharing import read_nodes_untrusted
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Descriptor, Platform
@@ -247,3 +249,19 @@ async def test_a_manifest_that_indexes_repeat_is_not_read_again_and_again(tmp_pa
             for tag, index in enumerate((index_of(), inner, index_of(*[inner] * 20))):
                 assert await status_of(port, "PUT", f"shop/manifests/{tag}", index) == 201
     assert 0 < read.call_count < 20
+
+
+async def test_a_dead_node_is_waited_for_once_however_many_repositories_it_has(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dial = AsyncMock(side_effect=OSError("no answer"))
+
+    def find(name: str) -> Repository:
+        (dead,) = read_nodes_untrusted([{"ID": "2", "Name": "h2", "Addr": "127.0.0.1", "Port": 1}])
+        return Repository({}, [Shelf(ARM.blobs) if name == "c" else PeerSource(dead, dial)])
+
+    monkeypatch.setattr(Alone, "names", AsyncMock(return_value=["a", "b", "c"]))
+    monkeypatch.setattr(Alone, "find", AsyncMock(side_effect=find))
+    async with served(await new_store(tmp_path)) as port:
+        assert await status_of(port, "PUT", "a/manifests/1", ARM.manifest) == 201
+    assert dial.call_count == 1

@@ -189,16 +189,19 @@ class Registry:
         A client sends nothing below a manifest that it finds here, though this node may only have
         passed that on, and for another repository than *name*.
         """
-        if await self._complete(manifest, (), set()):
+        if await self._complete(manifest, [], set()):
             return
         others = set(await self.repositories.names()) - {name}
+        asked: list[BlobSource] = []  # a node answers the same for all its repositories
         for home in (name, *sorted(others)):
-            sources = (await self.repositories.find(home)).sources
+            repository = await self.repositories.find(home)
+            sources = [one for one in repository.sources if one not in asked]
+            asked += sources
             if sources and await self._complete(manifest, sources, set()):
                 return
 
     async def _complete(
-        self, manifest: bytes, sources: Sequence[BlobSource], seen: set[Digest], depth: int = 0
+        self, manifest: bytes, sources: list[BlobSource], seen: set[Digest], depth: int = 0
     ) -> bool:
         """Fetch what is missing below *manifest*; return whether all of it is here now."""
         is_index = read_document(manifest, what="a manifest")["manifests"].is_given
