@@ -265,3 +265,19 @@ async def test_a_dead_node_is_waited_for_once_however_many_repositories_it_has(
     async with served(await new_store(tmp_path)) as port:
         assert await status_of(port, "PUT", "a/manifests/1", ARM.manifest) == 201
     assert dial.call_count == 1
+
+
+async def test_an_attestation_is_found_wherever_its_index_is_served(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    """BuildKit may give it a subject, but lists it in the image's own index."""
+    attestation = referrer_of(IMAGE)
+    index, path = index_of(attestation), f"shop/manifests/{digest_of(attestation)}"
+    other = Shelf({digest_of(one): one for one in (index, attestation)})
+    found = Repository({"1": Descriptor(digest_of(index), len(index), OCI_INDEX)}, [other])
+    monkeypatch.setattr(Alone, "find", AsyncMock(return_value=found))
+    store = await new_store(tmp_path)
+    mirror = await nursery.start(serve_tcp, "127.0.0.1", 0, None, Mirror(store).respond)
+    async with served(store) as port:
+        assert await status_of(port, "GET", "shop/manifests/1") == 200
+        assert [await status_of(one, "HEAD", path) for one in (port, mirror)] == [200, 200]

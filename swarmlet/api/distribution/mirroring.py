@@ -68,7 +68,7 @@ class Mirror:
                     await self._store.ask_others(f"{name}@{wanted}")
             except (ImageError, ApiError, OSError) as error:
                 logger.info("not mirrored name=%s reason=%s", name, error)
-        return await Registry(self._store, _Mirrored(tags)).respond(request)
+        return await Registry(self._store, _Mirrored(tags), is_mirror=True).respond(request)
 
     async def _fetch(self, reference: Reference) -> Descriptor:
         """Have the image here as its registry has it now, or else as a node has it."""

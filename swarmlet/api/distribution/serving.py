@@ -69,6 +69,7 @@ class Refusal(Exception):
 class Registry:
     store: ImageStore
     repositories: Repositories
+    is_mirror: bool = False
 
     async def respond(self, request: Request) -> Answer:
         """Answer *request*; whatever goes wrong is an answer, too."""
@@ -152,14 +153,22 @@ class Registry:
         All else is shared by all repositories. But a client lists a referrer under the tag
         `sha256-…` of its image only when it pushes it, and it pushes only what is missing.
         """
+        if self.is_mirror:
+            return False
         subject, digest = read_document(manifest, what="a manifest")["subject"], digest_of(manifest)
         shelved = (one for (home, _), one in self.store.shelf.entries().items() if home == name)
         if not subject.is_given or any(digest in one.content for one in shelved):
             return False
         repository = await self.repositories.find(name)
         known = list(repository.tags.values())
+        # An attestation is in its image's own index, which its client has read here before.
+        indexes = {
+            one.digest for one in known if one.media_type in INDEXES and self.store.has(one.digest)
+        }
         if listing := repository.tags.get(subject["digest"].text("").replace(":", "-")):
-            known += named_in(await self.store.read_document(listing.digest, repository.sources))
+            indexes.add(listing.digest)
+        for index in indexes:
+            known += named_in(await self.store.read_document(index, repository.sources))
         return all(one.digest != digest for one in known)
 
     async def put_manifest(self, request: Request, name: str, reference: str) -> Answer:
