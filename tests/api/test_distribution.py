@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from swarmlet.agent.imaging import PeerSource
-from swarmlet.api.calls.exchange import Answer, Request
+from swarmlet.api.calls.exchange import Answer, ApiError, Request
 from swarmlet.api.calls.listening import serve_tcp
 from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.api.distribution.repositories import Repository
@@ -281,3 +281,20 @@ async def test_an_attestation_is_found_wherever_its_index_is_served(
     async with served(store) as port:
         assert await status_of(port, "GET", "shop/manifests/1") == 200
         assert [await status_of(one, "HEAD", path) for one in (port, mirror)] == [200, 200]
+
+
+async def test_an_index_that_was_pulled_for_one_platform_has_yet_to_be_pushed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await new_store(tmp_path)
+    await store.fetch(INDEX.digest, Shelf(INDEX.blobs))
+    tagged = Repository({"1": store.find(INDEX.digest).target})
+    async with served(store) as port:
+        for found, status in (
+            (Repository(), 404),
+            (ApiError(503, "no leader"), 200),
+            (tagged, 200),  # though the node that has the rest is down
+            (Repository({}, [Shelf(INDEX.blobs)]), 200),
+        ):
+            monkeypatch.setattr(Alone, "find", AsyncMock(side_effect=[found]))
+            assert await status_of(port, "HEAD", f"shop/manifests/{INDEX.digest}") == status

@@ -138,7 +138,8 @@ class Registry:
         except BlobNotFound as error:
             text = f"{name}:{reference}: no node that is up has it ({error})"
             raise Refusal(404, "MANIFEST_UNKNOWN", text) from None
-        if request.method == "HEAD" and is_digest(reference) and await self._lacks(name, data):
+        may_push = request.method == "HEAD" and is_digest(reference) and not self.is_mirror
+        if may_push and (await self._lacks(name, data) or await self._has_only_part(name, data)):
             raise Refusal(404, "MANIFEST_UNKNOWN", f"{name}@{reference} was not pushed here")
         headers = (
             ("Content-Type", media_type or _media_type_of(data)),
@@ -153,8 +154,6 @@ class Registry:
         All else is shared by all repositories. But a client lists a referrer under the tag
         `sha256-…` of its image only when it pushes it, and it pushes only what is missing.
         """
-        if self.is_mirror:
-            return False
         subject, digest = read_document(manifest, what="a manifest")["subject"], digest_of(manifest)
         shelved = (one for (home, _), one in self.store.shelf.entries().items() if home == name)
         if not subject.is_given or any(digest in one.content for one in shelved):
@@ -170,6 +169,25 @@ class Registry:
         for index in indexes:
             known += named_in(await self.store.read_document(index, repository.sources))
         return all(one.digest != digest for one in known)
+
+    async def _has_only_part(self, name: str, manifest: bytes) -> bool:
+        """Whether *manifest* is an index that a pull has left here, without the other platforms.
+
+        A client that finds it would not push those.
+        """
+        is_index = read_document(manifest, what="a manifest")["manifests"].is_given
+        if not is_index or all(self.store.has(one.digest) for one in named_in(manifest)):
+            return False
+        try:
+            repository = await self.repositories.find(name)
+            if digest_of(manifest) not in (one.digest for one in repository.tags.values()):
+                for one in named_in(manifest):
+                    await self.store.fetch_blob(one, list(repository.sources))
+        except BlobNotFound:
+            return True
+        except ApiError:
+            pass  # a pull by digest needs no leader
+        return False
 
     async def put_manifest(self, request: Request, name: str, reference: str) -> Answer:
         data = await request.body.read(DOCUMENT_BYTES_MAX)
