@@ -48,7 +48,7 @@ def node_chains(topology: Topology, mtu_bytes: int) -> tuple[Chain, ...]:
 
     A node that is told of the ingress network's MTU takes it for that of its path to this host,
     also for VXLAN. All overlays between the two would lose full packets for ten minutes.
-    TCP is clamped, and needs no such rule.
+    TCP is clamped, and needs no such rule. It has no effect on Linux 7.3, which guards that field.
     """
     nodes = {one.vtep for one in topology.ingress.gateways} if topology.ingress else set()
     others = sorted(str(one) for one in nodes - {topology.underlay.address} if one.version == 4)

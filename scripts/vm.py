@@ -24,9 +24,10 @@ from tests.seeds import VARIABLE, run_seed
 
 ROOT = Path(__file__).parent.parent
 RESULTS = IMAGES / "results.json"
-#: They need what not every kernel has: WireGuard, SCTP, ipvlan and VLANs.
+#: They need what not every kernel has: WireGuard, SCTP, ipvlan, VLANs, and rules that clear DF.
 NETWORKS = [
-    f"tests/overlay/test_{name}.py" for name in ("tunnel", "sctp", "clashes", "lan", "mesh_by_ipv6")
+    f"tests/overlay/test_{name}.py"
+    for name in ("tunnel", "sctp", "clashes", "lan", "mesh_by_ipv6", "large_datagrams")
 ]
 DEFAULT = ["tests/runtime", "tests/standalone/test_one_truth.py", *NETWORKS, "-m", "level4"]
 #: Of level 5 only what needs this kernel: daemons are slow there.

@@ -24,12 +24,26 @@ from tests.overlay.lab import (
 pytestmark = pytest.mark.level4
 
 
+def lets_rules_clear_df(namespace: Path) -> bool:
+    """Linux 7.3 takes such a rule, but ends it at that statement."""
+    chain = "type filter hook output priority 0; udp dport 9 counter ip frag-off set 0 counter"
+    run_in(namespace, "ip", "link", "set", "lo", "up")
+    run_in(namespace, "nft", f"table ip trial {{ chain c {{ {chain}; }}; }}")
+    with socket_in(namespace, socket.SOCK_DGRAM) as sock:
+        sock.sendto(b"?", ("127.0.0.1", 9))
+    reached = run_in(namespace, "nft", "list table ip trial").count("packets 1 ")
+    assert reached, "the datagram has not met the rule"
+    return reached == 2
+
+
 async def test_a_node_that_uses_a_published_port_keeps_the_mtu_of_its_path(tmp_path: Path) -> None:
     task = Task("logs", 0, (INGRESS,), 11)
     backends = (task.address(INGRESS),)
     port = PublishedPort(protocol=Protocol.UDP, port=514, target_port=80, backends=backends)
     with laboratory(tmp_path, hosts=2) as lab:
         entry, sender = lab.hosts
+        if not lets_rules_clear_df(sender.namespace):
+            pytest.skip("this kernel lets no rule clear the DF flag: see scripts/vm")
         async with reconciling(entry):
             for ports in (port,), (), (port,):
                 asked = topology_of(lab, entry, [task], published_ports=ports)
