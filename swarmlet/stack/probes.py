@@ -129,4 +129,6 @@ def _port(one: Spot, asked: Spot) -> str:
     number = next((port.at("containerPort").text() for port in ports), named)
     if not is_number(number):
         asked.at("port").refuse("is neither a number nor the name of a port of this container")
+    elif not 0 < int(number) <= 65535:
+        asked.at("port").refuse("is not a port from 1 to 65535")
     return number

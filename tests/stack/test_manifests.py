@@ -552,6 +552,7 @@ def test_a_pod_of_several_containers_is_one_service() -> None:
         (workload(pod="priorityClassName: a"), "spec.priorityClassName: has no meaning here"),
         (workload(container="livenessProbe: {httpGet: {port: 1, scheme: x}}"), "neither HTTP nor"),
         (workload(container="lifecycle: {preStop: {httpGet: {port: web}}}"), "name of a port"),
+        (workload(container="lifecycle: {preStop: {httpGet: {port: 99999}}}"), "1 to 65535"),
         (
             workload(container="startupProbe: {httpGet: {port: 1, httpHeaders: [{name: a b}]}}"),
             "needs a name",
