@@ -304,6 +304,18 @@ async def test_agent_of_the_client_is_behind_a_socket(yard: Yard) -> None:
 
 
 @pytest.mark.level4
+async def test_status_may_be_asked_when_the_build_is_over(yard: Yard) -> None:
+    """buildx begins with an empty build, and fails if its status does not end in three seconds."""
+    async with Client(yard, {}).connected() as connection:
+        await connection.ask(f"{BRIDGE}Return", b"", [(BUILD_ID, "r")])
+        solve = control["SolveRequest"](Ref="r").SerializeToString()
+        await connection.ask(f"{CONTROL}Solve", solve)
+        async with connection.call(f"{CONTROL}Status") as call:
+            await call.send(control["StatusRequest"](Ref="r").SerializeToString(), is_last=True)
+            assert await call.receive() is None
+
+
+@pytest.mark.level4
 async def test_what_cannot_be_built_is_said_to_the_client(yard: Yard) -> None:
     client = Client(yard, {"dockerfile": {"dockerfile": b"RNU x"}, "context": {}})
 

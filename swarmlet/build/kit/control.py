@@ -65,8 +65,8 @@ CAPABILITIES = (
 )
 #: Messages that wait for a call of Control.Status; of more, output is left out.
 WAITING_MAX = 10_000
-#: Builds that some call was about, but no Control.Solve yet.
-EARLY_MAX = 100
+#: Builds that some call was about, but no Control.Solve yet, and those that are over.
+IDLE_MAX = 100
 
 
 @dataclass(slots=True)
@@ -87,6 +87,7 @@ class Solving:
     steps: deque[Any] = field(default_factory=deque)
     bell: Bell = field(default_factory=Bell)
     is_over: bool = False
+    is_followed: bool = False
 
     @property
     def stays(self) -> bool:
@@ -104,6 +105,7 @@ class Solving:
 
     async def follow(self, send: Callable[[bytes], Awaitable[None]]) -> None:
         """Give *send* each StatusResponse, until the build is over."""
+        self.is_followed = True
         while True:
             rung = self.bell.rung
             while self.steps:
@@ -198,16 +200,16 @@ class Control:
         """A client makes its calls about a build at once, in any order."""
         if ref not in self._solvings:
             # What only came after its build is over has no end of its own.
-            early = [
-                k for k, one in self._solvings.items() if one.is_over or not one.known.is_set()
-            ]
-            for key in early[:-EARLY_MAX]:
+            idle = [k for k, one in self._solvings.items() if one.is_over or not one.known.is_set()]
+            for key in idle[:-IDLE_MAX]:
                 self._solvings.pop(key).end()
             self._solvings[ref] = Solving(ref)
         return self._solvings[ref]
 
     async def _solve(self, built: Built, call: Call) -> None:
         request = control["SolveRequest"].FromString(await _message(call))
+        if self._solving(request.Ref).is_over:  # an earlier build of that name
+            del self._solvings[request.Ref]
         solving = self._solving(request.Ref)
         solving.session, solving.entitlements = request.Session, tuple(request.Entitlements)
         try:
@@ -239,7 +241,10 @@ class Control:
             await _reply(call, control["SolveResponse"](ExporterResponse=said))
         finally:
             solving.end()
-            self._solvings.pop(solving.ref, None)
+            if solving.is_followed:
+                self._solvings.pop(solving.ref, None)
+            else:  # a late Control.Status must find it over, or its client fails the build
+                solving.steps.clear()
 
     async def solve(
         self, solving: Solving, request: BuildRequest, tar: Tar | None, built: Built
