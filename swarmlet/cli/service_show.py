@@ -116,7 +116,7 @@ def _ports_text(ports: Iterable[Mapping[str, Any]]) -> str:
     for port in ports:
         modes[" (host)" if port.get("PublishMode") == "host" else ""].append(
             {
-                "IP": port.get("IP") or "*",
+                "IP": port.get("IP") or port.get("Interface") or "*",
                 "PublicPort": port["PublishedPort"],
                 "PrivatePort": port["TargetPort"],
                 "Type": port["Protocol"],

@@ -19,6 +19,7 @@ from swarmlet.model import (
     Endpoint,
     Network,
     Observation,
+    PortConfig,
     PublishMode,
     Service,
     Task,
@@ -83,7 +84,7 @@ def write_task(
         document["NodeID"] = node
     document["Status"] = status = _write_status(task, seen, fault)
     if seen.state is TaskState.RUNNING:
-        ports = [write_port(p) for p in view.state.ports_of(task) if p.mode is PublishMode.HOST]
+        ports = [_write_bound(p) for p in view.state.ports_of(task) if p.mode is PublishMode.HOST]
         status["PortStatus"] = {"Ports": ports} if ports else {}
     document["DesiredState"] = desired_of(task, service)
     attachments = [
@@ -175,6 +176,12 @@ def _write_status(task: Task, seen: Observation, fault: str) -> dict[str, Any]:
     if seen.losses:
         status["LostAttempts"] = seen.losses
     return status
+
+
+def _write_bound(port: PortConfig) -> dict[str, Any]:
+    """With the address or interface that it is limited to, which Docker's client does not read."""
+    place = {"IP": port.ip, "Interface": port.iface}
+    return write_port(port) | {name: value for name, value in place.items() if value}
 
 
 def _exit_code(seen: Observation) -> int:
