@@ -504,9 +504,26 @@ async def test_a_changed_scheduled_job_shows_its_latest_run(api: Api) -> None:
     service, ran = cluster.state.services[task.service], task.spec_version
     spec = replace(service.spec, mode=ReplicatedJob(), schedule=Schedule(cron="0 3 * * *"))
     draft = Draft(cluster.state)
-    draft.put(replace(service, spec=spec, spec_version=ran + 1, run_version=ran))
+    draft.put(replace(service, spec=spec, spec_version=ran + 1, run_version=ran, due_at=NOW - 60))
     cluster.commit(draft)
     (job,) = (await api.call("GET", "/services?status=true")).json
     assert job["ServiceStatus"]["CompletedTasks"] == 1
     (awaited,) = (await api.call("GET", '/tasks?filters={"_up-to-date":["true"]}')).json
     assert awaited["JobIteration"] == job["JobStatus"]["JobIteration"]
+    assert job["JobStatus"]["LastExecution"] == awaited["CreatedAt"]
+
+
+@pytest.mark.parametrize(("run", "state"), [(0, "completed"), (1, "completed"), (2, None)])
+async def test_dockers_client_does_not_wait_for_a_schedule(
+    api: Api, run: int, state: str | None
+) -> None:
+    await create(api)
+    draft = Draft(api.fake.cluster.state)
+    (service,) = draft.state.services.values()
+    spec = replace(service.spec, mode=ReplicatedJob(), schedule=Schedule(cron="0 3 * * *"))
+    draft.put(replace(service, spec=spec, spec_version=2, run_version=run))
+    api.fake.cluster.commit(draft)
+    docker = (("User-Agent", "Docker-Client/26.1.5"),)
+    job = (await api.call("GET", f"/services/{service.id}", headers=docker)).json
+    assert job.get("UpdateStatus", {}).get("State") == state
+    assert job["JobStatus"]["LastExecution"].startswith("0001") == (not run)

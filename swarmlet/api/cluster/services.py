@@ -26,6 +26,7 @@ from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
+from swarmlet.api.cluster.scheduled import completed_update, last_execution, waits_for_schedule
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.machines import discarded_in_machines
 from swarmlet.api.convert.resources import discarded_of_service, with_swap_of
@@ -121,6 +122,8 @@ async def inspect_service(call: Call) -> Answer:
     # without asking, and those built on Docker's always say what they want.
     as_written = not call.request.query.flag("insertDefaults", default=True)
     document = _write(service, view, warnings, masked=call.masked, as_written=as_written)
+    if call.request.is_of_docker_cli and waits_for_schedule(service):
+        document["UpdateStatus"] = completed_update(service)
     return json_response(firstrelease.filled_for(call.request, document, firstrelease.SERVICE))
 
 
@@ -246,7 +249,7 @@ def _awaits_tasks(service: Service, tasks: Sequence[Task]) -> bool:
     """Whether the leader has yet to make its tasks. Scripts would take "0/0" for "all run"."""
     if not service.spec.is_job:
         return not tasks
-    is_due = service.spec.schedule is None or service.run_version == service.spec_version
+    is_due = not waits_for_schedule(service)
     return is_due and all(task.spec_version != service.spec_version for task in tasks)
 
 
@@ -264,6 +267,8 @@ def _write(
         warnings,
         write_as_written if as_written else None,
     )
+    if waits_for_schedule(service):
+        document["JobStatus"]["LastExecution"] = last_execution(service, view.state.tasks.values())
     return document | error_of(service, view)
 
 

@@ -417,11 +417,9 @@ def write_service(
     if service.previous_spec is not None:
         document["PreviousSpec"] = write_spec(service.previous_spec)
     if service.spec.is_job:
-        is_changed = service.due_version != service.spec_version
-        ran_at = service.due_at if is_changed else service.spec_version_at
         document["JobStatus"] = {
             "JobIteration": {"Index": service.due_version},
-            "LastExecution": timestamp(ran_at or service.created_at),
+            "LastExecution": timestamp(service.spec_version_at or service.created_at),
         }
     if service.update is not None:
         document["UpdateStatus"] = _write_update_status(service.update)

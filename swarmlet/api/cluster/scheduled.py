@@ -1,0 +1,33 @@
+"""A scheduled job whose present version waits for its first run. Docker has no such state. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from swarmlet.docker.times import timestamp
+from swarmlet.model import Service, Task, UpdatePhase
+
+
+def waits_for_schedule(service: Service) -> bool:
+    return service.spec.schedule is not None and service.run_version != service.spec_version
+
+
+def last_execution(service: Service, tasks: Iterable[Task]) -> str:
+    """When its latest run began. `due_at` misses a forced run, and moves with the schedule."""
+    if not service.run_version:
+        return timestamp(0.0)
+    run = service.id, service.run_version
+    made = (task.created_at for task in tasks if (task.service, task.spec_version) == run)
+    return timestamp(min(made, default=service.due_at))
+
+
+def completed_update(service: Service) -> dict[str, Any]:
+    """The UpdateStatus at which Docker's client stops waiting for tasks."""
+    at = timestamp(service.updated_at)
+    return {
+        "State": str(UpdatePhase.COMPLETED),
+        "Message": "the job waits for its schedule",
+        "StartedAt": at,
+        "CompletedAt": at,
+    }
