@@ -74,8 +74,7 @@ class Adoption:
         if own and _is_lost_unstarted(own[-1]):
             states = [state for state in states if state is not own[-1]]
             await self.remains.remove(own.pop().id)
-        if task.template.companions:
-            self.remains.recall_ends(entry, states)
+        self.remains.recall_ends(entry, states)
         attempt = attempt_of(states[-1].id) if states else 0
         if own and attempt_of(own[-1].id) == attempt:
             await self.remains.find_again(entry, own[:-1])

@@ -38,7 +38,7 @@ logger = logging.getLogger(__name__)
 
 #: Beside the log of a container that did not end by itself, and kept as long.
 CAUSE_NOTE = "cause"
-#: Beside the log of each container of a task with companions, from its second attempt on.
+#: Beside the log of each container of a task, from its second attempt on.
 EARLIER_NOTE = "earlier"
 
 
@@ -48,11 +48,16 @@ class Earlier:
 
 
 class Remains:
-    """*why* puts a failure into words (Worker._why)."""
+    """*why* puts a failure into words (Worker._why); *is_removed* says what a user removes."""
 
     def __init__(
-        self, supervisor: Supervisor, volumes: Volumes, why: Callable[[str, BaseException], str]
+        self,
+        supervisor: Supervisor,
+        volumes: Volumes,
+        why: Callable[[str, BaseException], str],
+        is_removed: Callable[[str], bool] = lambda _: False,
     ) -> None:
+        self._is_removed = is_removed
         self._supervisor = supervisor
         self._volumes = volumes
         self._why = why
@@ -73,7 +78,7 @@ class Remains:
             entry.causes[container] = cause
 
     async def note_ends(self, entry: Entry, container: str) -> None:
-        """Keep with a new *container* how earlier attempts ended: their companions do not stay."""
+        """Keep with a new *container* how earlier attempts ended: their containers may not stay."""
         if entry.ends:
             note = self._note(container, EARLIER_NOTE)
             await trio.to_thread.run_sync(leave_note, note, Earlier(entry.ends))
@@ -112,8 +117,8 @@ class Remains:
     async def keep_log(self, container: str) -> None:
         """Remove all of a container that has ended but its log; if that fails, all of it."""
         state = self._supervisor.state_of(container)
-        if state is None or state.exit is None:
-            await self.remove(container)  # it never ran
+        if state is None or state.exit is None or self._is_removed(container):
+            await self.remove(container)  # it never ran, or its log is not wanted
             return
         try:
             await self._supervisor.keep_log(container)

@@ -107,7 +107,8 @@ class Worker:
         self._connected, self._wait_connected = connected, wait_connected
         self._report = report
         self._boundary = boundary
-        self._remains = Remains(supervisor, volumes, self._why)
+        is_removed = amendments.is_removed if amendments else lambda _: False
+        self._remains = Remains(supervisor, volumes, self._why, is_removed)
         self._making = Making(supervisor, images, place, volumes, network, lambda: self._assignment)
         self._companions = Companions(
             supervisor, self._making, self._remains, boundary, why=self._why, tell=self._tell
@@ -370,8 +371,7 @@ class Worker:
         await self._interruptible(entry, partial(self._making.in_turn, task, make))
         if entry.container != container:
             return
-        if task.template.companions:
-            await self._remains.note_ends(entry, container)
+        await self._remains.note_ends(entry, container)
         entry.progress = replace(entry.progress, phase=Phase.CREATED)
         self._reach(entry, TaskState.READY, "prepared")
 

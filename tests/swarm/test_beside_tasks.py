@@ -72,6 +72,8 @@ async def test_a_task_is_inspected_committed_and_removed_by_hand() -> None:
         assert said.stdout == "0\n"
 
         await h1.run("docker", "rm", "-f", container)
+        assert container not in (await h1.run("docker", "ps", "-aq", "--no-trunc")).stdout
+        assert "exit (137)" in (await h1.run("docker", "service", "ps", "web")).stdout
         await eventually(
             lambda: s.running("web"),
             until=lambda now: any(

@@ -51,7 +51,7 @@ async def test_what_a_swarm_has_left_over_can_be_removed() -> None:
         await begin(b)
         before = await b.out("ps", "-q", "--no-trunc")
         assert "stop it first" in await b.refused("rm", before)
-        await b.docker("rm", "-f", before)
+        await b.docker("kill", before)
         await eventually(
             lambda: b.out("ps", "-q", "--no-trunc"), until=lambda now: now not in ("", before)
         )

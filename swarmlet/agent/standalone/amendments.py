@@ -104,7 +104,7 @@ class Amendments:
         return self._names.get(container, "")
 
     def note_removed(self, container: str) -> None:
-        """A user has removed the *container* of a task, which stays for its log all the same."""
+        """A user removes the *container* of a task: the agent is not to keep it for its log."""
         self._removed = {*filter(self._supervisor.state_of, self._removed), container}
 
     def is_removed(self, container: str) -> bool:
