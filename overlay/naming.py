@@ -76,7 +76,7 @@ class Naming:
         """Both of those, as a set of nft."""
         return f'{{ "{self.gateway_link}", "{self.ingress_link}" }}'
 
-    def internal_link(self, network: NetworkId) -> str:
+    def internal_link(self, network: str) -> str:
         """The host's own interface on an internal network."""
         return f"{self.prefix}-n{short_digest(network)[1:]}"
 

@@ -360,7 +360,7 @@ async def test_options_that_mean_nothing_here_are_kept(api: Api) -> None:
         body = {"Name": driver[:2], "Driver": driver, "Options": options}
         reply = await api.call("POST", "/networks/create", body)
         assert reply.status == 201
-        assert ("Name that one in rules" in reply.json["Warning"]) is (driver == "bridge")
+        assert ("name the interface swl-gw" in reply.json["Warning"]) is (driver == "bridge")
         shown = (await api.call("GET", f"/networks/{driver[:2]}")).json["Options"]
         assert options.items() <= shown.items()
 

@@ -238,12 +238,19 @@ def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
                 f"{option}: no interface of this host has {text}, so containers get no answers "
                 "from outside unless that address is routed to this host"
             )
-    if BRIDGE_NAME in asked.options:
-        warnings.append(
-            f"{BRIDGE_NAME} has no effect: the host has one interface for all networks, "
-            f"{NAMING.gateway_link}. Name that one in rules of the firewall"
-        )
     return "; ".join(warnings)
+
+
+def name_warnings(network: LocalNetwork) -> list[str]:
+    """What to use in the place of a bridge's name: the bridge is not in the host's namespace."""
+    if not (name := network.options.get(BRIDGE_NAME)):
+        return []
+    text = f"{BRIDGE_NAME} has no effect: firewall rules for {name[:40]} do not match this network"
+    if network.driver in LAN_MODES:
+        return [text]
+    link = NAMING.internal_link(network.id) if network.internal else NAMING.gateway_link
+    subnets = " or ".join(pool.subnet for pool in (*network.pools(4), *network.pools(6)))
+    return [f"{text}. In rules and for tcpdump, name the interface {link} and the subnet {subnets}"]
 
 
 def _check_trusted(text: str) -> None:

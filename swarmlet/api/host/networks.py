@@ -57,6 +57,7 @@ from swarmlet.api.convert.standalone_network import (
     config_source,
     is_config_only,
     name_of_built_in,
+    name_warnings,
     read_local_network,
     warning_for,
     with_config,
@@ -226,6 +227,7 @@ def _by_family(address: str, address_ipv6: str) -> dict[str, str]:
 
 
 def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
+    warnings = []
     if name in BUILT_IN:
         row, network = _built_in(node, name), name
         row["Containers"] = _containers_on(node, network, str(node.standalone.gateway))
@@ -237,12 +239,14 @@ def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
         except NoSuch:
             return None
         row, network = write_local_network(found), found.id
+        warnings += name_warnings(found)  # `docker network create` prints none
         subnets = [one.subnet for one in (found.pool, *found.more, found.ipv6) if one]
         row["Containers"] = _containers_on(node, network, *subnets)
     held = [
         one[key] for one in row["Containers"].values() for key in ("IPv4Address", "IPv6Address")
     ]
-    return with_warnings(row | write_status(row, held), node.standalone.networks.faults(network))
+    warnings += node.standalone.networks.faults(network)
+    return with_warnings(row | write_status(row, held), warnings)
 
 
 def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[str, Any]:
@@ -310,7 +314,8 @@ async def create_network(call: Call) -> Answer:
         ipam_options=asked.ipam.options,
         more=asked.more,
     )
-    return json_response({"Id": network.id, "Warning": warning_for(asked, is_own)}, 201)
+    warnings = filter(None, (warning_for(asked, is_own), *name_warnings(network)))
+    return json_response({"Id": network.id, "Warning": "; ".join(warnings)}, 201)
 
 
 async def _create_config(call: Call, name: str, body: dict[str, Any]) -> Answer:
