@@ -92,8 +92,10 @@ def _execute(step: HostStep, trees: list[int]) -> None:
             from swarmlet.runtime import quota  # few layers have a limit
 
             quota.limit(paths, size_bytes)
-        case MakeFifo(path, mode):
+        case MakeFifo(path, mode, uid, gid):
             os.mkfifo(path, mode)
+            if uid or gid:
+                os.chown(path, uid, gid)
             if mode & 0o077:  # the umask may have cleared some of these bits
                 os.chmod(path, mode)
         case MakeHostNode():

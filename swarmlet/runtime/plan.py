@@ -179,14 +179,15 @@ def prepare(spec: ContainerSpec, driver: Driver, place: Place) -> list[HostStep]
 
     The caller has written the state file before: from here on everything can be found again.
     """
-    # In a folder of root's, so open to all: the root of a user namespace, who is not the owner,
-    # opens its own /dev/stdout again by the descriptor.
+    # In a folder of root's, so open to all: a child in a user namespace opens them before it is
+    # their owner. They are the container's, since entrypoints run chmod or chown on /dev/stdout.
     fifo_mode = 0o666 if spec.own_users else 0o600
+    owner = spec.host_uid(0), spec.host_gid(0)
     steps: list[HostStep] = [
         MakeDirectory(place.state),
         MakeDirectory(place.run),
-        MakeFifo(place.stdout, fifo_mode),
-        MakeFifo(place.stderr, fifo_mode),
+        MakeFifo(place.stdout, fifo_mode, *owner),
+        MakeFifo(place.stderr, fifo_mode, *owner),
     ]
     steps += rootfs.prepare(spec, place)
     steps += [WriteText(f"{place.state}/{name}", text) for name, _, text in rootfs.texts(spec)]

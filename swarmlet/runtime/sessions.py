@@ -146,9 +146,10 @@ class Pipes:
     """Three pipes for a process: *theirs* go to the child, *ours* become streams.
 
     *open_to_all*: the process may be anyone (the root of a user namespace) and opens /dev/stdout.
+    *owner*: the container's root, as user and group of the host.
     """
 
-    def __init__(self, *, open_to_all: bool = False) -> None:
+    def __init__(self, *, open_to_all: bool = False, owner: tuple[int, int] = (0, 0)) -> None:
         self.theirs: list[int] = []
         self.ours: list[int] = []
         try:
@@ -158,6 +159,8 @@ class Pipes:
                 self.ours.append(writer if stream == 0 else reader)
                 if open_to_all or stream == 0:  # the outputs become the user's at the launch
                     os.fchmod(reader, 0o666)
+                if any(owner):
+                    os.fchown(reader, *owner)
         except OSError:
             close_all(self.theirs + self.ours)
             raise

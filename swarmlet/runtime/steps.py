@@ -46,6 +46,8 @@ class LimitFolders:
 class MakeFifo:
     path: str
     mode: int = 0o600
+    uid: int = 0  # the host's numbers
+    gid: int = 0
 
 
 @value
@@ -529,6 +531,7 @@ BirthStep: TypeAlias = (
     | OpenStdio
     | OpenNull
     | ReplaceNull
+    | ResolveUser
     | TakeStdio
     | SetPropagation
     | EnterFolder

@@ -495,7 +495,8 @@ class Supervisor(TableMembers):
 
     async def _enter(self, record: Record, process: Process, exec_id: str) -> Session:
         container_id, spec = record.state.id, record.state.spec
-        pipes = None if process.terminal else Pipes(open_to_all=spec.own_users)
+        owner = spec.host_uid(0), spec.host_gid(0)
+        pipes = None if process.terminal else Pipes(open_to_all=spec.own_users, owner=owner)
         end = self.table.execs[container_id, exec_id] = ExecEnd()
         try:
             answer = await self._maker(spec).exec(

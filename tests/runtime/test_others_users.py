@@ -25,6 +25,7 @@ from tests.runtime.test_others import (
 )
 from tests.runtime.test_users import (
     test_a_device_by_request,
+    test_an_entrypoint_can_change_the_mode_of_its_output,
     test_confined_as_any_other,
     test_failures_leave_nothing,
     test_file_capabilities_of_the_image_hold,
@@ -39,6 +40,7 @@ from tests.runtime.test_users import (
 __all__ = [
     "test_a_device_by_request",
     "test_adopted_after_daemon_and_zygote_were_killed",
+    "test_an_entrypoint_can_change_the_mode_of_its_output",
     "test_confined_as_any_other",
     "test_exec_signals_limits_and_statistics",
     "test_failures_leave_nothing",

@@ -311,7 +311,8 @@ async def test_secrets_users_and_exec(lab: Lab) -> None:
         await supervisor.create("c", spec)
         await supervisor.start("c")
         script = (
-            "id; cat /run/secret; echo again > /dev/stdout; /greet; readlink /proc/self/ns/user"
+            "id; cat /run/secret; chmod o+w /dev/stdout && echo again > /dev/stdout; "
+            "/greet; readlink /proc/self/ns/user"
         )
         inside = Process(args=("sh", "-c", script), user=User(user="app"))
         async with await supervisor.exec("c", inside) as session:
@@ -351,6 +352,13 @@ async def test_an_id_beyond_the_namespace_is_explained(lab: Lab) -> None:
 async def test_output_can_be_opened_again_by_anyone(lab: Lab) -> None:
     spec = {"namespaces": PRIVATE, "user": User(user="app")}
     assert await lab.run("sh", "-c", "echo hi > /dev/stdout", **spec) == (0, "hi\n")
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize("user", ["root", "app"])
+async def test_an_entrypoint_can_change_the_mode_of_its_output(lab: Lab, user: str) -> None:
+    script = "chmod o+w /dev/stdout /dev/stderr"
+    assert await lab.run("sh", "-c", script, namespaces=PRIVATE, user=User(user=user)) == (0, "")
 
 
 @pytest.mark.level4

@@ -36,6 +36,7 @@ from swarmlet.runtime.steps import (
     Mount,
     NewSession,
     PlaceTree,
+    ResolveUser,
     SetOomScore,
     SetPropagation,
     TakeStdio,
@@ -111,7 +112,7 @@ def create(
         document,
         f"{place.workshop}/root",
         spec.process.user,
-        spec.own_users,
+        spec,
     )
     words = ["create", "--bundle", ".", "--pid-file", "pid"]
     words += ["--console-socket", "console"] if spec.process.terminal else []
@@ -139,7 +140,7 @@ def exec_(
     if not process.stdin and not process.terminal:
         # A call is outside of the container, where /dev/null is the host's.
         birth += [OpenNull(as_input=True), ReplaceNull()]
-    birth += _identity(f"{place.run}/{name}", document, root, process.user, spec.own_users)
+    birth += _identity(f"{place.run}/{name}", document, root, process.user, spec)
     words = ["exec", "--detach", "--process", name, "--pid-file", f"pid-{exec_id}"]
     words += ["--console-socket", f"console-{exec_id}"] if process.terminal else []
     return birth, _launch(spec.runtime, place, [*words, place.id])
@@ -165,14 +166,17 @@ def _surroundings(host: Host, *, slaves: bool = False) -> list[BirthStep]:
 
 
 def _identity(
-    path: str, document: dict[str, Any], root: str, user: User, own_users: bool
+    path: str, document: dict[str, Any], root: str, user: User, spec: ContainerSpec
 ) -> list[BirthStep]:
     """Write *document* with the user's numbers; then its streams are the user's.
 
-    Not with a user namespace: on the host these ids belong to other users.
+    With a user namespace they are its root's: on the host these ids belong to other users.
     """
     write = WriteDocument(path, document, root, user.user, user.group, user.additional_groups)
-    return [ReplaceNull(), TakeStdio(), write] if own_users else [write, TakeStdio()]
+    if not spec.own_users:
+        return [write, TakeStdio()]
+    owner = ResolveUser(str(spec.host_uid(0)), str(spec.host_gid(0)), ())
+    return [ReplaceNull(), write, owner, TakeStdio()]
 
 
 def _launch(program: str, place: Place, words: Sequence[str]) -> list[LaunchStep]:
