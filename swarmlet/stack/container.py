@@ -11,6 +11,7 @@ from typing import Any
 from swarmlet.cli.parsing import parse_duration
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO, YES
+from swarmlet.model.podnames import DOMAIN
 from swarmlet.stack.naming import is_external, labelled, real_name
 from swarmlet.stack.tree import Items, Spot
 
@@ -31,11 +32,12 @@ def write_container(
         "Search": spot.at("dns_search").texts(),
         "Options": spot.at("dns_opt").texts(),
     }
+    hostname, domain_label = _names(spot)
     written: dict[str, Any] = {
-        "Labels": labelled(stack, spot.at("labels").pairs()),
+        "Labels": labelled(stack, spot.at("labels").pairs()) | domain_label,
         "Command": read_command(spot.at("entrypoint")),
         "Args": read_command(spot.at("command")),
-        "Hostname": _hostname(spot),
+        "Hostname": hostname,
         "Env": sorted(
             k if v is None else f"{k}={v}" for k, v in {**_for_runtime(spot), **environment}.items()
         ),
@@ -116,12 +118,16 @@ def duration(spot: Spot) -> int:
     return spot.read(parse_duration, 0)
 
 
-def _hostname(spot: Spot) -> str:
-    """The full name, as `hostname -f` prints it: a mail server uses that."""
+def _names(spot: Spot) -> tuple[str, dict[str, str]]:
+    """The host name, by which peers find a task, and the label that `hostname -f` adds to it."""
     name, domain = spot.at("hostname").text(), spot.at("domainname")
     if domain and not name:
         domain.remark("is left out: it goes with a hostname; write that as well")
-    return f"{name}.{domain.text()}" if name and domain else name
+    if not (name and domain):
+        return name, {}
+    if spot.at("network_mode").text() in ("host", "none"):
+        return f"{name}.{domain.text()}", {}  # no address of its own in /etc/hosts, and no peers
+    return name, {DOMAIN: domain.text()}
 
 
 def _host(spot: Spot) -> str:

@@ -410,3 +410,9 @@ def test_what_a_side_car_has_otherwise_than_its_file_says_is_named(
 def test_a_misspelt_mode_does_not_make_a_mount_writable() -> None:
     _, (said,) = read("{services: {web: {image: a, volumes: ['/a:/b:readonly']}}}")
     assert said.endswith("'readonly' in '/a:/b:readonly' is not known; write ro or rw")
+
+
+def test_a_domain_leaves_the_host_name_that_peers_ask_for() -> None:
+    stack, said = read("services: {web: {image: a, hostname: mq, domainname: a.example}}")
+    made = container(stack)
+    assert (made["Hostname"], made["Labels"]["swarmlet.domain"], said) == ("mq", "a.example", [])
