@@ -8,6 +8,7 @@ The life of one file
        makes one of them.
     4. compose.py writes networks, secrets, configs and services from it (services.py,
        container.py), in the words of Docker's API and with Docker's labels (naming.py).
+       ownname.py warns a service that takes its name for its own address.
     5. cli/stack.py compares that with what the swarm has, and sends the difference.
 
 Manifests share yamltext.py and tree.py: manifests.py sorts the objects (kubeobjects.py) and writes

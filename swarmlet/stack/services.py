@@ -23,6 +23,7 @@ from swarmlet.stack.container import (
     write_container,
 )
 from swarmlet.stack.naming import DEFAULT, IMAGE, labelled, real_name, scoped, tagged
+from swarmlet.stack.ownname import tell_own_name
 from swarmlet.stack.tree import Map, Spot, text_of
 from swarmlet.stack.unsupported import (
     REFUSED,
@@ -107,6 +108,7 @@ def write_service(
             spec[field] = _update(deploy.at(key))
     if own := _extension(spot):
         spec["Swarmlet"] = own
+    tell_own_name(spot, spec)
     return spec
 
 
