@@ -31,6 +31,7 @@ from swarmlet.agent.templates import Place, fill_in
 from swarmlet.agent.volumeoptions import check_driver, read_options
 from swarmlet.docker.logins import login_for
 from swarmlet.fields.paths import plain_path
+from swarmlet.fields.users import split_user
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,
@@ -44,8 +45,10 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.validation import path_of
+from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
+from swarmlet.runtime.idranges import RANGE_SIZE
 from swarmlet.session import TaskAssignment
 
 Users: TypeAlias = Literal["private", "host"]
@@ -256,9 +259,18 @@ def users_of(template: TaskTemplate, refused: str) -> Users:
         return "host"  # what is the node's belongs to its users
     if template.network_mode == HOST_NETWORK:
         return "host"  # root of a user namespace may not listen at a port below 1024
+    if any(map(_names_high_id, template.containers)):
+        return "host"
     words = (name for container in template.containers for name in container.capabilities_add)
     added = {name.upper().removeprefix("CAP_") for name in words}
     return "host" if refused or added & HOST_CAPABILITIES else "private"
+
+
+def _names_high_id(container: ContainerTemplate) -> bool:
+    """Whether it asks for a user or group that a user namespace of ours does not have."""
+    ids = [int(one) for one in (*split_user(container.user), *container.groups) if is_number(one)]
+    ids += [max(file.uid, file.gid) for file in (*container.secrets, *container.configs)]
+    return any(one >= RANGE_SIZE for one in ids)
 
 
 def healthcheck_of(container: ContainerTemplate, image: ImageConfig) -> Healthcheck | None:
