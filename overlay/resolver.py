@@ -63,10 +63,13 @@ CONNECTIONS_MAX = 16
 IDLE_SECONDS = 10.0
 #: Those that wait for their turn: for a long answer, each thread of a program makes its own.
 TCP_BACKLOG = 256
+#: Questions of one connection whose replies have not been sent. Further ones are read later.
+PIPELINED_MAX = 16
 #: Seconds to wait when no connection can be accepted (no descriptor is free).
 ACCEPT_PAUSE_SECONDS = 0.5
 #: Seconds until a sandbox whose sockets have failed gets new ones.
 REOPEN_SECONDS = 1.0
+_GONE = OSError, trio.BrokenResourceError, trio.ClosedResourceError
 
 
 class SocketKeeper(Protocol):
@@ -121,6 +124,29 @@ class _Served:
     @property
     def kept_as(self) -> str:
         return f"{self.sandbox}/{self.inode}"
+
+
+@dataclass(slots=True, eq=False)
+class _Connection:
+    """A client by TCP. Each question takes *room* until its reply is sent."""
+
+    stream: trio.abc.Stream
+    room: trio.Semaphore = field(default_factory=lambda: trio.Semaphore(PIPELINED_MAX))
+    sending: trio.Lock = field(default_factory=trio.Lock)
+
+    async def receive(self) -> bytes | None:
+        """Return the next message; None if no more will be read."""
+        with suppress(*_GONE), trio.move_on_after(IDLE_SECONDS):
+            return await receive_message(self.stream)
+        return None
+
+    async def send(self, reply: bytes) -> None:
+        """Send *reply*, or else close the connection: nothing may follow half a message."""
+        async with self.sending:
+            with suppress(*_GONE), trio.move_on_after(IDLE_SECONDS):
+                await send_message(self.stream, reply)
+                return
+            await self.stream.aclose()
 
 
 class Resolver:
@@ -381,31 +407,38 @@ class Resolver:
             stream = trio.SocketStream(connection)
             nursery.start_soon(self._contained, served, self._serve_connection, stream)
 
-    async def _serve_connection(self, served: _Served, stream: trio.SocketStream) -> None:
+    async def _serve_connection(self, served: _Served, stream: trio.abc.Stream) -> None:
+        """Send each reply as soon as it is there, in any order (RFC 7766).
+
+        Questions run on when their client has left: others may wait for the same answers.
+        """
+        client = _Connection(stream)
         try:
-            async with stream:
-                while await self._serve_message(served, stream):
-                    pass
-        except (OSError, trio.BrokenResourceError):
-            pass  # the client went away
+            async with stream, trio.open_nursery() as nursery:
+                while True:
+                    await client.room.acquire()
+                    data = await client.receive()
+                    if data is None:
+                        break
+                    if query := self._parse(data):
+                        nursery.start_soon(self._answer_tcp, served, client, query, data)
+                    elif refusal := dns.not_understood(data):
+                        await client.send(refusal)
+                        client.room.release()
+                    else:
+                        break
         finally:
             served.connections.release()
 
-    async def _serve_message(self, served: _Served, stream: trio.SocketStream) -> bool:
-        """Answer the next message; False if the connection is to be closed instead."""
-        data = None
-        with trio.move_on_after(IDLE_SECONDS):
-            data = await receive_message(stream)
-        query = self._parse(data) if data is not None else None
-        if data is None or query is None:
-            return False
+    async def _answer_tcp(
+        self, served: _Served, client: _Connection, query: Query, data: bytes
+    ) -> None:
         reply = self._reply_now(served, query)
         if reply is None:
             self._begin_waiting(served)
             reply = await self._forward(served, query, data, by_tcp=True)
-        with trio.move_on_after(IDLE_SECONDS) as sending:
-            await send_message(stream, dns.fit(query, reply, by_tcp=True))
-        return not sending.cancelled_caught
+        await client.send(dns.fit(query, reply, by_tcp=True))
+        client.room.release()
 
     def _parse(self, data: bytes) -> Query | None:
         try:
