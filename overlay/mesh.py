@@ -12,11 +12,21 @@ from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
 from overlay.publishing import PortRange
 from overlay.resources import Neighbour, Resource, Route, Rule, Sysctl
 from overlay.tables import FAMILY, Chain
-from overlay.topology import IPV6_EXTRA_BYTES, Attachment, Protocol, Sandbox, Topology
+from overlay.topology import (
+    IPV6_EXTRA_BYTES,
+    IPV6_MTU_BYTES_MIN,
+    Attachment,
+    Protocol,
+    Sandbox,
+    Topology,
+)
+from overlay.underlay import OVERHEAD_BYTES
 
 #: IPv4 and TCP headers without options: an MTU less these is the largest segment.
 TCP_HEADERS_BYTES = 40
 CLAMP = "tcp flags & (syn | rst) == syn tcp option maxseg size set"
+#: What VXLAN carries over the narrowest path that is provided for.
+SAFE_MTU_BYTES = IPV6_MTU_BYTES_MIN - OVERHEAD_BYTES[6]
 
 
 class HostRules(NamedTuple):
@@ -28,35 +38,50 @@ class HostRules(NamedTuple):
 
 
 def host_rules(
-    ports: Iterable[PortRange], naming: Naming, mtu_bytes: int, version: int
+    ports: Iterable[PortRange], naming: Naming, mtu_bytes: int, version: int, nodes: str = ""
 ) -> HostRules:
-    """Return those for the host's interface on the ingress network, which has *mtu_bytes*."""
+    """Return those for the host's interface on the ingress network, which has *mtu_bytes*.
+
+    This host and the other *nodes* send segments that fit even while the path to a task is narrower
+    than the network, for they must not be told so. A connection to the host's own address would
+    ignore it and hang. Another node would narrow its path to this host in turn.
+    """
     link, clamp = f'"{naming.ingress_link}"', _clamp(mtu_bytes, version)
     refused = f"{REFUSAL} iifname {link} ct status dnat jump refusals"
     # What IPv6 says of routers and neighbours is not tracked.
     unasked = "new" if version == 4 else "new,untracked,invalid"
+    safe = _clamp(min(mtu_bytes, SAFE_MTU_BYTES), version)
+    own = (f"iifname {link} ip daddr != 127.0.0.0/8 {safe}",) if version == 4 else ()
+    others = (f"iifname {link} {FAMILY[version]} daddr {nodes} {safe}",) if nodes else ()
     return HostRules(
         _refusals(ports, version),
         # Tasks on the ingress network have no business with the host's own services.
-        input=(refused, f"iifname {link} ct state {unasked} drop"),
-        handshake=(refused, f"oifname {link} {clamp}", f"iifname {link} {clamp}"),
+        input=(refused, f"iifname {link} ct state {unasked} drop", *own),
+        handshake=(refused, f"oifname {link} {clamp}", f"iifname {link} {clamp}", *others),
     )
+
+
+def other_nodes(topology: Topology, version: int) -> str:
+    """Return the set of their VTEPs of that *version*, as nft takes it; "" if there are none."""
+    nodes = {one.vtep for one in topology.ingress.gateways} if topology.ingress else set()
+    nodes.discard(topology.underlay.address)
+    others = sorted(str(one) for one in nodes if one.version == version)
+    return f"{{ {', '.join(others)} }}" if others else ""
 
 
 def node_chains(topology: Topology, mtu_bytes: int) -> tuple[Chain, ...]:
     """Let the entry host fragment what other nodes send to published ports, whatever they ask.
 
     A node that is told of the ingress network's MTU takes it for that of its path to this host,
-    also for VXLAN. All overlays between the two would lose full packets for ten minutes.
+    also for VXLAN. For ten minutes all overlays between the two would be narrower than their MTU.
     TCP is clamped, and needs no such rule. It has no effect on Linux 7.3, which guards that field.
     """
-    nodes = {one.vtep for one in topology.ingress.gateways} if topology.ingress else set()
-    others = sorted(str(one) for one in nodes - {topology.underlay.address} if one.version == 4)
+    others = other_nodes(topology, 4)
     if not others or all(port.protocol is Protocol.TCP for port in topology.published_ports):
         return ()
     rule = (
         f"ip daddr {topology.ingress_subnets[4]} meta l4proto != tcp ip length > {mtu_bytes} "
-        f"ip saddr {{ {', '.join(others)} }} ip frag-off set 0"
+        f"ip saddr {others} ip frag-off set 0"
     )
     return (Chain("from_nodes", (rule,), "type filter hook prerouting priority filter"),)
 

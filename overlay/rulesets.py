@@ -43,7 +43,7 @@ from itertools import product
 from overlay import internal, senders
 from overlay.balancing import REFUSAL
 from overlay.drafts import Drafts
-from overlay.mesh import CLAMP, HostRules, host_rules, node_chains
+from overlay.mesh import CLAMP, HostRules, host_rules, node_chains, other_nodes
 from overlay.mesh import TCP_HEADERS_BYTES as TCP_HEADERS_BYTES
 from overlay.mesh import entry_chains as entry_chains
 from overlay.naming import STRANDED_MARK, Naming
@@ -91,7 +91,7 @@ def host_ruleset(
     gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
     detour = detour_rules(topology, f'"{naming.detour_link}"')
     vxlan = vxlan_rules(topology, naming, 4, tracks=tracks_vxlan)
-    mesh = host_rules(ports, naming, overlay_mtu_bytes, 4)
+    mesh = host_rules(ports, naming, overlay_mtu_bytes, 4, other_nodes(topology, 4))
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
     closed = [port for port in ports if not port.backends]
     local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
@@ -232,7 +232,7 @@ def host_ruleset_6(
         answering = (checked, *answering)
     way_in: Iterable[Chain] = ()
     if topology.enters_by_ipv6:
-        mesh = host_rules(ports, naming, overlay_mtu_bytes, 6)
+        mesh = host_rules(ports, naming, overlay_mtu_bytes, 6, other_nodes(topology, 6))
         answering, way_in = (*mesh.input, *answering), _way_in_6(mesh, naming, vxlan["forward"])
     return (
         *way_in,

@@ -6,8 +6,10 @@ from typing import TypeAlias
 
 from overlay.naming import DETOURS, Naming
 from overlay.tables import FAMILY, Chain
-from overlay.topology import Sandbox, Topology
+from overlay.topology import IPV6_EXTRA_BYTES, VXLAN_OVERHEAD_BYTES, Sandbox, Topology
 
+#: What VXLAN adds to a packet, by the hosts' version of IP.
+OVERHEAD_BYTES = {4: VXLAN_OVERHEAD_BYTES, 6: VXLAN_OVERHEAD_BYTES + IPV6_EXTRA_BYTES}
 #: The chains that rules are for. The first two come before connections are tracked.
 PLACES = "arrived", "sent", "input", "forward", "postrouting"
 Rules: TypeAlias = dict[str, tuple[str, ...]]

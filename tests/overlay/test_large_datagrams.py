@@ -1,4 +1,4 @@
-"""Datagrams that fit the hosts' wire, but not the ingress network."""
+"""Packets that fit the hosts' wire, but not the ingress network."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ import trio
 from overlay.topology import Protocol, PublishedPort
 from tests.overlay.lab import (
     INGRESS,
+    OUTSIDE,
     PATIENCE,
+    Host,
     Task,
     answering,
     laboratory,
@@ -22,6 +24,9 @@ from tests.overlay.lab import (
 )
 
 pytestmark = pytest.mark.level4
+
+PORT = 514
+IP_MTU = 14  # linux/in.h
 
 
 def lets_rules_clear_df(namespace: Path) -> bool:
@@ -36,24 +41,55 @@ def lets_rules_clear_df(namespace: Path) -> bool:
     return reached == 2
 
 
-async def test_a_node_that_uses_a_published_port_keeps_the_mtu_of_its_path(tmp_path: Path) -> None:
+async def upload(source: Path, address: object, server: trio.socket.SocketType) -> None:
+    with trio.socket.from_stdlib_socket(socket_in(source, socket.SOCK_STREAM)) as client:
+        await client.connect((str(address), PORT))
+        with (await server.accept())[0] as served:
+            left = await client.send(bytes(8000))
+            while left:
+                left -= len(await served.recv(left))
+
+
+def path_mtu(host: Host, to: Host) -> int:
+    with socket_in(host.namespace, socket.SOCK_DGRAM) as sock:
+        sock.connect((str(to.address), PORT))
+        return sock.getsockopt(socket.IPPROTO_IP, IP_MTU)
+
+
+async def test_a_node_s_large_datagrams_arrive_and_stall_no_connection(tmp_path: Path) -> None:
     task = Task("logs", 0, (INGRESS,), 11)
-    backends = (task.address(INGRESS),)
-    port = PublishedPort(protocol=Protocol.UDP, port=514, target_port=80, backends=backends)
+    udp, tcp = (
+        PublishedPort(protocol=one, port=PORT, target_port=to, backends=(task.address(INGRESS),))
+        for one, to in ((Protocol.UDP, 80), (Protocol.TCP, 81))
+    )
     with laboratory(tmp_path, hosts=2) as lab:
         entry, sender = lab.hosts
-        if not lets_rules_clear_df(sender.namespace):
-            pytest.skip("this kernel lets no rule clear the DF flag: see scripts/vm")
-        async with reconciling(entry):
-            for ports in (port,), (), (port,):
-                asked = topology_of(lab, entry, [task], published_ports=ports)
-                await entry.reconciler.converge(asked)
+        inside, clears_df = entry.sandbox(task.name), lets_rules_clear_df(sender.namespace)
+        async with reconciling(entry, sender):
+            for host, *ports in (entry, udp), (entry,), (entry, udp, tcp), (sender, tcp):
+                asked = topology_of(lab, host, [task], published_ports=tuple(ports))
+                await host.reconciler.converge(asked)
             assert await entry.reconciler.heal() == 0
             client = trio.socket.from_stdlib_socket(socket_in(sender.namespace, socket.SOCK_DGRAM))
-            async with answering(entry.sandbox(task.name), task.name, 80):
+            async with answering(inside, task.name, 80):
                 with client, trio.fail_after(PATIENCE):
-                    await client.connect((str(entry.address), port.port))
+                    await client.connect((str(entry.address), PORT))
+                    if not clears_df:  # the first is lost
+                        await client.send(bytes(1460))
+                        with pytest.raises(OSError, match="too long"):
+                            await client.recv(100)
                     for size in 1460, 8000:  # the second arrives in fragments
                         await client.send(bytes(size))
                         assert (await client.recv(100)).decode() == f"logs {sender.address}"
-            assert "mtu" not in run_in(sender.namespace, "ip", "route", "get", str(entry.address))
+            assert path_mtu(sender, entry) == (1500 if clears_df else 1450)
+
+            # As a router may narrow it, on any kernel.
+            run_in(sender.namespace, *f"ip route add {entry.address} dev eth0 mtu 1280".split())
+            server = trio.socket.from_stdlib_socket(socket_in(inside, socket.SOCK_STREAM))
+            with server, trio.fail_after(PATIENCE):
+                await server.bind(("0.0.0.0", tcp.target_port))
+                server.listen()
+                await upload(lab.client, OUTSIDE[2], server)
+                await upload(entry.namespace, sender.address, server)
+                assert path_mtu(entry, sender) == 1500, "a narrow path must not spread"
+                await upload(sender.namespace, sender.address, server)
