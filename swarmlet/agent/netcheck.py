@@ -30,6 +30,7 @@ from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Reso
 from overlay.surroundings import read_ipv6_beside
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from overlay.tunnel import MISSING
+from overlay.underlay import OVERHEAD_BYTES
 from swarmlet.agent.cards import source_toward, way_to
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.encryption import BEGINS
@@ -489,6 +490,14 @@ class NetCheck:
                 "their interfaces to it, or make the network again with a smaller "
                 "`--opt com.docker.network.driver.mtu=`"
             )
+            host = ip_address(vtep)
+            outer = mtu_bytes + OVERHEAD_BYTES[host.version]
+            if not network.encrypted and await ping(HOST, host, size_bytes=outer):
+                advice = (
+                    f"packets of {mtu_bytes} bytes are lost, though the line carries them: a host "
+                    "was told of a smaller MTU, and keeps it for ten minutes. Run "
+                    f"`ip -{host.version} route flush cache` on both"
+                )
             self._fault(network.name, node.name if node else vtep, "MTU", advice)
 
     def _name_checks(

@@ -84,11 +84,12 @@ async def test_a_container_that_ends_meanwhile_is_not_a_fault(monkeypatch, ends)
     assert len(set(faults)) == len(faults)
 
 
-async def faults_with(monkeypatch, silent, failure="", host=None, fits=1500):
+async def faults_with(monkeypatch, silent, failure="", host=None, fits=1500, line=0):
     """What is found where the addresses *silent* answer no ping, and connections end so."""
 
-    async def ping(_, address, size_bytes=0):
-        return str(address) not in silent and size_bytes <= fits
+    async def ping(source, address, size_bytes=0):
+        most = line if line and source == netprobes.HOST else fits
+        return str(address) not in silent and size_bytes <= most
 
     async def resolves(*_):
         return True
@@ -174,6 +175,14 @@ async def test_ipv4_need_not_carry_the_least_size_of_ipv6(monkeypatch):
     assert await faults_with(monkeypatch, set(), host=host, fits=1230) == ()
     (fault,) = await faults_with(monkeypatch, set(), host=host, fits=1229)
     assert fault.hop == "MTU"
+
+
+@pytest.mark.parametrize(("line", "advice"), [(1500, "flush cache"), (1499, "something between")])
+async def test_a_line_is_blamed_only_if_it_is_narrow(monkeypatch, line, advice):
+    host = Host()
+    host.common_mtu_bytes = 1500
+    (fault,) = await faults_with(monkeypatch, set(), host=host, fits=1400, line=line)
+    assert advice in fault.advice
 
 
 async def test_behind_a_router_the_detour_and_the_relay_are_named(monkeypatch):
