@@ -8,6 +8,9 @@ from contextlib import suppress
 
 from overlay.topology import IPAddress
 
+#: IP_MTU of linux/in.h and IPV6_MTU of linux/in6.h, by the version of IP.
+_PATH_MTU = {4: (socket.IPPROTO_IP, 14), 6: (socket.IPPROTO_IPV6, 24)}
+
 
 def is_own(address: str) -> bool:
     """Whether an interface of this host has *address*."""
@@ -36,6 +39,14 @@ def source_toward(address: IPAddress) -> IPAddress | None:
         probe.connect((str(address), 9))  # of UDP: no packet is sent
         return ipaddress.ip_address(probe.getsockname()[0])
     return None
+
+
+def mtu_toward(address: IPAddress) -> int:
+    """Return what the kernel takes for the MTU of the path to *address*; 0 without a route."""
+    with suppress(OSError), _probe(str(address)) as probe:
+        probe.connect((str(address), 9))
+        return probe.getsockopt(*_PATH_MTU[address.version])
+    return 0
 
 
 def way_to(address: str, own: str) -> str:

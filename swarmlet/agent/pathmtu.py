@@ -17,9 +17,10 @@ from functools import partial
 import trio
 
 from overlay.topology import IPV6_MTU_BYTES_MIN, IPAddress
+from swarmlet.agent.cards import mtu_toward
 from swarmlet.agent.echo import Echo, open_echo
 from swarmlet.quickclass import dataclass
-from swarmlet.waiting import Bell, for_each
+from swarmlet.waiting import Bell, for_each, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -34,6 +35,8 @@ SILENT_ROUNDS = 4
 PATIENCE, PAUSE = 1.5, 0.1
 #: Seconds until a path is measured again; after a silence at first sooner, then twice as late.
 INTERVAL, RETRY = 600.0, 10.0
+#: Seconds between looks at what routers have told the kernel. It sends no event of that.
+GLANCE = 10.0
 AT_ONCE = 8
 
 #: Sends pings of these sizes, largest first, and returns the largest that was answered, or 0.
@@ -71,6 +74,11 @@ class _Result:
     narrow_bytes: int  # 0: not known to be narrower than the interface
     due: float
     retry: float
+    kernel_bytes: int = 0  # what the kernel took for the path's MTU then
+
+    def is_doubted(self, address: IPAddress) -> bool:
+        """Whether the kernel has since been told of a narrower path, and drops full packets."""
+        return 0 < mtu_toward(address) < min(self.kernel_bytes, self.narrow_bytes or self.ends[0])
 
 
 class PathMtus:
@@ -112,13 +120,21 @@ class PathMtus:
             self._has_tried_all = top > 0
             self._changed()
             with trio.move_on_at(min((r.due for r in self._results.values()), default=math.inf)):
-                await self._wish.wait_beyond(wish)
+                await wait_any([partial(self._wish.wait_beyond, wish), self._wait_doubted])
+
+    async def _wait_doubted(self) -> None:
+        while True:
+            await trio.sleep(GLANCE if self._results else math.inf)
+            if any(result.is_doubted(address) for address, result in self._results.items()):
+                return
 
     async def _keep(self, top: int, other: tuple[IPAddress, int]) -> None:
         address, theirs = other
         last = self._results.get(address) or _Result((0, 0), 0, 0.0, RETRY)
-        if last.ends == (top, theirs) and trio.current_time() < last.due:
+        is_fresh = last.ends == (top, theirs) and trio.current_time() < last.due
+        if is_fresh and not last.is_doubted(address):
             return
+        believed = mtu_toward(address)
         try:
             async with open_echo(address) as echo:
                 found = await search(partial(_round, echo), top, last.narrow_bytes)
@@ -128,7 +144,8 @@ class PathMtus:
             narrow, wait, retry = found if found < top else 0, INTERVAL, RETRY
         else:  # a line that is down has not become wider
             narrow, wait, retry = last.narrow_bytes, last.retry, min(2 * last.retry, INTERVAL)
-        self._results[address] = _Result((top, theirs), narrow, trio.current_time() + wait, retry)
+        due = trio.current_time() + wait
+        self._results[address] = _Result((top, theirs), narrow, due, retry, believed)
         if narrow != last.narrow_bytes:
             logger.info("path mtu measured peer=%s bytes=%d", address, found)
             self._changed()

@@ -15,7 +15,7 @@ from trio.testing import MockClock
 from overlay.topology import IPAddress
 from swarmlet.agent import pathmtu
 from swarmlet.agent.echo import Echo
-from swarmlet.agent.pathmtu import INTERVAL, RETRY, PathMtus, search
+from swarmlet.agent.pathmtu import GLANCE, INTERVAL, RETRY, PathMtus, search
 
 NEAR, FAR = ip_address("10.0.0.2"), ip_address("10.0.0.3")
 
@@ -82,6 +82,7 @@ async def measuring(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> M
         yield lines[address]
 
     monkeypatch.setattr(pathmtu, "open_echo", open_echo)
+    monkeypatch.setattr(pathmtu, "mtu_toward", lambda _: 1500)
     paths = PathMtus(lambda: None)
     nursery.start_soon(paths.run)
     return paths, lines
@@ -123,3 +124,20 @@ async def test_a_daemon_that_starts_again_tells_nothing_else_meanwhile(
     for _ in range(200):
         assert paths.narrowest(1400) == 1400
         await trio.sleep(0.05)
+
+
+@pytest.mark.parametrize("really", [1400, 1500])
+async def test_a_path_is_measured_once_more_when_the_kernel_takes_it_for_narrower(
+    autojump_clock: MockClock, measuring: Measuring, monkeypatch: pytest.MonkeyPatch, really: int
+) -> None:
+    paths, lines = measuring
+    paths.want(1500, {NEAR: 1500})
+    await trio.sleep(3 * GLANCE)
+    assert lines[NEAR].sent == [1500]
+    lines[NEAR].mtu_bytes = really
+    monkeypatch.setattr(pathmtu, "mtu_toward", lambda _: 1400)
+    await trio.sleep(2 * GLANCE)
+    assert paths.narrowest(1500) == really
+    lines[NEAR].sent.clear()
+    await trio.sleep(INTERVAL / 2)
+    assert not lines[NEAR].sent
