@@ -177,8 +177,11 @@ def newer() -> Observation:
 
 def companion_id(container: str, name: str, life: int) -> str:
     """The id of a companion of *container*, which is started for the *life*-th time."""
-    rest = f"{container}.{name}.{life}"
-    return f"{hashlib.sha256(rest.encode()).hexdigest()[:SHORT_ID]}.{rest}"
+    return with_key(f"{container}.{name}.{life}")
+
+
+def with_key(id_: str) -> str:
+    return f"{hashlib.sha256(id_.encode()).hexdigest()[:SHORT_ID]}.{id_}"
 
 
 def task_of(container: str) -> TaskId:

@@ -86,6 +86,7 @@ def ps(
         "all": all_ or None,
         "limit": last if last > 0 else 1 if latest else None,
         "size": wants_size or None,
+        "shortids": not no_trunc or None,
         "filters": filters_query(filters),
     }
     containers = app.client.get("/containers/json", **query)

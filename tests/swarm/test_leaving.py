@@ -55,8 +55,16 @@ async def test_what_a_swarm_has_left_over_can_be_removed() -> None:
         await eventually(
             lambda: b.out("ps", "-q", "--no-trunc"), until=lambda now: now not in ("", before)
         )
-        await b.docker("rm", before)
-        assert before not in await b.out("ps", "-aq", "--no-trunc")
+        running, ended = (
+            await b.out("ps", "-q", "--no-trunc"),
+            await b.out("ps", "-qf", "exited=137"),
+        )
+        assert await b.out("inspect", "-f", "{{.Id}}", ended) == before
+        ours = "swarmlet", "ps", "-aqf", f"id={ended}"
+        assert (await b.host.run(*ours)).stdout.split() == [ended]
+        assert (await b.host.run(*ours, "--no-trunc")).stdout.split() == [before]
+        await b.docker("rm", ended)
+        assert await b.out("ps", "-aq", "--no-trunc") == running
         await b.host.stop_daemon(9)
         Membership.forget(b.host.state_dir)
         await b.host.start_daemon()

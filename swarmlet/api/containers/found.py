@@ -8,7 +8,7 @@ from dataclasses import field, replace
 
 from swarmlet.agent.building import MARK
 from swarmlet.agent.container import TASK_ID, TASK_NAME, config_in
-from swarmlet.agent.entry import companion_of, task_of
+from swarmlet.agent.entry import attempt_of, companion_of, task_of, with_key
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.standalone.container import Container, Phase
 from swarmlet.agent.standalone.errors import NoSuch
@@ -139,6 +139,17 @@ def _states_of_tasks(node: LocalNode) -> list[ContainerState]:
     return [one for one in node.supervisor.containers.values() if MARK not in one.spec.annotations]
 
 
+def keyed_ids(node: LocalNode) -> dict[str, str]:
+    """Second ids for the containers that a later one of their task has replaced, by their own.
+
+    All of a task have one short id, which means the latest. Listed by that,
+    `rm -f $(ps -qf status=exited)` would end the one that runs.
+    """
+    own = sorted((s.id for s in _states_of_tasks(node) if not companion_of(s.id)), key=attempt_of)
+    latest = {task_of(id_): id_ for id_ in own}
+    return {id_: with_key(id_) for id_ in own if id_ != latest[task_of(id_)]}
+
+
 def users_of_images(node: LocalNode) -> dict[Digest, list[Found]]:
     """The containers of this node by the digests of their images."""
     users: dict[Digest, list[Found]] = {}
@@ -176,6 +187,9 @@ def find_container(node: LocalNode, reference: str) -> Found:
     if not (matches := named or [_task_of(node, s) for s in running]):
         matches = [_by_hand(node, c) for id_, c in local.items() if id_.startswith(reference)]
         matches += [_task_of(node, s) for s in tasks if s.id.startswith(reference)]
+    if not matches:  # see keyed_ids()
+        ended = (s for s in tasks if not s.status.running)
+        matches = [_task_of(node, s) for s in ended if with_key(s.id).startswith(reference)]
     if not matches:
         raise NoSuch("container", reference)
     # A task that was started again here has several; its latest is meant.

@@ -37,7 +37,13 @@ from swarmlet.api.calls.filters import (
     with_pattern,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import Found, all_containers, all_phases, find_container
+from swarmlet.api.containers.found import (
+    Found,
+    all_containers,
+    all_phases,
+    find_container,
+    keyed_ids,
+)
 from swarmlet.api.containers.logagents import LineTimes, chunks_for
 from swarmlet.api.containers.logoptions import (
     LogOptions,
@@ -113,13 +119,24 @@ async def list_containers(call: Call) -> Answer:
         for found in all_containers(node, stopped=wants_all)
         if edges.include(found) and ancestors.include(found) and _matches(node, found, filters)
     ]
+    # Only command lines cut ids short.
+    cuts_ids = call.request.is_of_docker_cli or query.flag("shortids")
+    keyed = keyed_ids(node) if wants_all else {}
+    if "id" in filters:
+        # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
+        ids = tuple(filter(None, filters["id"]))
+        containers = [
+            c for c in containers if c.id.startswith(ids) or keyed.get(c.id, "").startswith(ids)
+        ]
     containers = with_pattern(filters, "name", containers, lambda one: (one.name, f"/{one.name}"))
     around = around_of(node)
     shown = containers[:limit] if limit > 0 else containers
     sizes = await sizes_of(node, shown) if query.flag("size") else {}
     aliases = _link_names(node)
     return await json_list_response(
-        write_row(found, around, aliases.get(found.name, ())) | sizes.get(found.id, {})
+        write_row(found, around, aliases.get(found.name, ()))
+        | sizes.get(found.id, {})
+        | ({"Id": keyed[found.id]} if cuts_ids and found.id in keyed else {})
         for found in shown
     )
 
@@ -452,9 +469,7 @@ def _matches(node: LocalNode, found: Found, filters: Filters) -> bool:
         if name in filters and not _has_one_of(_ports(found, published), filters[name]):
             return False
     return (
-        # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
-        ("id" not in filters or found.id.startswith(tuple(filter(None, filters["id"]))))
-        and matches_exactly(filters, "status", found.status)
+        matches_exactly(filters, "status", found.status)
         and matches_exactly(filters, "health", health_of(found))
         and matches_labels(filters, "label", found.config.labels)
         and matches_labels(filters, "annotation", found.config.annotations)
