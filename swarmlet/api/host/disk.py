@@ -14,9 +14,8 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.api.calls.filters import wants_true
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import all_containers, find_container, users_of_images
+from swarmlet.api.containers.found import all_containers, users_of_images
 from swarmlet.api.containers.queries import around_of, sizes_of
-from swarmlet.api.containers.removal import spent_containers
 from swarmlet.api.convert.containers import write_row
 from swarmlet.api.convert.disk import Usage, write_lists, write_sums
 from swarmlet.api.convert.images import write_image_row
@@ -28,7 +27,6 @@ from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.docker.podlabels import KIND
 from swarmlet.docker.times import timestamp
 from swarmlet.images.summaries import ImageSummary
-from swarmlet.runtime.failures import RuntimeFailure
 
 KINDS = ("container", "image", "volume", "build-cache")
 ACTIVE = ("running", "paused", "restarting")
@@ -140,19 +138,6 @@ async def prune_containers(call: Call) -> Answer:
             continue  # it was started meanwhile
         removed.append(record.id)
         freed += own
-    for id_ in list(spent_containers(call.node)):
-        if call.node.supervisor.state_of(id_) is None:
-            continue  # the agent has removed it meanwhile
-        found = find_container(call.node, id_)
-        if not may_prune(filters, found.config.labels, found.created_at):
-            continue
-        try:
-            sizes = await sizes_of(call.node, [found])
-            await call.node.supervisor.remove(id_, force=False)
-        except RuntimeFailure:
-            continue  # the supervisor tries again
-        removed.append(id_)
-        freed += sizes[id_]["SizeRw"]
     tell_prune(call, "container", freed)
     return json_response({"ContainersDeleted": removed or None, "SpaceReclaimed": freed})
 
