@@ -39,3 +39,8 @@ async def test_networks_fit_the_narrowest_line_while_it_is_there() -> None:
         for mtu_bytes in (1400, 1500):
             await h2.run("ip", "link", "set", "eth0", "mtu", str(mtu_bytes))
             await story.wait_mtu("web", mtu_bytes - VXLAN_BYTES, h1, h2)
+
+        # And a line of which the kernel has been told, long before the next measurement is due.
+        await story.lab.narrow(h2, 1372)
+        await h2.run("ip", "route", "add", h1.address, "dev", "eth0", "mtu", "1372")
+        await story.wait_mtu("web", 1372 - VXLAN_BYTES, h1, h2)
