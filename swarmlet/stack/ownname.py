@@ -13,7 +13,12 @@ from typing import Any
 from swarmlet.stack.tree import Spot
 
 #: What stands before a host that has no port behind it.
-_BEFORE_HOST = r"(?://|(?<!\S)(?:-h|-z|--host|--bind(?:[_-]\w+)?)[ =]?)"
+_BEFORE_HOST = r"(?:://|(?<!\S)(?:-h|-z|--host|--bind(?:[_-]\w+)?)[ =]?)"
+#: Where a name is not looked up: as a user, in a header, or in a URL that curl sends elsewhere.
+_NO_HOST = re.compile(
+    r"(?<=//)[^\s/@]*@|(?<!\S)(?:-u|--user)[ =]?[^\s/]+(?!\S)|\bHost: ?\S+"
+    r"|^.*--(?:unix-socket|resolve|connect-to)\b.*"
+)
 _BIND_FLAG = re.compile(r"--(?:bind|listen)[\w-]*[ =]\S+")
 _BIND_VARIABLE = re.compile(r"(?!\w*ADVERTISE)(?:\w*_)?(?:LISTEN|LISTENERS|BIND)(?:_\w*)?=")
 
@@ -47,6 +52,5 @@ def tell_own_name(spot: Spot, spec: Mapping[str, Any]) -> None:
 
 def _names_host(text: str, name: str) -> bool:
     host = re.escape(name)
-    # Not the user of `postgres://postgres:123@localhost`.
-    text = re.sub(r"//[^\s/@]*@", "//", text)
+    text = _NO_HOST.sub("", text)
     return bool(re.search(rf"{_BEFORE_HOST}{host}(?![\w.-])|(?<![\w.-]){host}:\d+\b", text))
