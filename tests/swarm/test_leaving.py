@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 import trio
 
@@ -60,6 +62,8 @@ async def test_what_a_swarm_has_left_over_can_be_removed() -> None:
             await b.out("ps", "-qf", "exited=137"),
         )
         assert await b.out("inspect", "-f", "{{.Id}}", ended) == before
+        past = "events", "--since", "5m", "--until", str(time.time())
+        assert " die " in await b.out(*past, "-f", f"container={ended}")
         ours = "swarmlet", "ps", "-aqf", f"id={ended}"
         assert (await b.host.run(*ours)).stdout.split() == [ended]
         assert (await b.host.run(*ours, "--no-trunc")).stdout.split() == [before]

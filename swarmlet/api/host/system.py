@@ -11,8 +11,9 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.container import LABEL_PREFIX
+from swarmlet.agent.container import LABEL_PREFIX, TASK_ID
 from swarmlet.agent.disk import advice_for, disk_fault
+from swarmlet.agent.entry import with_key
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.networks import POOLS
 from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
@@ -44,6 +45,7 @@ from swarmlet.docker.times import timestamp
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.model import ARCHITECTURES, Role
+from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime import mounttable
 from swarmlet.runtime.mounttable import read_mountinfo
 
@@ -399,6 +401,11 @@ def _is_about(event: Event, kind: str, filters: Filters) -> bool:
         of_task = (event.attributes.get(f"{LABEL_PREFIX}service.{k}", "") for k in ("id", "name"))
         return matches_prefix(filters, kind, *of_task)
     names = (event.id, event.attributes.get("name", ""))
+    if kind == "container" and TASK_ID in event.attributes:
+        # The id by which `ps -a` lists it once it is replaced. A name like `db` is not its start.
+        second = with_key(event.id)
+        if any(len(one) >= SHORT_ID and second.startswith(one) for one in filters[kind]):
+            return True
     return event.type == kind and matches_prefix(filters, kind, *names)
 
 
