@@ -18,7 +18,7 @@ import trio
 from swarmlet.agent import filling, imagevolumes
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import Cause, Entry, attempt_of
-from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit
+from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.plaintext import plain
 from swarmlet.agent.standalone.volumes import Volumes
@@ -26,6 +26,7 @@ from swarmlet.model import (
     ENDS_KEPT,
     LOG_TAIL_LINE_CHARACTERS,
     LOG_TAIL_LINES,
+    Desired,
     End,
     TaskId,
     last_words,
@@ -117,8 +118,8 @@ class Remains:
     async def keep_log(self, container: str) -> None:
         """Remove all of a container that has ended but its log; if that fails, all of it."""
         state = self._supervisor.state_of(container)
-        if state is None or state.exit is None or self._is_removed(container):
-            await self.remove(container)  # it never ran, or its log is not wanted
+        if state is None or state.exit is None:
+            await self.remove(container)  # it never ran
             return
         try:
             await self._supervisor.keep_log(container)
@@ -127,6 +128,20 @@ class Remains:
             reason = self._why(f"container/{container}", failures)
             logger.warning("log of a container not kept id=%s reason=%s", container, reason)
             await self.remove(container)
+
+    async def remove_unwanted(self, entry: Entry, desired: Desired) -> None:
+        """Finish a user's `rm -f` once a successor runs, or the managers know that none will.
+
+        Until then only that container tells the next daemon that the task has run.
+        """
+        replaced = [end.container for end in entry.ends]
+        if entry.progress.phase is Phase.ENDED and desired > Desired.RUNNING:
+            replaced.append(entry.container)
+        elif entry.progress.phase is not Phase.RUNNING:
+            return
+        for container in filter(self._is_removed, replaced):
+            if self._supervisor.state_of(container):
+                await self.remove(container)
 
     async def forget(self, entry: Entry) -> None:
         """Remove the entry's container, if it has one, and keep nothing of it."""

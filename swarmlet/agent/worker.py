@@ -245,6 +245,7 @@ class Worker:
         if task is None:
             await self._clear(entry)
             return
+        await self._remains.remove_unwanted(entry, task.desired)
         if task.log_only and entry.progress.phase is Phase.ENDED:
             if entry.has_files:
                 await self._keep_logs(entry, task.service)

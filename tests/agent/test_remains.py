@@ -142,3 +142,22 @@ async def test_how_long_a_task_was_ready_is_told_by_a_daemon_that_saw_it_all(
         assert worker.observations[VICTIM].held == pytest.approx(100, abs=2)
     async with host.daemon(assigned(VICTIM)) as worker:
         assert worker.observations[VICTIM].held is None
+
+
+@pytest.mark.parametrize("condition", [RestartCondition.NONE, RestartCondition.ANY])
+async def test_what_a_user_removes_stays_while_the_next_daemon_would_run_it_again(
+    autojump_clock: MockClock, host: Host, condition: RestartCondition
+) -> None:
+    (task,) = assigned(VICTIM).all(Kind.TASK, TaskAssignment)
+    template = replace(task.template, restart=RestartPolicy(condition=condition, delay=50))
+    records = {ItemKey(Kind.TASK, VICTIM): replace(task, template=template)}
+    first = f"{VICTIM}.0"
+    async with host.daemon(Assignment(records=records)) as worker:
+        await until(lambda: worker.observations[VICTIM].ready)
+        worker._remains._is_removed = lambda id_: id_ == first
+        host.runtime.end(first, code=137)
+        await trio.sleep(20)
+        assert list(host.runtime.containers) == [first]
+        if condition is RestartCondition.NONE:
+            worker.assign(assigned(VICTIM, desired=Desired.SHUTDOWN))
+        await until(lambda: first not in host.runtime.containers)

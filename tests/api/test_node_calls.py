@@ -531,9 +531,8 @@ async def test_what_docker_has_is_not_supported_and_what_it_has_not_is_not_found
         ("next-exit", "end wait rm", "rm"),
         ("removed", "wait end rm", "rm"),
         ("removed", "end wait rm", "rm"),
-        # Here "rm" stands for the agent, which removes what was killed.
-        ("removed", "wait force rm", "rm"),
-        ("removed", "force wait rm", "rm"),
+        # The agent may keep it for longer, but for clients it is gone.
+        ("removed", "wait force rm", "force"),
     ],
 )
 async def test_wait_for_a_task_answers_its_head_at_once_and_its_body_by_the_condition(

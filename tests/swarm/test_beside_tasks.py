@@ -73,7 +73,10 @@ async def test_a_task_is_inspected_committed_and_removed_by_hand() -> None:
 
         await h1.run("docker", "rm", "-f", container)
         assert container not in (await h1.run("docker", "ps", "-aq", "--no-trunc")).stdout
-        assert "exit (137)" in (await h1.run("docker", "service", "ps", "web")).stdout
+        await eventually(
+            lambda: h1.run("docker", "service", "ps", "web"),
+            until=lambda said: "exit (137)" in said.stdout,
+        )
         await eventually(
             lambda: s.running("web"),
             until=lambda now: any(

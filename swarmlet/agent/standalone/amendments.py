@@ -104,7 +104,7 @@ class Amendments:
         return self._names.get(container, "")
 
     def note_removed(self, container: str) -> None:
-        """A user removes the *container* of a task: the agent is not to keep it for its log."""
+        """A user removes the *container* of a task: the agent keeps it only while it needs it."""
         self._removed = {*filter(self._supervisor.state_of, self._removed), container}
 
     def is_removed(self, container: str) -> bool:
@@ -112,7 +112,8 @@ class Amendments:
 
     def names(self) -> dict[str, str]:
         """Those of the containers that there are, by their ids."""
-        return {id_: name for id_, name in self._names.items() if self._supervisor.state_of(id_)}
+        there = filter(self._supervisor.state_of, self._names)
+        return {id_: self._names[id_] for id_ in there if not self.is_removed(id_)}
 
     def records(self) -> Iterator[ContainerRecord]:
         return (one.record for one in self._table.values())

@@ -136,7 +136,14 @@ def all_phases(node: LocalNode) -> list[Phase]:
 
 
 def _states_of_tasks(node: LocalNode) -> list[ContainerState]:
-    return [one for one in node.supervisor.containers.values() if MARK not in one.spec.annotations]
+    return [one for one in node.supervisor.containers.values() if _is_of_task(node, one)]
+
+
+def _is_of_task(node: LocalNode, state: ContainerState) -> bool:
+    """Not after `rm -f`: for users it is gone, though the agent may still need it."""
+    if MARK in state.spec.annotations:
+        return False
+    return state.status.running or not node.standalone.amendments.is_removed(state.id)
 
 
 def keyed_ids(node: LocalNode) -> dict[str, str]:
@@ -164,7 +171,7 @@ def find_container(node: LocalNode, reference: str) -> Found:
     if (container := node.standalone.containers.get(reference)) is not None:
         return _by_hand(node, container)
     state = node.supervisor.state_of(reference)
-    if state is not None and MARK not in state.spec.annotations:
+    if state is not None and _is_of_task(node, state):
         return _task_of(node, state)
     name = reference.removeprefix("/")
     if not name:

@@ -32,7 +32,6 @@ from swarmlet.api.containers.besidetasks import with_tasks_found
 from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.containers.removal import remove_running, wait_removed
 from swarmlet.api.convert.containers import write_host_config
 from swarmlet.api.convert.create import discarded_of_host, read_create, read_restart
 from swarmlet.api.convert.hostwording import with_empty_as_sent
@@ -233,9 +232,10 @@ async def _wait_for_task(call: Call, found: Found, condition: str) -> int:
     supervisor, ended = call.node.supervisor, found.record.ended
     code = ended.code if ended is not None else (await supervisor.wait(found.id)).code
     needs_removal = condition == "removed" or (condition == "next-exit" and ended is not None)
-    stays = companion_of(found.id) and call.node.standalone.amendments.is_removed(found.id)
-    if needs_removal and not stays:
-        await wait_removed(call.node, found.id)
+    if needs_removal and not call.node.standalone.amendments.is_removed(found.id):
+        async with supervisor.subscribe() as changes:
+            while supervisor.state_of(found.id) is not None:
+                await anext(changes)
     return code
 
 
@@ -257,7 +257,12 @@ async def remove_container(call: Call) -> Answer:
     if found.standalone is not None:
         await call.node.standalone.remove(found.standalone, force=force, volumes=query.flag("v"))
     elif force and found.runs and call.node.status.in_swarm:
-        await remove_running(call.node, found.id)
+        # Its service starts another one in its place, and the agent removes this one then.
+        call.node.note_end_by_hand(found.id)
+        call.node.standalone.amendments.note_removed(found.id)
+        await call.node.supervisor.kill(found.id, "SIGKILL")
+        if call.node.supervisor.state_of(found.id):
+            await call.node.supervisor.wait(found.id)
     else:
         # The container of a task that has ended, or left over from a swarm that this host has left.
         await call.node.supervisor.remove(found.id, force=force)
