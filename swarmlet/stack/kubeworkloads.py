@@ -219,7 +219,8 @@ class Writer:
             **_placement(task.get("Placement") or {}, marked["labels"]),
             "volumes": list(volumes.values()),
         }
-        return {"metadata": marked, "spec": {**given(pod), "terminationGracePeriodSeconds": grace}}
+        pod = given(pod) | ({"hostUsers": False} if own.get("Userns") == "private" else {})
+        return {"metadata": marked, "spec": {**pod, "terminationGracePeriodSeconds": grace}}
 
     def _container(
         self,

@@ -84,6 +84,7 @@ def write_task(
         own |= _devices(one, pod) | _apparmor(one, pod)
         own |= {"Privileged": True} if one.at("securityContext", "privileged").flag() else {}
         own |= {key: "host" for key in ("Pid", "Ipc") if pod.at(f"host{key.upper()}").flag()}
+        own |= {} if pod.at("hostUsers").flag(True) else {"Userns": "private"}
         if one in first:
             lives_on = one.at("restartPolicy").text() == "Always"
             own |= {"Init": True, **({} if lives_on else {"Restart": "on-failure"})}

@@ -108,6 +108,7 @@ PODS = some(
     terminationGracePeriodSeconds="[0, 10]",
     shareProcessNamespace="[true]",
     hostPID="[true]",
+    hostUsers="[false]",
 )
 WORKLOADS = yaml.safe_load("""
 - [Deployment, {replicas: 0}]

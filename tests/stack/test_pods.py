@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from swarmlet.agent.container import configure
+from swarmlet.agent.container import configure, users_of
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.model import Healthcheck
 from swarmlet.model.specs import IMAGE_USER
@@ -235,3 +235,10 @@ def test_any_user_may_write_to_a_claim():
     mounts = "volumeMounts: [{name: a, mountPath: /a}]"
     spec = one(workload("StatefulSet", mounts, volumeClaimTemplates=[{"metadata": {"name": "a"}}]))
     assert read_service_spec(spec).task.container.mounts[0].labels == {"swarmlet.access": "all"}
+
+
+@pytest.mark.parametrize(("asked", "users"), [("false", "private"), ("true", "host")])
+def test_a_pod_that_asks_for_its_own_users_never_gets_the_host_s(asked: str, users: str) -> None:
+    high = "securityContext: {runAsUser: 70000}"
+    spec = one(workload(pod=f"hostUsers: {asked}", container=high))
+    assert users_of(read_service_spec(spec).task, "") == users
