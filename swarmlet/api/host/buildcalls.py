@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from swarmlet.api.calls.call import Call
+from swarmlet.api.calls.call import ENDS, Call
 from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.host.images import registry_host, tell_of_image
+from swarmlet.waiting import leaf_of
 
 if TYPE_CHECKING:
     from swarmlet.build.request import BuildRequest
@@ -27,6 +28,8 @@ def known_failure(exc: Exception, call: Call) -> Exception:
     """What the user is told: what is wrong with the build as it is, and a bug as one."""
     from swarmlet.build.errors import BuildError
 
+    if isinstance(cause := leaf_of(exc), ENDS):  # the client has left while it was told a step
+        return BuildError(f"the build broke off: {cause}")
     return exc if isinstance(exc, BuildError) else as_api_error(exc, call.request)
 
 
