@@ -130,7 +130,7 @@ class Remains:
             await self.remove(container)
 
     async def remove_unwanted(self, entry: Entry, desired: Desired) -> None:
-        """Finish a user's `rm -f` once a successor runs, or the managers know that none will.
+        """Finish a user's `rm` once a successor runs, or the managers know that none will.
 
         Until then only that container tells the next daemon that the task has run.
         """

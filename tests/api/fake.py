@@ -140,6 +140,11 @@ class FakeSupervisor:
         for subscription in self._subscriptions:
             subscription._note(id_)
 
+    async def keep_log(self, id_: str) -> None:
+        await trio.lowlevel.checkpoint()
+        for subscription in self._subscriptions:
+            subscription._note(id_)
+
     @asynccontextmanager
     async def subscribe(self) -> AsyncIterator[Subscription]:
         self._subscriptions.append(Subscription(self.state_of))

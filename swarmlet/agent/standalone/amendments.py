@@ -17,7 +17,7 @@ import trio
 
 from swarmlet.agent.building import resources_of
 from swarmlet.agent.container import limits_of
-from swarmlet.agent.entry import task_of
+from swarmlet.agent.entry import attempt_of, companion_of, task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.cpus import check_cpus
@@ -36,6 +36,7 @@ from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_re
 from swarmlet.model import Desired
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.spec import Resources
+from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import Kind, TaskAssignment
 
@@ -106,6 +107,21 @@ class Amendments:
     def note_removed(self, container: str) -> None:
         """A user removes the *container* of a task: the agent keeps it only while it needs it."""
         self._removed = {*filter(self._supervisor.state_of, self._removed), container}
+
+    def is_needed(self, container: str) -> bool:
+        """Whether *container* has ended, and the agent would run it again if it were gone."""
+        state, task = self._supervisor.state_of(container), task_of(container)
+        if state is None or state.status is not Status.EXITED:
+            return False
+        # Not is_ending(): a locked manager knows no task, and goes on with all of them later.
+        assigned = self._host.assignment.find(Kind.TASK, task, TaskAssignment)
+        if assigned is not None and assigned.desired > Desired.RUNNING:
+            return False
+        return not any(
+            (attempt_of(id_), other.created_at) > (attempt_of(container), state.created_at)
+            for id_, other in self._supervisor.containers.items()
+            if task in id_ and other.started_at and companion_of(id_) == companion_of(container)
+        )
 
     def is_removed(self, container: str) -> bool:
         return container in self._removed

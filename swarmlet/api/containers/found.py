@@ -140,7 +140,7 @@ def _states_of_tasks(node: LocalNode) -> list[ContainerState]:
 
 
 def _is_of_task(node: LocalNode, state: ContainerState) -> bool:
-    """Not after `rm -f`: for users it is gone, though the agent may still need it."""
+    """Not after `rm`: for users it is gone, though the agent may still need it."""
     if MARK in state.spec.annotations:
         return False
     return state.status.running or not node.standalone.amendments.is_removed(state.id)

@@ -232,9 +232,10 @@ async def _wait_for_task(call: Call, found: Found, condition: str) -> int:
     supervisor, ended = call.node.supervisor, found.record.ended
     code = ended.code if ended is not None else (await supervisor.wait(found.id)).code
     needs_removal = condition == "removed" or (condition == "next-exit" and ended is not None)
-    if needs_removal and not call.node.standalone.amendments.is_removed(found.id):
+    if needs_removal:
+        is_removed = call.node.standalone.amendments.is_removed
         async with supervisor.subscribe() as changes:
-            while supervisor.state_of(found.id) is not None:
+            while supervisor.state_of(found.id) is not None and not is_removed(found.id):
                 await anext(changes)
     return code
 
@@ -263,8 +264,11 @@ async def remove_container(call: Call) -> Answer:
         await call.node.supervisor.kill(found.id, "SIGKILL")
         if call.node.supervisor.state_of(found.id):
             await call.node.supervisor.wait(found.id)
+    elif call.node.status.in_swarm and call.node.standalone.amendments.is_needed(found.id):
+        call.node.standalone.amendments.note_removed(found.id)
+        await call.node.supervisor.keep_log(found.id)  # its files and volumes are free at once
     else:
-        # The container of a task that has ended, or left over from a swarm that this host has left.
+        # Replaced, or of a task that is over, or left over from a swarm that this host has left.
         await call.node.supervisor.remove(found.id, force=force)
     return Response(204)
 

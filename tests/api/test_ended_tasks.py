@@ -1,0 +1,29 @@
+"""Ended containers of a task that is still meant to run."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from swarmlet.agent.entry import companion_id
+from swarmlet.model import Desired
+from tests.api.fake import H1
+from tests.api.serving import Api
+
+
+@pytest.mark.parametrize("desired", [Desired.RUNNING, Desired.SHUTDOWN, None])
+async def test_rm_only_hides_what_keeps_a_task_from_running_twice(
+    api: Api, desired: Desired | None
+) -> None:
+    node = api.fake.nodes[H1]
+    node.standalone.amendments._host = host = Mock()
+    host.assignment.find.return_value = None if desired is None else Mock(desired=desired)
+    ids = ["task.0", "task.1", companion_id("task.1", "first", 0)]
+    for at, id_ in enumerate(ids):
+        node.supervisor.add("task", "web.1.task", id_=id_, created_at=at)
+        node.supervisor.end(id_, 0)
+    for id_ in ids:
+        assert (await api.call("DELETE", f"/containers/{id_}")).status == 204
+    assert (await api.call("GET", "/containers/json?all=1")).json == []
+    assert list(node.supervisor.containers) == ([] if desired is Desired.SHUTDOWN else ids[1:])
