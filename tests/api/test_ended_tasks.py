@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.entry import companion_id
+from swarmlet.agent.entry import companion_id, with_key
 from swarmlet.model import Desired
 from tests.api.fake import H1
 from tests.api.serving import Api
@@ -27,3 +27,18 @@ async def test_rm_only_hides_what_keeps_a_task_from_running_twice(
         assert (await api.call("DELETE", f"/containers/{id_}")).status == 204
     assert (await api.call("GET", "/containers/json?all=1")).json == []
     assert list(node.supervisor.containers) == ([] if desired is Desired.SHUTDOWN else ids[1:])
+
+
+@pytest.mark.parametrize("short", [0, 1])
+async def test_stats_have_the_ids_that_are_listed(api: Api, short: int) -> None:
+    supervisor = api.fake.nodes[H1].supervisor
+    for id_ in "task.0", "task.1":
+        supervisor.add("task", "web.1.task", id_=id_)
+        supervisor.end(id_, 1)
+    ids = {with_key("task.0") if short else "task.0", "task.1"}
+    for path, key in ("/containers/json", "Id"), ("/swarmlet/stats", "id"):
+        rows = (await api.call("GET", f"{path}?all=1&shortids={short}")).json
+        assert {row[key] for row in rows} == ids
+    for id_ in ids:
+        reply = await api.call("GET", f"/containers/{id_}/stats?stream=0&shortids={short}")
+        assert reply.json["id"] == id_

@@ -119,10 +119,9 @@ async def list_containers(call: Call) -> Answer:
         for found in all_containers(node, stopped=wants_all)
         if edges.include(found) and ancestors.include(found) and _matches(node, found, filters)
     ]
-    # Only command lines cut ids short.
-    cuts_ids = call.request.is_of_docker_cli or query.flag("shortids")
-    keyed = keyed_ids(node) if wants_all else {}
+    listed = listed_ids(call) if wants_all else {}
     if "id" in filters:
+        keyed = keyed_ids(node) if wants_all else {}
         # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
         ids = tuple(filter(None, filters["id"]))
         containers = [
@@ -136,9 +135,15 @@ async def list_containers(call: Call) -> Answer:
     return await json_list_response(
         write_row(found, around, aliases.get(found.name, ()))
         | sizes.get(found.id, {})
-        | ({"Id": keyed[found.id]} if cuts_ids and found.id in keyed else {})
+        | {"Id": listed.get(found.id, found.id)}
         for found in shown
     )
+
+
+def listed_ids(call: Call) -> dict[str, str]:
+    """keyed_ids() for a client that cuts ids short, as only command lines do; else none."""
+    cuts_ids = call.request.is_of_docker_cli or call.request.query.flag("shortids")
+    return keyed_ids(call.node) if cuts_ids else {}
 
 
 def _link_names(node: LocalNode) -> dict[str, list[str]]:

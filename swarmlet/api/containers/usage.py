@@ -24,6 +24,7 @@ from swarmlet.api.calls.exchange import (
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.processes import FULL, read_processes
+from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.stats import Reading, write_stats
 
@@ -47,6 +48,7 @@ async def container_stats(call: Call) -> Answer:
     once = call.request.query.flag("one-shot")
     if stream and once:  # the client would wait for the end of a stream
         raise ApiError(400, "cannot have stream=true and one-shot=true; add stream=false")
+    id_ = found.id if found.runs else listed_ids(call).get(found.id, found.id)
     began = trio.current_time()
     first = await _read(call, found)
     if not stream:
@@ -54,12 +56,12 @@ async def container_stats(call: Call) -> Answer:
         if not once and first.stats is not None:
             await trio.sleep(INTERVAL_ONCE)
             before, first = first, await _read(call, find_container(call.node, found.id))
-        return json_response(write_stats(found.id, found.name, before, first))
+        return json_response(write_stats(id_, found.name, before, first))
 
     async def produce(send: Send) -> None:
         now, before, reading, due = found, None, first, began
         while True:
-            document = write_stats(now.id, now.name, before, reading)
+            document = write_stats(id_, now.name, before, reading)
             await send(as_json(document) + b"\n")
             due = max(due + INTERVAL, trio.current_time())
             await trio.sleep_until(due)
@@ -79,10 +81,11 @@ async def all_stats(call: Call) -> Answer:
     candidates = all_containers(call.node, stopped=wants_all)
     containers = [found for found in candidates if wants_all or found.runs]
     readings = await _read_all(call, containers)
+    ids = listed_ids(call) if wants_all else {}
     return json_response(
         [
-            write_stats(found.id, found.name, None, readings[found.id], brief=True)
-            for found in containers
+            write_stats(ids.get(one.id, one.id), one.name, None, readings[one.id], brief=True)
+            for one in containers
         ]
     )
 
