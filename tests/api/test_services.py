@@ -513,15 +513,19 @@ async def test_a_changed_scheduled_job_shows_its_latest_run(api: Api) -> None:
     assert job["JobStatus"]["LastExecution"] == awaited["CreatedAt"]
 
 
-@pytest.mark.parametrize(("run", "state"), [(0, "completed"), (1, "completed"), (2, None)])
+@pytest.mark.parametrize(
+    ("run", "age", "state"),
+    [(0, 0, "completed"), (1, 0, "completed"), (2, 0, None), (2, 60, "completed")],
+)
 async def test_dockers_client_does_not_wait_for_a_schedule(
-    api: Api, run: int, state: str | None
+    api: Api, run: int, age: int, state: str | None
 ) -> None:
     await create(api)
     draft = Draft(api.fake.cluster.state)
     (service,) = draft.state.services.values()
     spec = replace(service.spec, mode=ReplicatedJob(), schedule=Schedule(cron="0 3 * * *"))
-    draft.put(replace(service, spec=spec, spec_version=2, run_version=run))
+    at = service.updated_at - age
+    draft.put(replace(service, spec=spec, spec_version=2, spec_version_at=at, run_version=run))
     api.fake.cluster.commit(draft)
     docker = (("User-Agent", "Docker-Client/26.1.5"),)
     job = (await api.call("GET", f"/services/{service.id}", headers=docker)).json

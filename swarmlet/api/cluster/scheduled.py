@@ -1,4 +1,4 @@
-"""A scheduled job whose present version waits for its first run. Docker has no such state. Pure."""
+"""A job that waits for its schedule. Docker has no such state. Pure."""
 
 from __future__ import annotations
 
@@ -13,12 +13,20 @@ def waits_for_schedule(service: Service) -> bool:
     return service.spec.schedule is not None and service.run_version != service.spec_version
 
 
+def began_no_run(service: Service) -> bool:
+    """Whether it is a scheduled job whose latest update gave a client nothing to wait for."""
+    is_run_older = service.spec_version_at < service.updated_at
+    return waits_for_schedule(service) or (service.spec.schedule is not None and is_run_older)
+
+
 def last_execution(service: Service, tasks: Iterable[Task]) -> str:
-    """When its latest run began. `due_at` misses a forced run, and moves with the schedule."""
+    """When its latest run began, by its own *tasks*.
+
+    `due_at` misses a forced run, and moves with the schedule.
+    """
     if not service.run_version:
         return timestamp(0.0)
-    run = service.id, service.run_version
-    made = (task.created_at for task in tasks if (task.service, task.spec_version) == run)
+    made = (task.created_at for task in tasks if task.spec_version == service.run_version)
     return timestamp(min(made, default=service.due_at))
 
 

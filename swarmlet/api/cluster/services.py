@@ -26,7 +26,12 @@ from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
-from swarmlet.api.cluster.scheduled import completed_update, last_execution, waits_for_schedule
+from swarmlet.api.cluster.scheduled import (
+    began_no_run,
+    completed_update,
+    last_execution,
+    waits_for_schedule,
+)
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.machines import discarded_in_machines
 from swarmlet.api.convert.resources import discarded_of_service, with_swap_of
@@ -68,12 +73,14 @@ async def list_services(call: Call) -> Answer:
     services = [s for s in view.state.services.values() if _matches(s, filters)]
     services.sort(key=lambda service: service.spec.name)
     with_status = call.request.query.flag("status")
-    tasks = by_service(view.state.tasks.values()) if with_status else {}
+    needs_tasks = with_status or any(map(waits_for_schedule, services))
+    tasks = by_service(view.state.tasks.values()) if needs_tasks else {}
 
     def write(service: Service) -> dict[str, Any]:
-        document = _write(service, view, masked=call.masked)
+        own = tasks.get(service.id, ())
+        document = _write(service, own, view, masked=call.masked)
         if with_status:
-            document["ServiceStatus"] = service_status(service, tasks.get(service.id, ()), view)
+            document["ServiceStatus"] = service_status(service, own, view)
         return document
 
     return await json_list_response(map(write, services))
@@ -121,8 +128,8 @@ async def inspect_service(call: Call) -> Answer:
     # Docker fills in defaults only when asked to. Our clients of every release count on them
     # without asking, and those built on Docker's always say what they want.
     as_written = not call.request.query.flag("insertDefaults", default=True)
-    document = _write(service, view, warnings, masked=call.masked, as_written=as_written)
-    if call.request.is_of_docker_cli and waits_for_schedule(service):
+    document = _write(service, tasks, view, warnings, masked=call.masked, as_written=as_written)
+    if call.request.is_of_docker_cli and began_no_run(service):
         document["UpdateStatus"] = completed_update(service)
     return json_response(firstrelease.filled_for(call.request, document, firstrelease.SERVICE))
 
@@ -255,6 +262,7 @@ def _awaits_tasks(service: Service, tasks: Sequence[Task]) -> bool:
 
 def _write(
     service: Service,
+    tasks: Iterable[Task],
     view: View,
     warnings: Sequence[str] = (),
     *,
@@ -268,7 +276,7 @@ def _write(
         write_as_written if as_written else None,
     )
     if waits_for_schedule(service):
-        document["JobStatus"]["LastExecution"] = last_execution(service, view.state.tasks.values())
+        document["JobStatus"]["LastExecution"] = last_execution(service, tasks)
     return document | error_of(service, view)
 
 
