@@ -266,6 +266,15 @@ def users_of(template: TaskTemplate, refused: str) -> Users:
     return "host" if refused or added & HOST_CAPABILITIES else "private"
 
 
+def high_id_notices(name: str, template: TaskTemplate) -> list[str]:
+    """A warning for the service *name*, if an id that it names gives it the host's users."""
+    containers = template.containers
+    if any(one.userns for one in containers) or not any(map(_names_high_id, containers)):
+        return []
+    text = f"{name} names a user or group id above {RANGE_SIZE - 1}"
+    return [f"{text}, so its tasks run without a user namespace: their users are the host's"]
+
+
 def _names_high_id(container: ContainerTemplate) -> bool:
     """Whether it asks for a user or group that a user namespace of ours does not have."""
     ids = [int(one) for one in (*split_user(container.user), *container.groups) if is_number(one)]

@@ -531,3 +531,19 @@ async def test_dockers_client_does_not_wait_for_a_schedule(
     job = (await api.call("GET", f"/services/{service.id}", headers=docker)).json
     assert job.get("UpdateStatus", {}).get("State") == state
     assert job["JobStatus"]["LastExecution"].startswith("0001") == (not run)
+
+
+@pytest.mark.parametrize(
+    ("user", "userns", "warns"),
+    [("65536", "", True), ("65535", "", False), ("65536", "host", False)],
+)
+async def test_an_id_that_costs_the_user_namespace_is_warned_of(
+    api: Api, user: str, userns: str, warns: bool
+) -> None:
+    task = {"ContainerSpec": {"Image": "busybox", "User": user}}
+    spec = {**SPEC, "TaskTemplate": task, "Swarmlet": {"Userns": userns}}
+    made = await api.call("POST", "/services/create", spec)
+    version = (await api.call("GET", "/services/web")).json["Version"]["Index"]
+    changed = await api.call("POST", f"/services/web/update?{version=}", spec)
+    for reply in made, changed:
+        assert ("without a user namespace" in str(reply.json["Warnings"])) is warns

@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from swarmlet.agent.checking import check_asked
+from swarmlet.agent.container import high_id_notices
 from swarmlet.agent.standalone.names import generate
 from swarmlet.agent.templates import has_templates
 from swarmlet.api.calls.call import Call, Route
@@ -105,7 +106,7 @@ async def create_service(call: Call) -> Sequence[str]:
     await control.create_service(
         _in_range(spec), registry_auth=_registry_auth(call), ask_registry=_asks_registry(call, spec)
     )
-    return [*control.warnings, *_without_effect(spec, body)]
+    return [*control.warnings, *_warnings_of(spec, body)]
 
 
 def _in_range(spec: ServiceSpec) -> ServiceSpec:
@@ -115,9 +116,10 @@ def _in_range(spec: ServiceSpec) -> ServiceSpec:
     return dataclasses.replace(spec, mode=Replicated(spec.autoscale.nearest(spec.mode.replicas)))
 
 
-def _without_effect(spec: ServiceSpec, body: Any) -> list[str]:
+def _warnings_of(spec: ServiceSpec, body: Any) -> list[str]:
     discarded = [*discarded_of_service(body), *discarded_in_machines(spec.task)]
-    return [*spread_faults(spec.task.placement.spread), *discarded]
+    users = high_id_notices(spec.name, spec.task)
+    return [*spread_faults(spec.task.placement.spread), *discarded, *users]
 
 
 async def inspect_service(call: Call) -> Answer:
@@ -168,7 +170,7 @@ async def update_service(call: Call) -> Sequence[str]:
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
     )
-    warnings = [*control.warnings, *_without_effect(spec, {} if is_rollback else body)]
+    warnings = [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
     if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:
         warnings.append(
             f"{spec.name} is scaled by its load and keeps {scale.least} to {scale.most} tasks; "
