@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from fnmatch import fnmatchcase
 from typing import Any
 
 from swarmlet.stack.tree import Spot
@@ -20,7 +21,10 @@ _NO_HOST = re.compile(
     r"|^.*--(?:unix-socket|resolve|connect-to)\b.*"
 )
 _BIND_FLAG = re.compile(r"--(?:bind|listen)[\w-]*[ =]\S+")
-_BIND_VARIABLE = re.compile(r"(?!\w*ADVERTISE)(?:\w*_)?(?:LISTEN|LISTENERS|BIND)(?:_\w*)?=")
+#: With LDAP, to bind is to log in.
+_BIND_VARIABLE = re.compile(
+    r"(?!\w*(?:ADVERTISE|LDAP\w*_BIND))(?:\w*_)?(?:LISTEN|LISTENERS|BIND)(?:_\w*)?="
+)
 
 
 def tell_own_name(spot: Spot, spec: Mapping[str, Any]) -> None:
@@ -29,8 +33,8 @@ def tell_own_name(spot: Spot, spec: Mapping[str, Any]) -> None:
     container = task["ContainerSpec"]
     names = {alias for network in task["Networks"] for alias in network.get("Aliases", ())}
     # These are in its /etc/hosts.
-    hostname = container.get("Hostname", "")
-    names -= {hostname, hostname.partition(".")[0], *" ".join(container.get("Hosts", ())).split()}
+    names -= {name for name in names if _may_be(container.get("Hostname", ""), name, spec["Name"])}
+    names -= set(" ".join(container.get("Hosts", ())).split())
     check = " ".join(container.get("Healthcheck", {}).get("Test", ())[1:])
     binds = _BIND_FLAG.findall(
         " ".join((*container.get("Command", ()), *container.get("Args", ())))
@@ -50,7 +54,15 @@ def tell_own_name(spot: Spot, spec: Mapping[str, Any]) -> None:
             )
 
 
+def _may_be(hostname: str, name: str, service: str) -> bool:
+    """Whether *hostname*, or its first part, can be *name* once its templates are filled in."""
+    known = re.sub(r"\{\{ *\.Service\.Name *\}\}", lambda _: service, hostname)
+    pattern = re.sub(r"\{\{[^{}]*\}\}", "?*", known)
+    return fnmatchcase(name, pattern) or fnmatchcase(name, pattern.partition(".")[0])
+
+
 def _names_host(text: str, name: str) -> bool:
     host = re.escape(name)
     text = _NO_HOST.sub("", text)
-    return bool(re.search(rf"{_BEFORE_HOST}{host}(?![\w.-])|(?<![\w.-]){host}:\d+\b", text))
+    # Next to a template or a variable it is only a part of a name.
+    return bool(re.search(rf"{_BEFORE_HOST}{host}(?![\w.${{-])|(?<![\w.}}-]){host}:\d+\b", text))

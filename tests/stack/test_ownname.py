@@ -27,6 +27,14 @@ from tests.stack.reading import read
         ("healthcheck: {test: 'psql db://db:123@localhost/db'}", ""),
         ("environment: ['KAFKA_ADVERTISED_LISTENERS=B://db:9092']", ""),
         ("command: redis-server --bind db, deploy: {endpoint_mode: dnsrr}", ""),
+        ("environment: ['LDAP_BIND_URL=ldap://db:389']", ""),
+        ("environment: ['LDAP_LISTEN=ldap://db:389']", "listens at db,"),
+        ("environment: ['LISTEN=http://db{{.Task.Slot}}:80,{{.Node.ID}}db:81']", ""),
+        ("healthcheck: {test: 'pg_isready -h db$$SLOT'}", ""),
+        ("container_name: db1, hostname: 'db{{.Task.Slot}}.lan', command: a --bind db1", ""),
+        ("hostname: 'db{{.Task.Slot}}', command: a --bind db", "listens at db,"),
+        ("container_name: shop_db, hostname: '{{.Service.Name}}', command: a --bind shop_db", ""),
+        ("hostname: '{{ .Service.Name }}', command: a --bind db", "listens at db,"),
     ],
 )
 def test_own_name(settings: str, warning: str) -> None:
