@@ -73,7 +73,7 @@ def df(app: App, format_: str, verbose: bool) -> None:
 
     swarmlet system df
     """
-    document = app.client.get("/system/df", unmeasured=True)
+    document = app.client.get("/system/df", unmeasured=True, shortids=verbose or None)
     if not verbose:
         show([_df_row(kind, document[key]) for kind, key in DF_KINDS.items()], DF_COLUMNS, format_)
         return

@@ -177,13 +177,13 @@ def stats(
 
     swarmlet stats web
     """
-    before = _readings(app, containers, all_)
+    before = _readings(app, containers, all_, no_trunc)
     live = not no_stream and can_redraw()
     pause = threading.Event()  # nobody sets it
     try:
         while True:
             pause.wait(INTERVAL)
-            now = _readings(app, containers, all_)
+            now = _readings(app, containers, all_, no_trunc)
             if live:
                 sys.stdout.write(CLEAR)
             rows = [_stats_row(before.get(id_), now[id_], no_trunc) for id_ in now]
@@ -196,11 +196,14 @@ def stats(
         return
 
 
-def _readings(app: App, names: tuple[str, ...], all_: bool) -> dict[str, dict[str, Any]]:
+def _readings(
+    app: App, names: tuple[str, ...], all_: bool, no_trunc: bool
+) -> dict[str, dict[str, Any]]:
+    short = not no_trunc or None
     if not names:
-        readings = app.client.get("/swarmlet/stats", all=all_ or None)
+        readings = app.client.get("/swarmlet/stats", all=all_ or None, shortids=short)
     else:
-        once = {"stream": False, "one-shot": True}
+        once = {"stream": False, "one-shot": True, "shortids": short}
         readings = [
             {**app.client.get(f"/containers/{name}/stats", **once), "asked": name} for name in names
         ]

@@ -42,3 +42,5 @@ async def test_stats_have_the_ids_that_are_listed(api: Api, short: int) -> None:
     for id_ in ids:
         reply = await api.call("GET", f"/containers/{id_}/stats?stream=0&shortids={short}")
         assert reply.json["id"] == id_
+    usage = (await api.call("GET", f"/system/df?type=container&shortids={short}")).json
+    assert {row["Id"] for row in usage["Containers"]} == ids

@@ -15,7 +15,7 @@ from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, 
 from swarmlet.api.calls.filters import wants_true
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import all_containers, users_of_images
-from swarmlet.api.containers.queries import around_of, sizes_of
+from swarmlet.api.containers.queries import around_of, listed_ids, sizes_of
 from swarmlet.api.convert.containers import write_row
 from swarmlet.api.convert.disk import Usage, write_lists, write_sums
 from swarmlet.api.convert.images import write_image_row
@@ -42,6 +42,10 @@ async def disk_usage(call: Call) -> Answer:
     of_volumes = partial(_of_volumes, unmeasured=request.query.flag("unmeasured"))
     measures = MEASURES | {"volume": of_volumes}
     usages = {kind: await measures[kind](node) for kind in KINDS if kind in kinds}
+    if "container" in usages:
+        ids = listed_ids(call)
+        for row in usages["container"].rows:
+            row["Id"] = ids.get(row["Id"], row["Id"])
     is_verbose = request.query.flag("verbose")
     # Docker drops the lists with 1.53. Programs that read them often take the newest version.
     lists = write_lists(usages) if request.is_before(1, 52) or not is_verbose else {}
