@@ -297,6 +297,7 @@ PURE = {
     "swarmlet/runtime/others/calls.py",
     "swarmlet/runtime/others/document.py",
     "swarmlet/files/tarheads.py",
+    "swarmlet/files/urls.py",
     "swarmlet/images/reference.py",
     "swarmlet/images/manifest.py",
     "swarmlet/images/document.py",

@@ -52,7 +52,7 @@ class Classic:
                 self._vertices |= {vertex.number: vertex for vertex in vertices}
                 return []
             case Began(number):
-                text = self._vertices[number].text
+                text = self._vertices[number].shown
                 return self._tell(number, f"Step {number}/{len(self._vertices)} : {text}\n")
             case Said(number, output):
                 return self._tell(number, output.decode(errors="replace"))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from swarmlet.files.urls import hide_logins
+
 #: What a Dockerfile is called that has no other name, as one on standard input.
 DOCKERFILE = "Dockerfile"
 #: Lines that are shown before and after the ones that a message is about.
@@ -13,6 +15,9 @@ NEIGHBOURS = 3
 class BuildError(Exception):
     """The base: one sentence for the user, who did or asked for something impossible."""
 
+    def __init__(self, text: str = "") -> None:
+        super().__init__(hide_logins(text))
+
 
 class DockerfileError(BuildError):
     """Something in the Dockerfile *file*, from *line* to *last*, counted from 1 as *column* is."""
@@ -21,7 +26,7 @@ class DockerfileError(BuildError):
         self, text: str, line: int, column: int = 1, last: int = 0, file: str = DOCKERFILE
     ) -> None:
         super().__init__(f"{file}:{line}:{column}: {text}")
-        self.text = text
+        self.text = hide_logins(text)
         self.file = file
         self.line = line
         self.column = column
@@ -44,7 +49,7 @@ class StepFailed(DockerfileError):
 
 def excerpt(dockerfile: str, line: int, last: int) -> list[str]:
     """Return the lines from *line* to *last* with their neighbours, marked as BuildKit does."""
-    lines = dockerfile.splitlines()
+    lines = hide_logins(dockerfile).splitlines()
     first, end = max(1, line - NEIGHBOURS), min(len(lines), last + NEIGHBOURS)
     rows = [
         f"{number:4d} | {'>>>' if line <= number <= last else '   '} {lines[number - 1]}"

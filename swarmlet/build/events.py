@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeAlias
 
 from swarmlet.build.errors import DockerfileError, StepFailed
+from swarmlet.files.urls import hide_logins
 from swarmlet.quickclass import dataclass
 
 
@@ -22,6 +23,10 @@ class Vertex:
     stage: str
     text: str
     work: bool
+
+    @property
+    def shown(self) -> str:
+        return hide_logins(self.text)
 
 
 def titles(vertices: Sequence[Vertex]) -> dict[int, str]:
@@ -35,7 +40,7 @@ def titles(vertices: Sequence[Vertex]) -> dict[int, str]:
         place = f"{places[vertex.stage]}/{counts[vertex.stage]}"
         # Of a build for several platforms each has a plan of its own, and stages say which.
         name = f"{vertex.stage} {place}" if len(counts) > 1 or "/" in vertex.stage else place
-        found[vertex.number] = f"[{name}] {vertex.text}"
+        found[vertex.number] = f"[{name}] {vertex.shown}"
     return found
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarmlet.build.evaluation import Step
+from swarmlet.files.urls import hide_logins
 from swarmlet.images.builds import Done, chain_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import History
@@ -50,7 +51,7 @@ class Snapshot:
         """
         created = done.created if done is not None else self.created
         has_layer = done is not None and done.layer is not None
-        entry = History(created, step.created_by, empty_layer=not has_layer)
+        entry = History(created, hide_logins(step.created_by), empty_layer=not has_layer)
         history, said = self.history, self.said
         if done is not None:
             history, said = self.dated(created).history, None

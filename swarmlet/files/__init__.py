@@ -9,7 +9,7 @@ folder is synced. A reader finds the old text or the new one, whole. A tree is r
 without following a link, however deep it is and whatever its modes are.
 
 fetching.py brings a file from a web server, whole or not at all. heap.py and tarheads.py make it
-cheaper to move many bytes and many files.
+cheaper to move many bytes and many files. urls.py takes the passwords out of what is shown.
 
 All of it is synchronous and waits for the disk: call it in a worker thread. Standard library alone.
 """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import Callable
 from email.message import Message
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, InvalidURL
 from string import punctuation
 from urllib.error import HTTPError
 from urllib.parse import quote, unquote_to_bytes, urlsplit
@@ -100,5 +100,7 @@ def fetch(url: str, write: Callable[[bytes], object], *, seconds: float) -> Mess
         raise NotFetched(str(error.reason or error)) from None
     except (OSError, ValueError) as error:
         raise NotFetched(str(getattr(error, "reason", None) or error)) from None
+    except InvalidURL:  # its text has what it took for the port, which may be half a password
+        raise NotFetched("the host or port is wrong; in a password write / as %2F") from None
     except HTTPException as error:
         raise NotFetched(f"the answer broke off or is not HTTP: {error!r:.200}") from None

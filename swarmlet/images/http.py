@@ -21,6 +21,7 @@ from urllib.parse import quote, urljoin, urlsplit
 import h11
 import trio
 
+from swarmlet.files.urls import hide_logins
 from swarmlet.h11stream import FAULTS, ClientStream
 from swarmlet.images.errors import RegistryError, RegistryUnavailable, WithoutTls
 from swarmlet.images.proxies import Proxy, find_proxy
@@ -74,13 +75,13 @@ def split_url(url: str) -> tuple[Origin, str]:
         parts = urlsplit(url)
         port = parts.port
     except ValueError:
-        raise RegistryError(f"{url[:200]!r} is not an address") from None
+        raise RegistryError(f"{hide_logins(url)[:200]!r} is not an address") from None
     host = parts.hostname or ""
     if parts.scheme not in ("http", "https") or not _HOST.fullmatch(host):
-        raise RegistryError(f"{url[:200]!r} is not an address of a web server")
+        raise RegistryError(f"{hide_logins(url)[:200]!r} is not an address of a web server")
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     if not target.isascii() or not target.isprintable() or " " in target:
-        raise RegistryError(f"{url[:200]!r} is not an address")
+        raise RegistryError(f"{hide_logins(url)[:200]!r} is not an address")
     default = 80 if parts.scheme == "http" else 443
     return Origin(parts.scheme, host, port or default), target
 
@@ -91,7 +92,7 @@ def join_url(url: str, location: str) -> str:
         # Servers leave blanks and UTF-8 in it. Latin-1 gives the header's bytes back.
         return urljoin(url, quote(location, safe=punctuation, encoding="latin-1"))
     except ValueError:
-        raise RegistryError(f"{location[:200]!r} is not an address") from None
+        raise RegistryError(f"{hide_logins(location)[:200]!r} is not an address") from None
 
 
 @dataclass(slots=True)
@@ -199,7 +200,9 @@ class HttpClient:
                 raise RegistryError(f"{origin} redirects to {following}, which has no TLS")
             if following != origin:
                 sent.pop("authorization", None)
-        raise RegistryError(f"{url[:200]} is behind more than {REDIRECTS_MAX} redirects")
+        raise RegistryError(
+            f"{hide_logins(url)[:200]} is behind more than {REDIRECTS_MAX} redirects"
+        )
 
     async def _ask(
         self,
