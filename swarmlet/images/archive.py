@@ -109,6 +109,7 @@ class _Contents:
         self._pulse = pulse
         self._files: dict[str, tuple[Digest, int]] = {}
         self._links: dict[str, str] = {}
+        self._hole_bytes = 0
 
     def read(self, source: Readable) -> None:
         chunks = decompress(source.read)
@@ -133,10 +134,13 @@ class _Contents:
         expected = Digest(promised) if is_digest(promised) else None
         if expected and self._hold(expected) and self._blobs.size(expected) == entry.size:
             return expected, entry.size
+        # Holes count as if they were written, or a small archive could have us sum zeros for days.
+        self._blobs.check_space(self._hole_bytes + entry.size)
         with self._blobs.write(expected, entry.size, afresh=True) as writer:
             for part in rechunk(content):
                 self._pulse()
                 writer.write(part)
+            self._hole_bytes += writer.hole_bytes
             self._hold(writer.digest)
             return writer.commit(), entry.size
 

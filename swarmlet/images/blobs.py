@@ -41,6 +41,8 @@ BLOCK_BYTES = 1024 * 1024
 SEND_BYTES = 256 * 1024
 #: The same where a thread gives all of it. Larger blocks cost page faults at each use.
 POUR_BYTES = 64 * 1024
+#: Bytes in a piece of a blob that is left as a hole if all of them are zero.
+HOLE_BYTES = 32 * 1024
 #: Seconds for which a blob is believed after it was summed.
 PROVEN_SECONDS = 3600.0
 #: A partial blob that no transfer has resumed for so long is given up (seconds).
@@ -352,7 +354,7 @@ class BlobWriter:
         self._sum = hashlib.sha256()
         self._done = False
         self._file = open(temporary, "ab+", buffering=0, opener=_private)  # noqa: SIM115
-        self.offset = self._begun = 0
+        self.offset = self._begun = self.hole_bytes = 0
         self._file.seek(0)
         while block := self._file.read(BLOCK_BYTES):
             self._sum.update(block)
@@ -376,7 +378,7 @@ class BlobWriter:
         """Forget the beginning: the source cannot go on in the middle."""
         self._file.truncate(0)
         self._sum = hashlib.sha256()
-        self.offset = self._begun = 0
+        self.offset = self._begun = self.hole_bytes = 0
 
     def write(self, data: bytes | memoryview) -> None:
         """Append *data*. Raises DigestMismatch when there is more of it than was announced."""
@@ -385,11 +387,15 @@ class BlobWriter:
             self.throw_away()
             raise DigestMismatch(f"{self._expected or 'a blob'} is longer than {limit} bytes")
         self._sum.update(data)
-        self.offset += len(data)
-        view = memoryview(data)
         with self._full_disk_is_no_space():
-            while view:
-                view = view[self._file.write(view) :]
+            for is_hole, view in _split_at_holes(memoryview(data)):
+                self.offset += len(view)
+                if is_hole:
+                    self._file.truncate(self.offset)  # the file is opened to append
+                    self.hole_bytes += len(view)
+                    continue
+                while view:
+                    view = view[self._file.write(view) :]
         if (waiting := self.offset - self._begun) >= WRITE_BYTES:
             start_writing(self._file.fileno(), self._begun, waiting)
             self._begun = self.offset
@@ -430,6 +436,17 @@ class BlobWriter:
 
     def throw_away(self) -> None:
         self._temporary.unlink(missing_ok=True)
+
+
+def _split_at_holes(data: memoryview) -> Iterator[tuple[bool, memoryview]]:
+    """Yield all of *data* in runs, each with whether it is only zeros."""
+
+    def is_hole(at: int) -> bool:
+        return not data[at] and data[at : at + HOLE_BYTES].tobytes() == bytes(HOLE_BYTES)
+
+    for found, run in itertools.groupby(range(0, len(data), HOLE_BYTES), is_hole):
+        starts = list(run)
+        yield found, data[starts[0] : starts[-1] + HOLE_BYTES]
 
 
 def _private(path: str, flags: int) -> int:
