@@ -26,6 +26,7 @@ from abc import ABC, abstractmethod
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime.cgroupvalues import (
+    RATES,
     huge_pages,
     lifted_huge_pages,
     limit_huge_pages,
@@ -274,12 +275,7 @@ class UnifiedDriver(Driver):
         if resources.pids_max is not None:
             values.append(("pids.max", str(resources.pids_max)))
         for limit in resources.io:
-            pairs = {
-                "rbps": limit.read_bytes_per_second,
-                "wbps": limit.write_bytes_per_second,
-                "riops": limit.read_operations_per_second,
-                "wiops": limit.write_operations_per_second,
-            }
+            pairs = {name: getattr(limit, field) for field, (_, name) in RATES.items()}
             if any(pairs.values()):
                 text = " ".join(f"{key}={value or 'max'}" for key, value in pairs.items())
                 values.append(("io.max", f"{limit.device} {text}"))

@@ -9,19 +9,22 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+#: A rate of a disk: its name in a spec, in cgroup v1 and in v2.
+RATES = {
+    "read_bytes_per_second": ("read_bps", "rbps"),
+    "write_bytes_per_second": ("write_bps", "wbps"),
+    "read_operations_per_second": ("read_iops", "riops"),
+    "write_operations_per_second": ("write_iops", "wiops"),
+}
+
 
 def throttles(resources: Resources) -> dict[tuple[str, str], int]:
     """Return the limits of block devices on v1: device and file -> bytes or operations a second."""
     return {
         (limit.device, f"blkio.throttle.{name}_device"): number
         for limit in resources.io
-        for name, number in (
-            ("read_bps", limit.read_bytes_per_second),
-            ("write_bps", limit.write_bytes_per_second),
-            ("read_iops", limit.read_operations_per_second),
-            ("write_iops", limit.write_operations_per_second),
-        )
-        if number is not None
+        for field, (name, _) in RATES.items()
+        if (number := getattr(limit, field)) is not None
     }
 
 

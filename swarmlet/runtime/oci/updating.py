@@ -11,6 +11,7 @@ import os
 
 from swarmlet.fields.reader import Field
 from swarmlet.runtime.cgroups import V1_UNLIMITED, Driver, HybridDriver
+from swarmlet.runtime.cgroupvalues import RATES
 from swarmlet.runtime.controls import read_if_there, read_number
 from swarmlet.runtime.oci.bundleplan import written
 from swarmlet.runtime.oci.resources import check_resources, read_rates, read_resources
@@ -24,13 +25,6 @@ _LIFTED = {
     "memory_reservation_bytes": ("memory", "reservation"),
     "cpu_quota_us": ("cpu", "quota"),
     "pids_max": ("pids", "limit"),
-}
-#: A rate of a disk: its name in a spec, in cgroup v1 and in v2.
-_RATES = {
-    "read_bytes_per_second": ("read_bps", "rbps"),
-    "write_bytes_per_second": ("write_bps", "wbps"),
-    "read_operations_per_second": ("read_iops", "riops"),
-    "write_operations_per_second": ("write_iops", "wiops"),
 }
 
 
@@ -104,7 +98,7 @@ def _period_alone(driver: Driver, group: str, period: int) -> SetLimit:
 
 def _rate_alone(driver: Driver, group: str, device: str, name: str, rate: int) -> SetLimit:
     """The disk keeps its other rates. A rate has no sign, so it is 0 that lifts it."""
-    v1, v2 = _RATES[name]
+    v1, v2 = RATES[name]
     if isinstance(driver, HybridDriver):
         path = f"{driver.path('blkio', group)}/blkio.throttle.{v1}_device"
         return SetLimit(path, f"{device} {rate}")
