@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
-from swarmlet.api.host.buildcalls import known_failure
+from swarmlet.api.host.buildcalls import known_failure, send_to_client
 
 
-def test_a_client_that_leaves_its_build_is_not_a_fault(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_client_that_leaves_its_build_is_not_a_fault(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     call = Mock(request=Mock(method="POST", path="/build"))
-    gone = trio.BrokenResourceError("Broken pipe")
+    broken = trio.BrokenResourceError("Broken pipe")
+    with pytest.raises(trio.BrokenResourceError) as caught:
+        await send_to_client(AsyncMock(side_effect=broken), b"step")
+    gone = caught.value
     for failure in gone, ExceptionGroup("nursery", [gone]):
         assert "Broken pipe" in str(known_failure(failure, call))
     assert not caplog.records
-    known_failure(KeyError("bug"), call)
+    known_failure(broken, call)  # of another stream
     assert "request failed" in caplog.text

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from swarmlet.api.calls.call import ENDS, Call
+from swarmlet.api.calls.call import ENDED, Call
+from swarmlet.api.calls.exchange import Send
 from swarmlet.api.calls.router import as_api_error
+from swarmlet.api.containers.streams import ClientLeft
 from swarmlet.api.host.images import registry_host, tell_of_image
 from swarmlet.waiting import leaf_of
 
@@ -24,11 +26,19 @@ def read_docker_build(call: Call) -> BuildRequest:
     return read_build(from_query(call.request.query, known), call.node.images.platform)
 
 
+async def send_to_client(send: Send, data: bytes) -> None:
+    """Raises ClientLeft, which known_failure() tells from the end of any other stream."""
+    try:
+        await send(data)
+    except ENDED as exc:
+        raise ClientLeft(str(exc)) from exc
+
+
 def known_failure(exc: Exception, call: Call) -> Exception:
     """What the user is told: what is wrong with the build as it is, and a bug as one."""
     from swarmlet.build.errors import BuildError
 
-    if isinstance(cause := leaf_of(exc), ENDS):  # the client has left while it was told a step
+    if isinstance(cause := leaf_of(exc), ClientLeft):
         return BuildError(f"the build broke off: {cause}")
     return exc if isinstance(exc, BuildError) else as_api_error(exc, call.request)
 

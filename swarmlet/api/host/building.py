@@ -27,7 +27,12 @@ from swarmlet.api.calls.exchange import (
     json_response,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.host.buildcalls import known_failure, read_docker_build, tell_built
+from swarmlet.api.host.buildcalls import (
+    known_failure,
+    read_docker_build,
+    send_to_client,
+    tell_built,
+)
 from swarmlet.api.host.images import TAR_STREAM, save_built
 from swarmlet.api.host.progress import JSON_STREAM, drain, json_line
 from swarmlet.api.host.prunefilters import parse_until, read_prune_filters, tell_prune
@@ -68,7 +73,7 @@ def _build_classic(call: Call) -> Answer:
     async def produce(send: Send) -> None:
         async def say(lines: list[dict[str, Any]]) -> None:
             for line in lines:
-                await send(json_line(line))
+                await send_to_client(send, json_line(line))
 
         async def tell(event: Event) -> None:
             await say(classic.take(event))
@@ -106,7 +111,7 @@ async def build(call: Call) -> Answer:
 
     async def produce(send: Send, request: BuildRequest = request) -> None:
         async def say(line: dict[str, Any]) -> None:
-            await send(as_json(line) + b"\n")
+            await send_to_client(send, as_json(line) + b"\n")
 
         async def tell(event: Event) -> None:
             await say(write_event(event))
