@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from typing import Any, NoReturn
 
     from swarmlet.runtime.oci.creation import Maker, Wishes
+    from swarmlet.runtime.oci.notifying import Relay
 
 ROOT = "/run/swarmlet-oci"
 FAILED = 1
@@ -163,6 +164,7 @@ class Command:
         # Held before the start: a pid of a process that we do not reap could be another's.
         pidfd = syscalls.pidfd_open(record.pid)
         try:
+            notices = self._open_relay(container_id)
             runtime.start(container_id)
         except BaseException:
             runtime.delete(container_id, force=True)
@@ -172,7 +174,7 @@ class Command:
         from swarmlet.runtime.oci import foreground
 
         try:
-            return foreground.wait(record.pid, pidfd, masters[0] if masters else -1)
+            return foreground.wait(record.pid, pidfd, masters[0] if masters else -1, notices)
         finally:
             if not options.flag("keep"):
                 runtime.delete(container_id, force=True)
@@ -180,6 +182,13 @@ class Command:
     def do_start(self, words: list[str]) -> int:
         self.runtime.start(self._one(words, {})[1])
         return 0
+
+    def _open_relay(self, container_id: str) -> Relay | None:
+        if not (address := os.environ.get("NOTIFY_SOCKET")):
+            return None
+        from swarmlet.runtime.oci.notifying import open_relay
+
+        return open_relay(self.store.folder(container_id), address)
 
     def do_state(self, words: list[str]) -> int:
         _, container_id = self._one(words, {})
@@ -385,6 +394,7 @@ def wishes_of(options: Options, on_master: Callable[[int], None] | None = None) 
         pivot=not options.flag("no-pivot"),
         ignore_paused=options.flag("ignore-paused"),
         on_master=on_master,
+        notify=on_master is not None and bool(os.environ.get("NOTIFY_SOCKET")),
     )
 
 

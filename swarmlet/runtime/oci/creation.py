@@ -34,7 +34,15 @@ from swarmlet.runtime.oci.lifecycle import (
     now,
     short_path,
 )
-from swarmlet.runtime.oci.records import DEFAULT_PARENT, START, UNBORN, Mounted, Record, state_of
+from swarmlet.runtime.oci.records import (
+    DEFAULT_PARENT,
+    NOTIFY,
+    START,
+    UNBORN,
+    Mounted,
+    Record,
+    state_of,
+)
 from swarmlet.runtime.oci.steps import CheckCommand, MountCopy
 from swarmlet.runtime.parts import Process
 from swarmlet.runtime.plan import Clone, map_text
@@ -71,6 +79,8 @@ class Wishes:
     ignore_paused: bool = False
     #: takes a terminal's master when there is no console socket
     on_master: Callable[[int], None] | None = None
+    #: we stay in the foreground, and our caller listens to sd_notify
+    notify: bool = False
 
 
 def load(bundle: str) -> object:
@@ -95,6 +105,13 @@ class Maker(Runtime):
         check_root()
         document = load(bundle)
         config = read_config(document, bundle)
+        folder = self.store.folder(container_id)
+        notifies = False
+        if wishes.notify:
+            from swarmlet.runtime.oci.notifying import add_socket
+
+            if notifies := add_socket(document, config, folder):
+                config = read_config(document, bundle)
         # The kernel mounts nothing on a link.
         config = changed(config, root=os.path.realpath(config.root))
         config = changed(config, mounts=tuple(map(link_or_mount, config.mounts)))
@@ -117,7 +134,6 @@ class Maker(Runtime):
         record = changed(record, unified=driver.unified(group))
         mounted = shared_mount(config)
         seccomp = self._filter(config, config.process)
-        folder = self.store.folder(container_id)
         made = bundleplan.bundle_plan(
             config,
             self.host,
@@ -140,6 +156,8 @@ class Maker(Runtime):
         with self.store.locked(container_id):
             try:
                 self.store.keep(record, document, config)
+                if notifies:
+                    os.mkdir(f"{folder}/{NOTIFY}")
                 return self._bear(record, config, made, wishes, mounted)
             except BaseException:
                 with suppress(RuntimeFailure):

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from types import FrameType
     from typing import Any
 
+    from swarmlet.runtime.oci.notifying import Relay
+
 RELAY_BYTES = 64 * 1024
 #: Signals that are not for the process: they are about this one.
 NOT_FORWARDED = {signal.SIGCHLD, signal.SIGKILL, signal.SIGSTOP, signal.SIGPIPE, signal.SIGURG}
@@ -25,7 +27,7 @@ NOT_FORWARDED = {signal.SIGCHLD, signal.SIGKILL, signal.SIGSTOP, signal.SIGPIPE,
 SIGNALLED = 128
 
 
-def wait(pid: int, pidfd: int, master: int = -1) -> int:
+def wait(pid: int, pidfd: int, master: int = -1, notices: Relay | None = None) -> int:
     """Forward signals to the child *pid* until it ends; return its code, as a shell shows it."""
 
     def forward(number: int, _: FrameType | None) -> None:
@@ -40,13 +42,15 @@ def wait(pid: int, pidfd: int, master: int = -1) -> int:
             signal.signal(number, forward)
     with raw_terminal(master):
         if master >= 0:
-            relay(master, pidfd)
+            relay(master, pidfd, notices)
+        if notices:
+            notices.follow(pidfd)
         _, status = os.waitpid(pid, 0)
     code = os.waitstatus_to_exitcode(status)
     return SIGNALLED - code if code < 0 else code
 
 
-def relay(master: int, pidfd: int) -> None:
+def relay(master: int, pidfd: int, notices: Relay | None = None) -> None:
     """Copy between the caller's terminal and *master* until the process has ended."""
     keep_open(master)  # for as long as this process lives
     # A process that waits for its output to be read takes no input, so we must not wait to give it.
@@ -58,7 +62,11 @@ def relay(master: int, pidfd: int) -> None:
         poll.register(master, select.POLLIN | (select.POLLOUT if typed else 0))
         if has_input and not typed:
             poll.register(0, select.POLLIN)
+        if notices:
+            poll.register(notices, select.POLLIN)
         ready = dict(poll.poll())
+        if notices and notices.fileno() in ready:
+            notices.pass_one()
         try:
             said = _read(master)
         except BlockingIOError:

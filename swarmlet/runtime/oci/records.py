@@ -7,6 +7,7 @@ Files of a container:
     config.json  the document as it was when the container was made
     start        the socket at which its first process waits; there until it was started
     unborn       the name of that socket until the process is in its root
+    notify/      has the socket for sd_notify, if it is run with NOTIFY_SOCKET
     root/        where its root is mounted, in its own mount namespace
 """
 
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 #: Of the OCI runtime specification that is understood.
 VERSION = "1.2.0"
 STATE, CONFIG, START, UNBORN = "state.json", "config.json", "start", "unborn"
+NOTIFY = "notify"
 #: What `start` says there.
 GO = b"go"
 #: The parent of groups of containers for which the engine names none.
