@@ -139,6 +139,8 @@ def check_settings(settings: Mapping[str, Any]) -> None:
             parts = text.split("=", 1) if name == "registry_mirrors" else [text]
             if name == "insecure_registries" and _is_subnet(text):
                 continue
+            if "@" in text:  # not repeated, for it has a password
+                raise ValueError(f"{name}: write the host without a user or password")
             if not all(HOST.fullmatch(part) for part in parts):
                 raise ValueError(f"{name}: {text!r} is not a host; write it as in names of images")
 

@@ -331,6 +331,8 @@ def test_defaults_are_those_of_the_daemon() -> None:
     check_settings({**DEFAULTS, "insecure_registries": ("a:5000", "10.0.0.0/8", "fd00::/8")})
     with pytest.raises(ValueError, match=r"insecure_registries: '10.0.0.5/8' is not a host"):
         check_settings({**DEFAULTS, "insecure_registries": ("10.0.0.5/8",)})
+    with pytest.raises(ValueError, match=r"^registry_mirrors: write the host without a user"):
+        check_settings({**DEFAULTS, "registry_mirrors": ("me:secret@m.plant",)})
     check_settings({**DEFAULTS, "address_pools": ("10.80.0.0/16:24",)})
     for wrong in ("10.80.0.0/16", "10.80.0.1/16:24", "10.80.0.0/16:12", "10.80.0.0/16:30"):
         with pytest.raises(ValueError, match=r"address_pools: .* is not SUBNET:LENGTH"):
