@@ -19,14 +19,16 @@ from swarmlet.images.http import split_url
 
 @pytest.mark.parametrize("login", ["me:word", "token", "me@shop:w@rd", "me:wo/rd", "me:wo#rd"])
 def test_a_login_is_hidden(login: str) -> None:
-    text = "ADD https://{0}@host/@a/f git+http://{0}@host:1 /"
+    text = "ADD https://{0}@host/@a/f git+http://{0}@host:1 postgres://{0}@db sets@https://{0}@h"
     assert hide_logins(text.format(login)) == text.format("xxxxx")
 
 
 def test_other_uses_of_the_at_sign_stay() -> None:
     text = (
         "https://host/@a/f http://host:80/f@1 http://host:$PORT/@a http://host?to=a@b "
-        'ssh://git@host/a docker-image://shop:1@sha256:00 ["http://host","a@b"]'
+        'ssh://git@host/a docker-image://shop:1@sha256:00 ["http://host","a@b"] '
+        "sed 's@http://old@http://new@g;s@^deb http://.*old@deb http://new:81/a@' "
+        "'http://host','a@b' http://host:{port}/@a"
     )
     assert hide_logins(text) == text
 
