@@ -58,7 +58,9 @@ def _may_be(hostname: str, name: str, service: str) -> bool:
     """Whether *hostname*, or its first part, can be *name* once its templates are filled in."""
     known = re.sub(r"\{\{ *\.Service\.Name *\}\}", lambda _: service, hostname)
     pattern = re.sub(r"\{\{[^{}]*\}\}", "?*", known)
-    return fnmatchcase(name, pattern) or fnmatchcase(name, pattern.partition(".")[0])
+    # A template alone, such as {{.Node.Hostname}}, would fit every name.
+    patterns = (one for one in (pattern, pattern.partition(".")[0]) if one.strip("?*.-_"))
+    return any(fnmatchcase(name, one) for one in patterns)
 
 
 def _names_host(text: str, name: str) -> bool:

@@ -35,6 +35,8 @@ from tests.stack.reading import read
         ("hostname: 'db{{.Task.Slot}}', command: a --bind db", "listens at db,"),
         ("container_name: shop_db, hostname: '{{.Service.Name}}', command: a --bind shop_db", ""),
         ("hostname: '{{ .Service.Name }}', command: a --bind db", "listens at db,"),
+        ("hostname: '{{.Node.Hostname}}', command: a --bind db", "listens at db,"),
+        ("hostname: '{{.Task.ID}}.lan', command: a --bind db", "listens at db,"),
     ],
 )
 def test_own_name(settings: str, warning: str) -> None:
