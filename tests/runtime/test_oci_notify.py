@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.runtime.bundles import Bench, document
+from tests.runtime.bundles import Bench, document, with_users
 
 pytestmark = pytest.mark.level4
 
@@ -52,3 +52,10 @@ def test_a_folder_bound_to_run_is_left_alone(bench: Bench, tmp_path: Path) -> No
     made["mounts"] = [*made["mounts"], bind]
     env = {**os.environ, "NOTIFY_SOCKET": str(tmp_path / "none")}
     bench.call("run", "-b", str(bench.bundle(made)), "c", env=env)
+
+
+def test_it_runs_in_a_root_that_its_users_cannot_write_to(bench: Bench, tmp_path: Path) -> None:
+    bundle = bench.bundle(with_users(document("sh", "-c", 'test -z "$NOTIFY_SOCKET"')))
+    (bench.rootfs / "run").mkdir(exist_ok=True)
+    env = {**os.environ, "NOTIFY_SOCKET": str(tmp_path / "none")}
+    bench.call("run", "-b", str(bundle), "c", env=env)

@@ -13,8 +13,10 @@ import select
 
 from swarmlet.runtime.channels import Channel
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.oci.bundleplan import own_users
 from swarmlet.runtime.oci.lifecycle import short_path, warning
 from swarmlet.runtime.oci.records import NOTIFY
+from swarmlet.runtime.spec import host_id
 from swarmlet.runtime.syscalls import MS_RDONLY
 
 TYPE_CHECKING = False
@@ -64,7 +66,15 @@ def _has_mount_point(config: Config) -> bool:
     for mount in reversed(config.mounts):
         if f"{INSIDE}/".startswith(f"{mount.target.rstrip('/')}/"):
             return mount.fstype == "tmpfs" and not mount.flags & MS_RDONLY
-    return os.access(config.root, os.W_OK) or os.path.isdir(config.root + INSIDE)
+    place = config.root + INSIDE
+    if os.path.exists(place):
+        return os.path.isdir(place)
+    run = os.path.dirname(place)
+    parent = run if os.path.exists(run) and not os.path.islink(run) else config.root
+    if not (os.path.isdir(parent) and os.access(parent, os.W_OK)):
+        return False
+    # The container's root makes it, and cannot write to folders of the host's root.
+    return not own_users(config) or os.stat(parent).st_uid == host_id(config.uid_mappings, 0)
 
 
 def open_relay(folder: str, address: str) -> Relay | None:
