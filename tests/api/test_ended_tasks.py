@@ -44,3 +44,16 @@ async def test_stats_have_the_ids_that_are_listed(api: Api, short: int) -> None:
         assert reply.json["id"] == id_
     usage = (await api.call("GET", f"/system/df?type=container&shortids={short}")).json
     assert {row["Id"] for row in usage["Containers"]} == ids
+
+
+async def test_stats_of_one_container_work_out_no_ids_of_other_tasks(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    supervisor = api.fake.nodes[H1].supervisor
+    for id_ in "a.0", "a.1", "b.0", "b.1":
+        supervisor.add(id_[0], f"web.1.{id_[0]}", id_=id_)
+        supervisor.end(id_, 1)
+    keying = Mock(wraps=with_key)
+    monkeypatch.setattr("swarmlet.api.containers.found.with_key", keying)
+    await api.call("GET", "/containers/a.0/stats?stream=0&shortids=1")
+    keying.assert_called_once_with("a.0")

@@ -146,13 +146,16 @@ def _is_of_task(node: LocalNode, state: ContainerState) -> bool:
     return state.status.running or not node.standalone.amendments.is_removed(state.id)
 
 
-def keyed_ids(node: LocalNode) -> dict[str, str]:
+def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
     """Second ids for the containers that a later one of their task has replaced, by their own.
 
     All of a task have one short id, which means the latest. Listed by that,
-    `rm -f $(ps -qf status=exited)` would end the one that runs.
+    `rm -f $(ps -qf status=exited)` would end the one that runs. With *task*, only for that one.
     """
-    own = sorted((s.id for s in _states_of_tasks(node) if not companion_of(s.id)), key=attempt_of)
+    states = (s for id_, s in node.supervisor.containers.items() if id_.startswith(task))
+    own = sorted(
+        (s.id for s in states if _is_of_task(node, s) and not companion_of(s.id)), key=attempt_of
+    )
     latest = {task_of(id_): id_ for id_ in own}
     return {id_: with_key(id_) for id_ in own if id_ != latest[task_of(id_)]}
 

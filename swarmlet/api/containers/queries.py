@@ -140,10 +140,10 @@ async def list_containers(call: Call) -> Answer:
     )
 
 
-def listed_ids(call: Call) -> dict[str, str]:
+def listed_ids(call: Call, task: str = "") -> dict[str, str]:
     """keyed_ids() for a client that cuts ids short, as only command lines do; else none."""
     cuts_ids = call.request.is_of_docker_cli or call.request.query.flag("shortids")
-    return keyed_ids(call.node) if cuts_ids else {}
+    return keyed_ids(call.node, task) if cuts_ids else {}
 
 
 def _link_names(node: LocalNode) -> dict[str, list[str]]:

@@ -48,7 +48,8 @@ async def container_stats(call: Call) -> Answer:
     once = call.request.query.flag("one-shot")
     if stream and once:  # the client would wait for the end of a stream
         raise ApiError(400, "cannot have stream=true and one-shot=true; add stream=false")
-    id_ = found.id if found.runs else listed_ids(call).get(found.id, found.id)
+    listed = listed_ids(call, found.task) if found.task and not found.runs else {}
+    id_ = listed.get(found.id, found.id)
     began = trio.current_time()
     first = await _read(call, found)
     if not stream:
