@@ -52,11 +52,13 @@ def tracking(namespace: str) -> Iterator[Resource]:
 
     A segment that conntrack disowns is not translated. It finds no socket then, and the reset that
     answers it ends the real connection. That happens to one outside of the window, and to all after
-    a minute of silence on a connection that is half closed.
+    a minute of silence on a connection that is half closed. And after five minutes on one whose
+    last segment came four times, as an acknowledgement does when the line has stalled.
     """
     stem = "netfilter/nf_conntrack_tcp"
     yield Sysctl(namespace, f"{stem}_be_liberal", "1")
     yield Sysctl(namespace, f"{stem}_timeout_close_wait", "3600", default="60")
+    yield Sysctl(namespace, f"{stem}_max_retrans", "255", default="3")
 
 
 def pair(

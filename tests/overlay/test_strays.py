@@ -41,9 +41,9 @@ def next_number(sock, queue):
     return number % 2**32
 
 
-def send_stray(namespace, sock):
+def send_ack(namespace, sock, ahead=0):
     (own, own_port), (peer, peer_port) = sock.getsockname(), sock.getpeername()
-    numbers = (next_number(sock, SENT) + 2**30) % 2**32, next_number(sock, RECEIVED)
+    numbers = (next_number(sock, SENT) + ahead) % 2**32, next_number(sock, RECEIVED)
     head = struct.pack("!HHIIBBH", own_port, peer_port, *numbers, 5 << 4, ACK, 500)
     summed = socket.inet_aton(own) + socket.inet_aton(peer) + bytes([0, 6, 0, 20]) + head
     with socket_in(namespace, socket.SOCK_RAW, socket.IPPROTO_TCP) as raw:
@@ -74,13 +74,15 @@ async def test_a_connection_outlives_stray_segments_and_a_slow_answer(cluster, w
         with server.accept()[0] as served:
             served.settimeout(PATIENCE)
             for namespace, sender, receiver in (here, client, served), (there, served, client):
-                send_stray(namespace, sender)
+                send_ack(namespace, sender, ahead=2**30)
                 sender.send(b"on")
                 assert receiver.recv(2) == b"on"
             client.shutdown(socket.SHUT_WR)
             assert served.recv(1) == b""
             served.send(b"wait")
             assert client.recv(4) == b"wait"
+            for _ in range(5):  # as for the copies of a segment that a stalled line has held
+                send_ack(here, client)
             for namespace in {here, there, *(host.namespace for host in cluster.hosts)} - {outside}:
                 assert all(seconds > 3000 for seconds in lifetimes(namespace))
             assert lifetimes(task)
