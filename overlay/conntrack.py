@@ -251,6 +251,7 @@ def _is_astray(survivors: Survivors, own: Set[IPAddress], found: dict[int, bytes
         is_to_host=receiver in own or receiver.is_loopback,
         is_from_host=sender in own,
         backend=ip_address(_asked_and_backend(found)[1]),
+        backend_port=_number(answer_ports, CTA_PROTO_SRC_PORT),
     )
     return survivors.is_astray(flow)
 

@@ -47,7 +47,7 @@ class Datagrams:
 
     It *is_sent_on* to another destination, or *is_hidden* behind the host's address, or neither.
     It *is_to_host* and *is_from_host* if those addresses are the host's own. It arrives at
-    *backend*.
+    *backend_port* of *backend*.
     """
 
     sender: IPAddress
@@ -58,6 +58,7 @@ class Datagrams:
     is_to_host: bool = False
     is_from_host: bool = False
     backend: IPAddress | None = None
+    backend_port: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,12 +87,17 @@ class Survivors:
     served: frozenset[IPAddress] = frozenset()
     #: A sandbox that has sent to none of these has no flow to end. None: any may have.
     changed: frozenset[IPAddress] | None = None
+    #: Addresses on this host that no balancer chooses, and whose flows go on.
+    staying: frozenset[IPAddress] = frozenset()
+    #: Ports of UDP whose clients of IPv6 go straight to a sandbox, with its address and port.
+    onward: frozenset[tuple[int, IPAddress, int]] = frozenset()
 
     def is_astray(self, flow: Datagrams) -> bool:
         """Whether *flow* began before a port was opened, and may keep a client away from it."""
         if flow.is_sent_on:  # of IPv6 to a socket that may be gone; else ends() knows better
             is_doubtful = flow.sender.version == 6 and flow.backend not in self.live
-            return is_doubtful and flow.port in self.opened
+            is_onward = (flow.port, flow.backend, flow.backend_port) in self.onward
+            return is_doubtful and not is_onward and flow.port in self.opened
         if flow.is_hidden:  # what its peer sends to that port counts as an answer
             is_ours = any(flow.sender in subnet for subnet in self.subnets)
             return is_ours and flow.answer_port in self.opened
@@ -115,7 +121,7 @@ class Survivors:
         if backend in _NOBODIES:
             # What is not the resolver's was refused, and there may be a backend now.
             return asked != backend and flow.backend_port != RESOLVER_PORT
-        if not any(backend in subnet for subnet in self.subnets):
+        if backend in self.staying or not any(backend in subnet for subnet in self.subnets):
             return False
         if backend not in self.known:
             return True
@@ -206,6 +212,10 @@ def survivors(
         opened=opened,
         served=served,
         changed=changed,
+        staying=_staying(new),
+        onward=frozenset(
+            (p.port, *p.onward) for p in new.redirects if p.onward and p.protocol is Protocol.UDP
+        ),
     )
 
 
@@ -265,7 +275,21 @@ def _ways_onward(topology: Topology) -> set[tuple[int, object]]:
 
 def _subnets(topology: Topology) -> frozenset[IPNetwork]:
     subnets = {subnet for network in topology.networks for subnet in network.subnets}
-    return frozenset({topology.gateway, *subnets})
+    return frozenset(_gateway_subnets(topology) | subnets)
+
+
+def _gateway_subnets(topology: Topology) -> set[IPNetwork]:
+    return {subnet for subnet in (topology.gateway, topology.gateway_ipv6) if subnet}
+
+
+def _staying(topology: Topology) -> frozenset[IPAddress]:
+    """The host's own, where a redirect takes its sandboxes; and where their ports lead by IPv6."""
+    found: list[IPAddress | None] = [subnet[1] for subnet in _gateway_subnets(topology)]
+    for network in topology.networks:
+        found += network.host_address, network.host_address_ipv6
+    if topology.gateway_ipv6:
+        found += (topology.outer_address(sandbox, 6) for sandbox in topology.sandboxes)
+    return frozenset(filter(None, found))
 
 
 def _live(topology: Topology) -> frozenset[IPAddress]:
@@ -344,7 +368,8 @@ def reached(topology: Topology, where: Collection[str]) -> dict[str, set[IPNetwo
     }
     if HOST not in where:
         return reached
-    reached[HOST] = {topology.gateway, *(n.subnet for n in topology.networks if n.host_address)}
+    reached[HOST] = _gateway_subnets(topology)
+    reached[HOST].update(*(n.subnets for n in topology.networks if n.host_address))
     if topology.ingress:
         reached[HOST].update(subnets[topology.ingress.network])
     return reached

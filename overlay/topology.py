@@ -483,7 +483,8 @@ class Topology:
     @cached_property
     def addresses(self) -> frozenset[IPAddress]:
         """All that are known on networks, and those of sandboxes on the gateway's link."""
-        gateways = {sandbox.gateway.address for sandbox in self.sandboxes if sandbox.gateway}
+        ports = (sandbox.gateway for sandbox in self.sandboxes if sandbox.gateway)
+        gateways = {one for port in ports for one in (port.address, port.address_ipv6) if one}
         return frozenset({address for _, address in self.mac_of} | gateways)
 
     @cached_property
