@@ -125,6 +125,20 @@ def _virtual_ips(
         )
 
 
+def without_lost(
+    told: Sequence[EndpointView], silent: Collection[NodeId]
+) -> Sequence[EndpointView]:
+    """Leave out the replicas on *silent* nodes whose successors are ready elsewhere.
+
+    Managers keep their addresses for a day. Without them, a connection that was balanced to one is
+    reset at its next segment; else TCP would repeat that for a quarter of an hour.
+    """
+    if not silent:
+        return told
+    served = {(e.service, e.slot) for e in told if e.slot and e.ready and e.node not in silent}
+    return [e for e in told if e.ready or e.node not in silent or (e.service, e.slot) not in served]
+
+
 def endpoints_of(
     told: Iterable[EndpointView],
     networks: Networks,

@@ -139,6 +139,8 @@ def build(
     mtus_bytes = [n.underlay_mtu for n in nodes.values() if n.underlay_mtu]
     if any(map(needs_detour, nodes.values())):
         mtus_bytes.append(DETOUR_MTU_BYTES)
+    silent = {node for node in masked if node in vteps and node != own}
+    present = discovery.without_lost(endpoints, silent)
     return Topology(
         underlay=Underlay(
             address=vteps[own],
@@ -166,7 +168,7 @@ def build(
             for network in networks.values()
         )
         + local.networks,
-        endpoints=tuple(discovery.endpoints_of(endpoints, networks, vteps, drafts)),
+        endpoints=tuple(discovery.endpoints_of(present, networks, vteps, drafts)),
         sandboxes=made,
         virtual_ips=tuple(discovery.virtual_ips(services, networks, backends, drafts)),
         published_ports=tuple(
@@ -191,7 +193,7 @@ def build(
         ),
         tunnels=tunnels(nodes.values(), vteps),
         detour=_detour(assignment, nodes, own),
-        masked=frozenset(vteps[node] for node in masked if node in vteps and node != own),
+        masked=frozenset(vteps[node] for node in silent),
     )
 
 
