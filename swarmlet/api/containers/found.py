@@ -186,20 +186,17 @@ def find_container(node: LocalNode, reference: str) -> Found:
         if given == name and (state := node.supervisor.state_of(id_)) is not None:
             return _task_of(node, state)
     if named and "." not in name:
-        return named[0]  # the names that services give have dots
-    tasks = _states_of_tasks(node)
-    # web.1.ID: several containers of a task differ in the last part.
-    alike = [s for s in tasks if _name_of(s).split(".")[:-1] == name.split(".")[:-1]]
-    named += [found for s in alike if (found := _task_of(node, s)).name == name]
-    # If the task does not run here any more, another node may have its successor.
-    here = node.status
-    running = (s for s in tasks if s.status.running and name in _places_of(here, s))
-    if not (matches := named or [_task_of(node, s) for s in running]):
+        return named[0]
+    matches = []
+    if "." in name:  # the names that services give have dots
+        matches = named + _tasks_named(node, name) or _tasks_in_place(node, name)
+    if not matches:
         matches = [_by_hand(node, c) for id_, c in local.items() if id_.startswith(reference)]
-        matches += [_task_of(node, s) for s in tasks if s.id.startswith(reference)]
+        matches += _tasks_where(node, lambda s: s.id.startswith(reference))
     if not matches:  # see keyed_ids()
-        ended = (s for s in tasks if not s.status.running)
-        matches = [_task_of(node, s) for s in ended if with_key(s.id).startswith(reference)]
+        matches = _tasks_where(
+            node, lambda s: not s.status.running and with_key(s.id).startswith(reference)
+        )
     if not matches:
         raise NoSuch("container", reference)
     # A task that was started again here has several; its latest is meant.
@@ -207,6 +204,24 @@ def find_container(node: LocalNode, reference: str) -> Found:
     if len(matches) > 1 and (len(of) > 1 or "" in of):
         raise Ambiguous("container", reference, len(matches))
     return max(matches, key=lambda container: container.created_at)
+
+
+def _tasks_where(node: LocalNode, fits: Callable[[ContainerState], bool]) -> list[Found]:
+    states = filter(fits, node.supervisor.containers.values())
+    return [_task_of(node, state) for state in states if _is_of_task(node, state)]
+
+
+def _tasks_named(node: LocalNode, name: str) -> list[Found]:
+    """web.1.ID: several containers of a task differ in the last part."""
+    place = name.rpartition(".")[0]
+    alike = _tasks_where(node, lambda s: _name_of(s).rpartition(".")[0] == place)
+    return [found for found in alike if found.name == name]
+
+
+def _tasks_in_place(node: LocalNode, place: str) -> list[Found]:
+    """If the task does not run here any more, another node may have its successor."""
+    here = node.status
+    return _tasks_where(node, lambda s: s.status.running and place in _places_of(here, s))
 
 
 def _places_of(here: LocalStatus, state: ContainerState) -> tuple[str, str]:
