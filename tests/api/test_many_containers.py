@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-import pytest
+from unittest.mock import Mock
 
+import pytest
+import trio
+
+from swarmlet.agent.assignment import Assignment
 from swarmlet.api.containers import found
+from swarmlet.api.host import turns
 from tests.api.fake import H1
 from tests.images.test_cost import count
 
@@ -23,3 +28,33 @@ async def test_a_short_id_is_compared_with_ids_alone(node, monkeypatch):
     looks = [count(monkeypatch, found, name) for name in ("_name_of", "_is_of_task")]
     assert found.find_container(node, "task3").id == "task3.0"
     assert [one.call_count for one in looks] == [1, 1]
+
+
+@pytest.mark.parametrize("path", ["/containers/json", "/images/json", "/networks/bridge"])
+async def test_containers_may_go_while_they_are_described(api, node, monkeypatch, path):
+    monkeypatch.setattr(turns, "ROWS_AT_ONCE", 1)
+    described = count(monkeypatch, found, "_of_task")
+
+    async def remove_all():
+        while not described.called:
+            await trio.lowlevel.checkpoint()
+        node.supervisor.containers.clear()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(remove_all)
+        reply = await api.call("GET", path)
+    assert reply.status == 200
+    assert "task0" not in str(reply.json)
+    assert described.call_count < TASKS
+
+
+async def test_inspecting_a_network_describes_only_its_members(api, node, monkeypatch):
+    made = await api.call("POST", "/networks/create", {"Name": "shop", "Driver": "overlay"})
+
+    def find(self, kind, id_, cls):
+        return Mock(endpoints=[Mock(network=made.json["Id"] if id_ == "task3" else "other")])
+
+    monkeypatch.setattr(Assignment, "find", find)
+    described = count(monkeypatch, found, "_of_task")
+    assert (await api.call("GET", "/networks/shop")).status == 200
+    assert described.call_count == 1

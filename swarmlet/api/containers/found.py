@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import field, replace
 
@@ -21,11 +21,13 @@ from swarmlet.agent.standalone.records import (
     event_attributes,
 )
 from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
+from swarmlet.api.host.turns import in_turns
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.session import Kind, TaskAssignment
 
 PHASES = {
     Status.CREATING: Phase.CREATED,
@@ -105,28 +107,61 @@ class Found:
 
 def all_containers(node: LocalNode, *, stopped: bool = True) -> list[Found]:
     """Newest first. Without the *stopped*: those that run, or are about to start again."""
-    if stopped:
-        return _newest_first(node, node.standalone.containers.values(), _states_of_tasks(node))
-    return _running_and(node, lambda one: one.runs or one.phase is Phase.RESTARTING)
+    return _newest_first(_each(node, stopped=stopped))
 
 
-def connected_containers(node: LocalNode) -> list[Found]:
-    """Those whose networks are made, newest first."""
-    return _running_and(node, lambda one: one.is_up)
+async def containers_in_turns(node: LocalNode, *, stopped: bool = True) -> list[Found]:
+    """The same while other work goes on, so not all are of one moment."""
+    return await _gather(node, _each(node, stopped=stopped))
 
 
-def _running_and(node: LocalNode, counts: Callable[[Container], bool]) -> list[Found]:
-    """The tasks' containers that run, and each one by hand that *counts*."""
-    running = (state for state in _states_of_tasks(node) if state.status.running)
-    return _newest_first(node, filter(counts, node.standalone.containers.values()), running)
+def _each(node: LocalNode, *, stopped: bool) -> Iterator[Found]:
+    return _describe(
+        node,
+        lambda one: stopped or one.runs or one.phase is Phase.RESTARTING,
+        lambda state: stopped or state.status.running,
+    )
 
 
-def _newest_first(
-    node: LocalNode, by_hand: Iterable[Container], of_tasks: Iterable[ContainerState]
-) -> list[Found]:
-    known = {known.container: known for known in node.task_containers().values()}
-    found = [_by_hand(node, container) for container in by_hand]
-    found += [_of_task(node, state, known.get(state.id)) for state in of_tasks]
+async def connected_containers(node: LocalNode, network: str) -> list[Found]:
+    """Those whose networks are made and may include *network*, newest first."""
+    each = _describe(
+        node,
+        lambda one: one.is_up and any(a.network == network for a in one.record.config.attachments),
+        lambda state: state.status.running and _may_be_on(node, task_of(state.id), network),
+    )
+    return await _gather(node, each)
+
+
+def _may_be_on(node: LocalNode, task_id: str, network: str) -> bool:
+    task = node.standalone.network.assignment.find(Kind.TASK, task_id, TaskAssignment)
+    if task is None or network in (DEFAULT_NETWORK, task.template.network_mode):
+        return True
+    return any(one.network == network for one in task.endpoints) or any(
+        one.network == network for one in node.standalone.amendments.networks_of(task_id)
+    )
+
+
+def _describe(
+    node: LocalNode, by_hand: Callable[[Container], bool], of_task: Callable[[ContainerState], bool]
+) -> Iterator[Found]:
+    """Yield those that the two choose, each as it is when its turn comes."""
+    for id_ in list(node.standalone.containers):
+        if (container := node.standalone.containers.get(id_)) is not None and by_hand(container):
+            yield _by_hand(node, container)
+    for state in map(node.supervisor.state_of, list(node.supervisor.containers)):
+        if state is not None and _is_of_task(node, state) and of_task(state):
+            yield _task_of(node, state)
+
+
+async def _gather(node: LocalNode, each: Iterator[Found]) -> list[Found]:
+    """Without those that went meanwhile: the short id of a task's would mean its successor."""
+    found = await in_turns(lambda one: one, each)
+    there = {*node.standalone.containers, *(state.id for state in _states_of_tasks(node))}
+    return _newest_first(one for one in found if one.id in there)
+
+
+def _newest_first(found: Iterable[Found]) -> list[Found]:
     return sorted(found, key=lambda container: container.created_at, reverse=True)
 
 
@@ -160,10 +195,10 @@ def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
     return {id_: with_key(id_) for id_ in own if id_ != latest[task_of(id_)]}
 
 
-def users_of_images(node: LocalNode) -> dict[Digest, list[Found]]:
+async def users_of_images(node: LocalNode) -> dict[Digest, list[Found]]:
     """The containers of this node by the digests of their images."""
     users: dict[Digest, list[Found]] = {}
-    for found in reversed(all_containers(node)):
+    for found in reversed(await containers_in_turns(node)):
         for image in found.record.images:
             users.setdefault(Digest(image), []).append(found)
     return users

@@ -39,8 +39,8 @@ from swarmlet.api.calls.filters import (
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import (
     Found,
-    all_containers,
     all_phases,
+    containers_in_turns,
     find_container,
     keyed_ids,
 )
@@ -116,7 +116,7 @@ async def list_containers(call: Call) -> Answer:
     edges, ancestors = _Edges(node, filters), _Ancestors(node, filters)
     containers = [
         found
-        for found in all_containers(node, stopped=wants_all)
+        for found in await containers_in_turns(node, stopped=wants_all)
         if edges.include(found) and ancestors.include(found) and _matches(node, found, filters)
     ]
     listed = listed_ids(call) if wants_all else {}

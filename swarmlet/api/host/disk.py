@@ -14,7 +14,7 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.api.calls.filters import wants_true
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import all_containers, users_of_images
+from swarmlet.api.containers.found import containers_in_turns, users_of_images
 from swarmlet.api.containers.queries import around_of, listed_ids, sizes_of
 from swarmlet.api.convert.containers import write_row
 from swarmlet.api.convert.disk import Usage, write_lists, write_sums
@@ -61,7 +61,7 @@ async def _of_images(node: LocalNode) -> Usage:
 
 
 async def _of_containers(node: LocalNode) -> Usage:
-    found, around = all_containers(node), around_of(node)
+    found, around = await containers_in_turns(node), around_of(node)
     sizes = await sizes_of(node, found)
     rows = await in_turns(lambda one: write_row(one, around) | sizes[one.id], found)
     return Usage.of(rows, lambda row: row["State"] in ACTIVE, lambda row: row["SizeRw"])
@@ -89,7 +89,7 @@ MEASURES = dict(zip(KINDS, (_of_containers, _of_images, _of_volumes, _of_builds)
 
 async def _images(node: LocalNode) -> list[dict[str, Any]]:
     """With all that each has on the disk: clients take what is in use from the LayersSize."""
-    users = users_of_images(node)
+    users = await users_of_images(node)
     images = await in_turns(node.images.summary, node.images.catalog)
     having = Counter(digest for image in images for digest in image.parts)
 

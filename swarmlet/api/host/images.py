@@ -83,7 +83,7 @@ async def list_images(call: Call) -> Answer:
         return store.resolve(text).config.created_at
 
     catalog = store.catalog  # images may go while the rows are written
-    every, users = await in_turns(store.summary, catalog), users_of_images(call.node)
+    every, users = await in_turns(store.summary, catalog), await users_of_images(call.node)
     shares, manifests = query.flag("shared-size"), query.flag("manifests") or query.flag("identity")
     having = Counter(layer for image in every for layer in image.layers) if shares else Counter()
     ids = _ids_of(users) if manifests else {}
@@ -131,7 +131,7 @@ async def inspect_image(call: Call) -> Answer:
     layers = store.layers(image.digest) if store.is_unpacked(image.digest) else ()
     document = write_image(image, store.summary(image), list(map(str, layers)))
     if call.request.query.flag("manifests"):
-        users = _ids_of(users_of_images(call.node))
+        users = _ids_of(await users_of_images(call.node))
         document["Manifests"] = write_manifests(image, store.summary, users)
     if call.request.version < (1, 50):  # or none is named: typed clients require these
         document["Config"] |= CONTAINER_FIELDS
@@ -365,7 +365,7 @@ async def tag_image(call: Call) -> Answer:
 async def remove_image(call: Call) -> Answer:
     query = call.request.query
     await wait_departed(call.node)
-    users = users_of_images(call.node)
+    users = await users_of_images(call.node)
     removal = await call.node.images.remove(
         call.params["name"],
         force=query.flag("force"),

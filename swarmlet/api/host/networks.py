@@ -15,6 +15,7 @@ from dataclasses import replace
 from typing import Any
 
 from swarmlet.agent.cards import is_own
+from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import task_of
 from swarmlet.agent.standalone.errors import Forbidden, NoSuch, not_connected
 from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
@@ -176,7 +177,7 @@ async def inspect_network(call: Call) -> Answer:
         return json_response({**_built_in(call.node, name), "Scope": "swarm"})
     if call.request.peer is None:
         await _look_around(call.node)
-        if scope != "swarm" and (document := _inspect_local(call.node, name)) is not None:
+        if scope != "swarm" and (document := await _inspect_local(call.node, name)) is not None:
             document = firstrelease.filled_for(call.request, document, firstrelease.NETWORK)
             return json_response(document)
         if scope == "local" or call.node.status.state is LocalState.INACTIVE:
@@ -186,7 +187,7 @@ async def inspect_network(call: Call) -> Answer:
 
         return await answer_as(call, Right.READ, swarm.inspect_network)
     answer = await _inspect_in_swarm(call, name)
-    tasks = [task for task in call.node.task_containers().values() if task.config.attachments]
+    tasks = any(TASK_ID in s.spec.annotations for s in call.node.supervisor.containers.values())
     here = [c.record.config.attachments for c in call.node.standalone.containers.values()]
     others = any(attachment.swarm for attachments in here for attachment in attachments)
     if isinstance(answer, Upgraded) or not (tasks or others):
@@ -196,7 +197,7 @@ async def inspect_network(call: Call) -> Answer:
         return found
     document = json.loads(found.body)
     subnets = [config["Subnet"] for config in document["IPAM"]["Config"]]
-    document["Containers"] = _containers_on(call.node, document["Id"], *subnets)
+    document["Containers"] = await _containers_on(call.node, document["Id"], *subnets)
     return replace(found, body=json_response(document).body)  # with its warning, if it has one
 
 
@@ -226,11 +227,11 @@ def _by_family(address: str, address_ipv6: str) -> dict[str, str]:
     return {"IPv4Address": own[0], "IPv6Address": own[1]}
 
 
-def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
+async def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
     warnings = []
     if name in BUILT_IN:
         row, network = _built_in(node, name), name
-        row["Containers"] = _containers_on(node, network, str(node.standalone.gateway))
+        row["Containers"] = await _containers_on(node, network, str(node.standalone.gateway))
     else:
         if (config := node.standalone.networks.find_config(name)) is not None:
             return write_config(config)
@@ -241,7 +242,7 @@ def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
         row, network = write_local_network(found), found.id
         warnings += name_warnings(found)  # `docker network create` prints none
         subnets = [one.subnet for one in (found.pool, *found.more, found.ipv6) if one]
-        row["Containers"] = _containers_on(node, network, *subnets)
+        row["Containers"] = await _containers_on(node, network, *subnets)
     held = [
         one[key] for one in row["Containers"].values() for key in ("IPv4Address", "IPv6Address")
     ]
@@ -249,7 +250,7 @@ def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
     return with_warnings(row | write_status(row, held), warnings)
 
 
-def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[str, Any]:
+async def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[str, Any]:
     """The containers of this host that have an address on *network* now, and its tasks."""
 
     def with_prefix(address: str) -> str:
@@ -258,7 +259,7 @@ def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[str, An
         return f"{address}/{length_of(address, *subnets)}"
 
     found = {}
-    for container in connected_containers(node):
+    for container in await connected_containers(node, network):
         for attachment in container.config.attachments:
             if attachment.network != network:
                 continue
