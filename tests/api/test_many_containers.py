@@ -11,6 +11,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.api.containers import found
 from swarmlet.api.host import turns
 from tests.api.fake import H1
+from tests.api.test_node_calls import rootfs
 from tests.images.test_cost import count
 
 TASKS = 8
@@ -58,3 +59,18 @@ async def test_inspecting_a_network_describes_only_its_members(api, node, monkey
     described = count(monkeypatch, found, "_of_task")
     assert (await api.call("GET", "/networks/shop")).status == 200
     assert described.call_count == 1
+
+
+async def test_rmi_of_a_spare_tag_or_an_unused_image_describes_no_container(api, node, monkeypatch):
+    for name in "used", "unused":
+        await api.call(
+            "POST", f"/images/create?fromSrc=-&repo={name}&message={name}", body=rootfs()
+        )
+    await api.call("POST", "/images/used/tag?repo=spare")
+    monkeypatch.setattr(node, "needed_images", lambda: {node.images.resolve("used").digest})
+    described = count(monkeypatch, found, "_of_task")
+    for name in "spare", "unused":
+        assert (await api.call("DELETE", f"/images/{name}")).status == 200
+    assert not described.called
+    assert (await api.call("DELETE", "/images/used")).status == 409
+    assert described.called

@@ -36,6 +36,7 @@ from swarmlet.api.convert.images import (
 )
 from swarmlet.api.host.departing import wait_departed
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
+from swarmlet.api.host.imageusers import in_words, users_in_the_way
 from swarmlet.api.host.progress import progress
 from swarmlet.api.host.turns import in_turns
 from swarmlet.api.sharing import write_shared
@@ -363,30 +364,22 @@ async def tag_image(call: Call) -> Answer:
 
 
 async def remove_image(call: Call) -> Answer:
-    query = call.request.query
+    query, platforms = call.request.query, _read_platforms(call, "platforms")
     await wait_departed(call.node)
-    users = await users_of_images(call.node)
+    users = await users_in_the_way(call.node, call.params["name"], platforms)
     removal = await call.node.images.remove(
         call.params["name"],
         force=query.flag("force"),
         pins=call.node.needed_images(),
         running={digest for digest, found in users.items() if any(one.runs for one in found)},
-        users={digest: _in_words(found) for digest, found in users.items()},
-        platforms=_read_platforms(call, "platforms"),
+        users={digest: in_words(found) for digest, found in users.items()},
+        platforms=platforms,
     )
     rows = write_removal(call, removal)
     if rows or query.text("platforms"):
         return json_response(rows)
     # Docker succeeds here, and scripts that clean up count on it.
     return with_warning(json_response(rows), f"the image stays: it is needed by {ANY_USER}")
-
-
-def _in_words(users: Sequence[Found]) -> str:
-    """Name one of the containers of an image as Docker does, a running one if there is any."""
-    one = max(users, key=lambda found: found.runs)
-    more = f", and {len(users) - 1} more" if len(users) > 1 else ""
-    state = "running" if one.runs else "stopped"
-    return f"{state} container {one.id[:SHORT_ID]} ({one.name}{more})"
 
 
 def write_removal(call: Call, removal: Removal) -> list[dict[str, Any]]:
