@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import BinaryIO, ClassVar, cast
 
+from swarmlet.numerals import is_number
 from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
 from swarmlet.runtime.logentries import Entries, parse_entry
 
@@ -98,6 +99,7 @@ class _File:
     """One file of a set, open for reading: plain, or compressed."""
 
     def __init__(self, path: str | int) -> None:
+        self._opened_as = str(path)
         self._compressed = str(path).endswith(".gz")
         # No buffer: it would keep what a truncation has removed.
         plain = partial(open, buffering=0)
@@ -217,6 +219,28 @@ class _File:
                     return index
         return -1
 
+    def neighbour(self, step: int) -> _File | None:
+        """Open the rotated file whose number is *step* higher; None if only a listing can tell.
+
+        A rotation renames the oldest first. So while this one has its name, the names beside it
+        are those of its neighbours, or of no file.
+        """
+        stem, _, number = self._opened_as.removesuffix(".gz").rpartition(".")
+        for suffix in ("", ".gz") if is_number(number) else ():
+            with contextlib.suppress(FileNotFoundError):
+                other = _File(f"{stem}.{int(number) + step}{suffix}")
+                if self.place_in([self._opened_as]) == 0:
+                    return other
+                other.stream.close()
+        return None
+
+    def may_be(self, other: _File) -> bool:
+        """Whether it is *other*, or was compressed from a file with that inode."""
+        own, inode = self.stream.fileno(), os.fstat(other.stream.fileno()).st_ino
+        if self._compressed and _source_of(own) == inode & INODE_MASK:
+            return True
+        return os.fstat(own).st_ino == inode
+
     def is_all_of(self, path: str) -> bool:
         """Whether it is the file at *path*, and was read to its end."""
         with contextlib.suppress(OSError):
@@ -246,7 +270,11 @@ def made_from(path: str) -> int:
     if not path.endswith(".gz"):
         return -1
     with open(path, "rb") as file:
-        return int.from_bytes(file.read(INODE_AT + 4)[INODE_AT:], "little")
+        return _source_of(file.fileno())
+
+
+def _source_of(compressed: int) -> int:
+    return int.from_bytes(os.pread(compressed, 4, INODE_AT), "little")
 
 
 class LogEnd:
@@ -443,7 +471,9 @@ class Reader:
         """Open the file before the one at hand."""
         file = self._file
         assert file is not None
-        return self._open_chosen(lambda files: n - 1 if (n := file.place_in(files)) > 0 else None)
+        return file.neighbour(1) or self._open_chosen(
+            lambda files: n - 1 if (n := file.place_in(files)) > 0 else None
+        )
 
     def _choose_oldest(self, files: Sequence[str]) -> int | None:
         """None if no file is older than the last one to read."""
@@ -514,7 +544,7 @@ class Reader:
             is_last = last == place
             return None if place == len(files) or (last < 0 and self._last is not None) else place
 
-        fresh = self._open_chosen(following)
+        fresh = self._newer_before_last(file) or self._open_chosen(following)
         if fresh is None:
             self.is_cut = self._last is not None and not self._is_last
             return False
@@ -524,6 +554,14 @@ class Reader:
         file.stream.close()
         self._file, self._rest, self._is_last = fresh, b"", is_last
         return True
+
+    def _newer_before_last(self, file: _File) -> _File | None:
+        """The next one without a listing, of which a thousand files would need thousands."""
+        fresh = file.neighbour(-1)
+        if fresh is not None and self._last is not None and fresh.may_be(self._last):
+            fresh.stream.close()
+            return None
+        return fresh
 
     @staticmethod
     def _open(path: str) -> _File | None:
