@@ -58,6 +58,7 @@ from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.runtime.table import Subscription
+from swarmlet.runtime.values import changed
 from swarmlet.session import NodeView
 from tests.api.fakecluster import H1, H2, H3, NAMES, NOW, FakeCluster
 from tests.api.gossipstate import FakeGossipState
@@ -142,6 +143,8 @@ class FakeSupervisor:
 
     async def keep_log(self, id_: str) -> None:
         await trio.lowlevel.checkpoint()
+        state = self.containers[id_]
+        self.containers[id_] = state.changed(spec=changed(state.spec, mounts=()))
         for subscription in self._subscriptions:
             subscription._note(id_)
 

@@ -8,6 +8,8 @@ import pytest
 
 from swarmlet.agent.entry import companion_id, with_key
 from swarmlet.model import Desired
+from swarmlet.runtime.spec import Mount
+from swarmlet.runtime.values import changed
 from tests.api.fake import H1
 from tests.api.serving import Api
 
@@ -57,3 +59,15 @@ async def test_stats_of_one_container_work_out_no_ids_of_other_tasks(
     monkeypatch.setattr("swarmlet.api.containers.found.with_key", keying)
     await api.call("GET", "/containers/a.0/stats?stream=0&shortids=1")
     keying.assert_called_once_with("a.0")
+
+
+async def test_a_hidden_container_holds_no_volume(api: Api) -> None:
+    node = api.fake.nodes[H1]
+    state = node.supervisor.add("task", "web.1.task")
+    mount = Mount(target="/data", source=f"{node.standalone.volumes.folder}/v/_data", type="volume")
+    node.supervisor.containers[state.id] = state.changed(spec=changed(state.spec, mounts=(mount,)))
+    node.supervisor.end(state.id, 0)
+    assert node.standalone.volume_users.of("v") == [state.id]
+    assert (await api.call("DELETE", f"/containers/{state.id}")).status == 204
+    assert state.id in node.supervisor.containers
+    assert node.standalone.volume_users.of("v") == []

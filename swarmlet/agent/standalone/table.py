@@ -99,10 +99,11 @@ class VolumeUsers:
         ]
 
     def _with_claims(self, name: str, claims: Iterable[str]) -> list[str]:
+        state_of = self._supervisor.state_of  # no mounts once only its log is kept
         ids = [
             id_
             for id_ in self._containers().get(name, ())
-            if id_ in self._table or self._supervisor.state_of(id_) is not None
+            if id_ in self._table or ((state := state_of(id_)) and state.spec.mounts)
         ]
         made = set(map(task_of, ids))
         return [*ids, *(task for task in claims if task not in made)]
