@@ -136,7 +136,11 @@ def without_lost(
     if not silent:
         return told
     served = {(e.service, e.slot) for e in told if e.slot and e.ready and e.node not in silent}
-    return [e for e in told if e.ready or e.node not in silent or (e.service, e.slot) not in served]
+    return [
+        e
+        for e in told
+        if e.ready or e.opening or e.node not in silent or (e.service, e.slot) not in served
+    ]
 
 
 def endpoints_of(

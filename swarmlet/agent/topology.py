@@ -140,7 +140,7 @@ def build(
     if any(map(needs_detour, nodes.values())):
         mtus_bytes.append(DETOUR_MTU_BYTES)
     silent = {node for node in masked if node in vteps and node != own}
-    present = discovery.without_lost(endpoints, silent)
+    present = discovery.without_lost(endpoints, silent) if assignment.knows_ready else endpoints
     return Topology(
         underlay=Underlay(
             address=vteps[own],
@@ -184,7 +184,7 @@ def build(
         listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
         names=(
-            *discovery.names(services, networks, endpoints, ready, begun, drafts),
+            *discovery.names(services, networks, present, ready, begun, drafts),
             *(
                 discovery.name_of(endpoint, name, networks[endpoint.network])
                 for endpoint, name in host_names(endpoints, services, nodes, drafts)
