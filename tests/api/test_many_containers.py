@@ -8,6 +8,8 @@ import pytest
 import trio
 
 from swarmlet.agent.assignment import Assignment
+from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.api.backend import TaskContainer
 from swarmlet.api.containers import found
 from swarmlet.api.host import turns
 from tests.api.fake import H1
@@ -74,3 +76,14 @@ async def test_rmi_of_a_spare_tag_or_an_unused_image_describes_no_container(api,
     assert not described.called
     assert (await api.call("DELETE", "/images/used")).status == 409
     assert described.called
+
+
+async def test_rmi_by_id_spares_a_task_that_runs_but_is_assigned_no_more(api, node, monkeypatch):
+    await api.call("POST", "/images/create?fromSrc=-&repo=used", body=rootfs())
+    image = node.images.resolve("used")
+    config = ContainerConfig(image=f"used@{image.digest}", network="host")
+    node.containers["task0"] = TaskContainer(container="task0.0", name="web", config=config)
+    monkeypatch.setattr(node, "needed_images", set)
+    reply = await api.call("DELETE", f"/images/{image.id}?force=1")
+    assert reply.status == 409
+    assert "cannot be forced" in reply.json["message"]
