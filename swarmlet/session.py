@@ -485,6 +485,7 @@ class EndpointView:
     ipv6_ports: tuple[str, ...] | None = ()  # on the ingress network: as in Observation
     opening: bool = False  # as in Observation; not on the ingress network, which has no names
     presumed: bool = False  # *ready* is a new leader's guess; never stored
+    lost: bool = False  # given up with its node, which is down
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -128,19 +128,12 @@ def _virtual_ips(
 def without_lost(
     told: Sequence[EndpointView], silent: Collection[NodeId]
 ) -> Sequence[EndpointView]:
-    """Leave out the replicas on *silent* nodes whose successors are ready elsewhere.
+    """Leave out the tasks that managers have given up, if their nodes are *silent* here too.
 
     Managers keep their addresses for a day. Without them, a connection that was balanced to one is
     reset at its next segment; else TCP would repeat that for a quarter of an hour.
     """
-    if not silent:
-        return told
-    served = {(e.service, e.slot) for e in told if e.slot and e.ready and e.node not in silent}
-    return [
-        e
-        for e in told
-        if e.ready or e.opening or e.node not in silent or (e.service, e.slot) not in served
-    ]
+    return [e for e in told if not (e.lost and e.node in silent)] if silent else told
 
 
 def endpoints_of(

@@ -140,7 +140,7 @@ def build(
     if any(map(needs_detour, nodes.values())):
         mtus_bytes.append(DETOUR_MTU_BYTES)
     silent = {node for node in masked if node in vteps and node != own}
-    present = discovery.without_lost(endpoints, silent) if assignment.knows_ready else endpoints
+    present = discovery.without_lost(endpoints, silent)
     return Topology(
         underlay=Underlay(
             address=vteps[own],

@@ -412,8 +412,7 @@ class Assignments:
 
         items: dict[ItemKey, Body] = {}
         for task in tasks.values():
-            view, ports = self._view, self._ipv6_ports(task, network)
-            seen = view.is_ready(task), view.is_presumed_ready(task), view.is_opening(task), ports
+            seen = *self._view.standing_of(task), self._ipv6_ports(task, network)
             source = task, *seen, self._editions[version_id(task)]
             items.update(made.find(task.id, source, partial(make, task)))
         return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
@@ -475,6 +474,7 @@ class Assignments:
             ipv6_ports=self._ipv6_ports(task, network),
             opening=network not in self._ingress and self._view.is_opening(task),
             presumed=self._view.is_presumed_ready(task),
+            lost=self._view.is_lost(task),
         )
 
     def _ipv6_ports(self, task: Task, network: NetworkId) -> tuple[str, ...] | None:

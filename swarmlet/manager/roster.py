@@ -81,8 +81,8 @@ class Roster:
     def on_network(self) -> Mapping[tuple[NetworkId, str], Tasks]:
         """In groups by the last letter of their ids, so that a change costs its group alone.
 
-        A group is another object, too, when one of its tasks has become ready or is so no more,
-        or takes clients of IPv6 at other ports.
+        A group is another object, too, when one of its tasks has another standing, or takes
+        clients of IPv6 at other ports.
         """
         return self._on_network.all
 
@@ -100,9 +100,7 @@ class Roster:
             if was is not task:
                 self._replace(was, task)
             elif task is not None and (
-                old.is_ready(task) != view.is_ready(task)
-                or old.is_presumed_ready(task) != view.is_presumed_ready(task)
-                or old.is_opening(task) != view.is_opening(task)
+                old.standing_of(task) != view.standing_of(task)
                 or (has_ipv6 and old.ipv6_ports_of(task) != view.ipv6_ports_of(task))
             ):
                 for key in _groups_of(task):
@@ -153,10 +151,8 @@ class Roster:
 
 def _told_by(view: View, task: Task) -> _Told | None:
     seen = view.observations.get(task.id)
-    if seen is None or seen.listens is None or task.outcome is not None:
+    if seen is None or seen.listens is None or task.outcome is not None or view.is_lost(task):
         return None
-    if task.desired > Desired.RUNNING and not view.is_up(task.node):
-        return None  # it was given up with its node, and has no outcome for a day
     return task.service, task.spec_version, seen.listens
 
 

@@ -182,6 +182,15 @@ class View:
         """Whether that is a guess: a node that the last leader has told knows better."""
         return task.id not in self.observations and self.is_ready(task)
 
+    def is_lost(self, task: Task) -> bool:
+        """Whether *task* was given up with its node. It has no outcome for a day."""
+        return task.desired > Desired.RUNNING and not self.is_up(task.node)
+
+    def standing_of(self, task: Task) -> tuple[bool, ...]:
+        """What nodes are told of *task* that can change while its row stays."""
+        ready = self.is_ready(task), self.is_presumed_ready(task)
+        return *ready, self.is_opening(task), self.is_lost(task)
+
     def ipv6_ports_of(self, task: Task) -> tuple[str, ...] | None:
         """As in Observation; None also while its node has told this leader nothing."""
         seen = self.observations.get(task.id)

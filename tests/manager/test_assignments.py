@@ -22,6 +22,7 @@ from swarmlet.model import (
     TaskState,
     UpdateConfig,
 )
+from swarmlet.model.objects import endpoint_id
 from swarmlet.session import (
     RECORDS,
     ClusterView,
@@ -359,3 +360,17 @@ def test_a_node_hears_of_those_that_have_the_part_for_its_processor() -> None:
     lacks = {one: {DIGEST: (kind,)} for one in (*others, node)}
     items = Assignments(world.view, holders, before=before, lacks=lacks).of(node).items()
     assert unpack_untrusted(ImageView, items[ItemKey(Kind.IMAGE, DIGEST)]).nodes == (box,)
+
+
+def test_a_task_is_told_as_lost_only_while_it_is_given_up_and_its_node_is_down() -> None:
+    world, before = settled(), None
+    (web,) = [s for s in world.state.services.values() if s.spec.name == "web"]
+    first, second = world.tasks(web.id)
+    key = ItemKey(Kind.ENDPOINT, endpoint_id(first.id, first.endpoints[0].network))
+    node = world.state.nodes[first.node]
+    down = dataclasses.replace(node, state=NodeState.DOWN)
+    stopping = dataclasses.replace(first, desired=Desired.SHUTDOWN)
+    for row, lost in (down, False), (stopping, True), (node, False), (down, True):
+        world.write(dataclasses.replace(row, version=world.state.rows(row.table)[row.id].version))
+        before = Assignments(world.view, {}, before=before)
+        assert unpack_untrusted(EndpointView, before.of(second.node).items()[key]).lost is lost

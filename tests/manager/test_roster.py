@@ -57,6 +57,7 @@ def test_a_group_is_the_one_of_before_just_if_nothing_in_it_has_changed(seed: in
                 task is were[id_]
                 and view.is_ready(task) == old.is_ready(task)
                 and view.is_presumed_ready(task) == old.is_presumed_ready(task)
+                and view.is_lost(task) == old.is_lost(task)
                 for id_, task in tasks.items()
             )
             assert (tasks is were) == (is_same and view.led_from == old.led_from)
