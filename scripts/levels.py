@@ -145,9 +145,9 @@ def check(name: str, out: IO[str] | None = None) -> Result:
     return result
 
 
-def level(name: str, arguments: list[str], out: IO[str] | None = None) -> Result:
+def level(name: str, arguments: list[str], out: IO[str] | None = None, part: str = "") -> Result:
     """With *out* it runs beside another level: in one process, and its words go there."""
-    title = f"level {name}: {ABOUT[name]}"
+    title = f"level {name}: {ABOUT[name]}" + (part and f", {part}")
     print(f"\n== {title}", file=out, flush=True)
     marks, minutes = LEVELS[name]
     minutes *= LONG_FACTOR if os.environ.get("SWARMLET_LONG") else 1
@@ -157,7 +157,7 @@ def level(name: str, arguments: list[str], out: IO[str] | None = None) -> Result
         report = Path(folder, "report.xml")
         # In its usual folder pytest also clears up after earlier runs, and fails if it cannot.
         argv = ["pytest", "-q", "-m", marks, f"--junitxml={report}", f"--basetemp={folder}/tests"]
-        argv += arguments
+        argv += [*arguments, f"--part={part}"] if part else arguments
         if name in PROCESSES and out is None:
             argv += ["-n", str(PROCESSES[name]), *SHARING[name]]
         code = run(argv, minutes * 60, own_mounts=name in MOUNTING and os.geteuid() == 0, out=out)
@@ -176,28 +176,34 @@ def level(name: str, arguments: list[str], out: IO[str] | None = None) -> Result
 
 
 def levels(chosen: list[str], arguments: list[str], checks: Sequence[str] = ()) -> list[Result]:
-    """Level 4 mostly waits for the kernel: those of BESIDE_4 run meanwhile, and then *checks*."""
+    """Level 4 waits for the kernel half of the time: BESIDE_4 and *checks* run meanwhile.
+
+    So do its tests of the overlay, which stay in their own network namespaces.
+    """
     if "4" not in chosen:
         return [*map(check, checks), *(level(name, arguments) for name in chosen)]
 
-    def aside(names: Sequence[str]) -> tuple[dict[str, Result], str]:
+    def aside(names: Sequence[str], part: str = "") -> tuple[list[Result], str]:
         with tempfile.TemporaryFile("a+") as out:
-            found = {
-                name: check(name, out) if name in CHECKS else level(name, arguments, out)
+            found = [
+                check(name, out) if name in CHECKS else level(name, arguments, out, part)
                 for name in names
-            }
+            ]
             out.seek(0)
             return found, out.read()
 
-    jobs = [*([name] for name in BESIDE_4 if name in chosen), checks]
-    with ThreadPoolExecutor(len(BESIDE_4)) as threads:
+    jobs = [checks, *([name] for name in BESIDE_4 if name in chosen)]
+    results = []
+    with ThreadPoolExecutor(1 + len(BESIDE_4)) as threads:
+        overlay = threads.submit(aside, ["4"], "overlay")
         running = [threads.submit(aside, names) for names in jobs]
-        results = {"4": level("4", arguments)}
-        for job in running:
+        others = level("4", arguments, part="others")
+        for job in (*running, overlay):
             found, said = job.result()
-            results |= found
+            results += found
             print(said, end="", flush=True)
-    return [results.get(name) or level(name, arguments) for name in (*checks, *chosen)]
+    later = (name for name in chosen if name not in (*BESIDE_4, "4"))
+    return [*results, others, *(level(name, arguments) for name in later)]
 
 
 def read(report: Path, result: Result) -> None:

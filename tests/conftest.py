@@ -58,6 +58,7 @@ LONG = (
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write what the golden scripts gave")
     parser.addoption("--in-turns", action="store_true", help="run a third of the costly tests")
+    parser.addoption("--part", choices=("overlay", "others"), help="tests/overlay, or all but it")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -116,6 +117,9 @@ def _skip_out_of_turn(items: list[pytest.Item]) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Levels 4 and 5 change the kernel: without root they are skipped, aloud."""
+    if part := config.getoption("--part"):
+        overlay = config.rootpath / "tests" / "overlay"
+        items[:] = [one for one in items if one.path.is_relative_to(overlay) == (part == "overlay")]
     if config.getoption("--in-turns"):
         _skip_out_of_turn(items)
     places = {name: place for place, name in enumerate(LONG)}
