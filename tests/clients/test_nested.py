@@ -182,6 +182,7 @@ def add_buildkit(rootfs: Path) -> None:
 
 
 @pytest.mark.skipif(not BUILDX.exists(), reason="scripts/test unpacks buildx")
+@pytest.mark.costly
 async def test_buildx_builds_in_a_container_of_its_own() -> None:
     async with box() as b:
         folder = Path(b.lab.folder)

@@ -45,6 +45,7 @@ SERVICE = {
 }
 
 
+@pytest.mark.costly
 async def test_a_container_run_by_hand_is_whole_or_gone() -> None:
     async with box() as b:
         host = b.host
@@ -170,6 +171,7 @@ async def test_a_service_gets_its_task_and_loses_it() -> None:
         await for_each_change(host, story, after)
 
 
+@pytest.mark.costly
 async def test_a_swarm_of_one_begins_and_ends() -> None:
     async with box() as b:
         host = b.host

@@ -91,6 +91,7 @@ async def refusal_of_a_life(b: Box) -> str:
 @pytest.mark.parametrize(
     ("failure", "words"), [("ENOSPC", "No space left"), ("EROFS", "Read-only file system")]
 )
+@pytest.mark.costly
 async def test_a_disk_that_refuses_from_any_moment_on(failure: str, words: str) -> None:
     async with box() as b:
         host = b.host

@@ -13,6 +13,7 @@ from tests.swarm.cluster import Swarm
 pytestmark = pytest.mark.level5
 
 
+@pytest.mark.costly
 async def test_bundle_of_a_service_starts_it_at_another_site() -> None:
     async with Lab(3) as lab:
         s = Swarm(lab)

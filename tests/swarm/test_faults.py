@@ -295,6 +295,7 @@ async def test_a_running_task_names_its_container_before_a_new_leader_has_heard_
         assert shown.stdout.strip() == before["Status"]["ContainerStatus"]["ContainerID"]
 
 
+@pytest.mark.costly
 async def test_a_whole_cluster_that_loses_its_power_comes_back() -> None:
     async with swarm(3, 0) as s:
         await s.first.run("swarmlet", "network", "create", "-d", "overlay", "shop")
@@ -396,6 +397,7 @@ async def test_a_manager_is_demoted_a_worker_promoted_and_a_node_removed() -> No
         await eventually(s.nodes, until=lambda nodes: _is_ready(nodes.get("h3")))
 
 
+@pytest.mark.costly
 async def test_a_node_that_lost_its_journal_finds_managers_that_came_after_its_join() -> None:
     async with swarm(1, 2) as s:
         h1, h2, h3 = s.hosts

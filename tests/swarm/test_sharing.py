@@ -72,6 +72,7 @@ async def test_loss_of_a_node_does_not_take_the_only_copy_along() -> None:
         await eventually(lambda: s.running("shop"))
 
 
+@pytest.mark.costly
 async def test_a_node_that_keeps_images_unpacked_fetches_layers_when_they_are_needed() -> None:
     async with Lab(2) as lab:
         s = Swarm(lab)

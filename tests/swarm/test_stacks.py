@@ -317,6 +317,7 @@ async def test_a_service_that_the_swarm_refuses_is_named(tmp_path: Path) -> None
             await s.first.run(*words, "--prune")
 
 
+@pytest.mark.costly
 async def test_single_services_come_back_from_their_exports() -> None:
     text = """
         services: {web: {image: busybox, deploy: {replicas: 0}, networks: [default, plant]}}

@@ -89,6 +89,7 @@ async def test_containers_are_as_ready_as_they_were():
         await s.wait_running("default_late", 1)
 
 
+@pytest.mark.costly
 async def test_a_stop_and_another_nodes_readiness_outlast_the_daemon():
     patient = "trap 'echo signal' TERM; echo up; while :; do sleep 0.1; done"
     async with swarm(workers=1) as s:

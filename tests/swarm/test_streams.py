@@ -45,6 +45,7 @@ async def keep_one_connection(host: Host) -> None:
 
 
 @pytest.mark.parametrize("place", [0, 1], ids=["here", "on another node"])
+@pytest.mark.costly
 async def test_input_ends_and_clients_may_go(place: int) -> None:
     async with swarm(1, 1) as s:
         h1, there = s.first, s.hosts[place]

@@ -36,6 +36,7 @@ SHOWN = (
 )
 
 
+@pytest.mark.costly
 async def test_hosts_reach_each_other_across_subnets_of_ipv6() -> None:
     async with swarm(1, 1) as s:
         h1, h2 = s.hosts

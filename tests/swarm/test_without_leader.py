@@ -15,6 +15,7 @@ from tests.swarm.cluster import swarm
 pytestmark = pytest.mark.level5
 
 
+@pytest.mark.costly
 async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> None:
     async with swarm(3, 1) as s:
         await s.create("web", "--mode", "global", "--publish", "8080:80")
