@@ -125,17 +125,6 @@ def _virtual_ips(
         )
 
 
-def without_lost(
-    told: Sequence[EndpointView], silent: Collection[NodeId]
-) -> Sequence[EndpointView]:
-    """Leave out the tasks that managers have given up, if their nodes are *silent* here too.
-
-    Managers keep their addresses for a day. Without them, a connection that was balanced to one is
-    reset at its next segment; else TCP would repeat that for a quarter of an hour.
-    """
-    return [e for e in told if not (e.lost and e.node in silent)] if silent else told
-
-
 def endpoints_of(
     told: Iterable[EndpointView],
     networks: Networks,

@@ -110,10 +110,13 @@ def build(
     # Hosts that reach each other by IPv4 and by IPv6 have no network in common.
     vteps = {id_: vtep for id_, vtep in vteps.items() if vtep.version == vteps[own].version}
     networks = {network.id: network for network in assignment.all(Kind.NETWORK, NetworkView)}
+    silent = {node for node in masked if node in vteps and node != own}
+    # Managers keep a lost task's address for a day. Without it, a connection that was balanced to
+    # the task is reset at its next segment; else TCP would repeat that for a quarter of an hour.
     endpoints = [
         e
         for e in assignment.all(Kind.ENDPOINT, EndpointView)
-        if e.network in networks and e.node in vteps
+        if e.network in networks and e.node in vteps and not (e.lost and e.node in silent)
     ]
     services = list(assignment.all(Kind.SERVICE, ServiceView))
     tasks = [t for t in assignment.all(Kind.TASK, TaskAssignment) if t.id in sandboxes]
@@ -139,8 +142,6 @@ def build(
     mtus_bytes = [n.underlay_mtu for n in nodes.values() if n.underlay_mtu]
     if any(map(needs_detour, nodes.values())):
         mtus_bytes.append(DETOUR_MTU_BYTES)
-    silent = {node for node in masked if node in vteps and node != own}
-    present = discovery.without_lost(endpoints, silent)
     return Topology(
         underlay=Underlay(
             address=vteps[own],
@@ -168,7 +169,7 @@ def build(
             for network in networks.values()
         )
         + local.networks,
-        endpoints=tuple(discovery.endpoints_of(present, networks, vteps, drafts)),
+        endpoints=tuple(discovery.endpoints_of(endpoints, networks, vteps, drafts)),
         sandboxes=made,
         virtual_ips=tuple(discovery.virtual_ips(services, networks, backends, drafts)),
         published_ports=tuple(
@@ -184,7 +185,7 @@ def build(
         listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
         names=(
-            *discovery.names(services, networks, present, ready, begun, drafts),
+            *discovery.names(services, networks, endpoints, ready, begun, drafts),
             *(
                 discovery.name_of(endpoint, name, networks[endpoint.network])
                 for endpoint, name in host_names(endpoints, services, nodes, drafts)

@@ -43,3 +43,9 @@ def test_the_name_of_a_slot_leads_to_the_successor_alone():
     given = usual(beside_t5(lost=True), (Kind.SERVICE, "s1", replace(SERVICE, networks=(entry,))))
     names = _networks(built(given, masked=("b",)))[SHOP]
     assert names.addresses["db-4"] == (ip_address("10.128.0.5"),)
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_host_name_goes_with_its_lost_task(lost):
+    topology = built(usual(beside_t5(lost=lost, hostname="db")), masked=("b",))
+    assert any(one.name == "db" for one in topology.names) is not lost
