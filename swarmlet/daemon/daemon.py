@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from swarmlet import VERSION
-from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.room import make_room
 from swarmlet.agent.standalone.engine import Engine
@@ -35,7 +34,7 @@ from swarmlet.daemon.events import EventBus, TaskEvents
 from swarmlet.daemon.overlays import SwarmNetworks
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.daemon.sharing import NodeSharing
-from swarmlet.images.layers import folder_name
+from swarmlet.daemon.taskimages import images_of_tasks
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -268,23 +267,9 @@ class Daemon:
         return self.needed_images() if known else None
 
     def needed_images(self) -> set[Digest]:
-        needed = set(self.standalone.images_in_use)
-        if self.node is not None:
-            needed |= self.node.agent.assignment.needed_images
-        else:
-            needed |= self._images_under_tasks()
-        return {Digest(digest) for digest in needed if digest}
-
-    def _images_under_tasks(self) -> set[Digest]:
-        """Tasks run on where their node could not be started; only their layers tell of what."""
-        states = self.supervisor.containers.values()
-        roots = [state.spec.root.layers for state in states if TASK_ID in state.spec.annotations]
-        tops = {name for layers in roots for top in layers[-1:] for name in top.split("/")}
-        return {
-            image.digest
-            for image in (self.images.images() if tops else ())
-            if not tops.isdisjoint(map(folder_name, list(image.layers)[-1:]))
-        }
+        assignment = self.node.agent.assignment if self.node is not None else None
+        needed = images_of_tasks(assignment, self.supervisor.containers.values(), self.images)
+        return {Digest(digest) for digest in needed.union(self.standalone.images_in_use) if digest}
 
     def task_containers(self) -> Mapping[TaskId, TaskContainer]:
         return self._belonging.task_containers() if self._belonging is not None else {}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
@@ -12,6 +14,9 @@ from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.api.backend import TaskContainer
 from swarmlet.api.containers import found
 from swarmlet.api.host import turns
+from swarmlet.daemon.taskimages import images_of_tasks
+from swarmlet.runtime.spec import Root
+from swarmlet.runtime.state import Status
 from tests.api.fake import H1
 from tests.api.test_node_calls import rootfs
 from tests.images.test_cost import count
@@ -78,12 +83,22 @@ async def test_rmi_of_a_spare_tag_or_an_unused_image_describes_no_container(api,
     assert described.called
 
 
-async def test_rmi_by_id_spares_a_task_that_runs_but_is_assigned_no_more(api, node, monkeypatch):
+async def test_a_task_that_runs_but_is_assigned_no_more_keeps_its_image(api, node, monkeypatch):
     await api.call("POST", "/images/create?fromSrc=-&repo=used", body=rootfs())
     image = node.images.resolve("used")
     config = ContainerConfig(image=f"used@{image.digest}", network="host")
     node.containers["task0"] = TaskContainer(container="task0.0", name="web", config=config)
-    monkeypatch.setattr(node, "needed_images", set)
+    states = node.supervisor.containers
+    root = Root(layers=tuple(map(str, await node.images.unpack(image.digest))))
+    states["task0.0"] = states["task0.0"].changed(spec=replace(states["task0.0"].spec, root=root))
+    needed = partial(images_of_tasks, Assignment(), states.values(), node.images)
+    monkeypatch.setattr(node, "needed_images", needed)
+    reply = await api.call("POST", '/images/prune?filters={"dangling":["false"]}')
+    assert reply.json["ImagesDeleted"] is None
+    assert (await api.call("DELETE", "/images/used")).status == 409
     reply = await api.call("DELETE", f"/images/{image.id}?force=1")
     assert reply.status == 409
     assert "cannot be forced" in reply.json["message"]
+    states["task0.0"] = states["task0.0"].changed(status=Status.EXITED)
+    assert needed() == set()
+    assert images_of_tasks(None, states.values(), node.images) == {image.digest}

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarmlet.agent.container import TASK_ID
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.found import Found, users_of_images
 from swarmlet.images.catalog import is_pinned
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest
 from swarmlet.numerals import SHORT_ID
-from swarmlet.session import Kind, TaskAssignment
 
 
 async def users_in_the_way(
@@ -25,19 +23,9 @@ async def users_in_the_way(
     image = node.images.resolve(name)
     if not platforms and 0 < len(image.names_meant(name)) < len(image.names):
         return {}
-    if not platforms and not image.names_meant(name) and _runs_unassigned(node):
-        return await users_of_images(node)
     meant = [image] if platforms else node.images.catalog.to_remove(image, name, force=True)
     needed = node.needed_images()
     return await users_of_images(node) if any(is_pinned(one, needed) for one in meant) else {}
-
-
-def _runs_unassigned(node: LocalNode) -> bool:
-    """Whether a task runs that the managers have dropped: needed_images() may lack its image."""
-    assigned = {t.id for t in node.standalone.network.assignment.all(Kind.TASK, TaskAssignment)}
-    states = node.supervisor.containers.values()
-    running = {state.spec.annotations.get(TASK_ID) for state in states if state.status.running}
-    return any(running - assigned)
 
 
 def in_words(users: Sequence[Found]) -> str:
