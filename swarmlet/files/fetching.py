@@ -75,7 +75,10 @@ class _Login(BaseHandler):
 
 def _as_sent(url: str) -> str:
     """Return *url* without its login, and with escapes for what no request line may have."""
-    parts = urlsplit(url)
+    try:
+        parts = urlsplit(url)
+    except ValueError:  # its text quotes the login
+        raise NotFetched("the host is wrong, or the login needs escapes such as %5B") from None
     path, query = quote(parts.path, punctuation), quote(parts.query, punctuation)
     return parts._replace(netloc=parts.netloc.rpartition("@")[2], path=path, query=query).geturl()
 

@@ -23,12 +23,18 @@ def test_a_login_is_hidden(login: str) -> None:
     assert hide_logins(text.format(login)) == text.format("xxxxx")
 
 
+@pytest.mark.parametrize("start", ["http://", "https:/", "https//", "http:///"])
+def test_a_login_in_a_malformed_url_is_hidden(start: str) -> None:
+    for login in ("me:word", "me:/word", "me@shop:wo/rd", "me:w/o@rd", "me:123456#"):
+        assert hide_logins(f"ADD {start}{login}@host/f@1 /") == f"ADD {start}xxxxx@host/f@1 /"
+
+
 def test_other_uses_of_the_at_sign_stay() -> None:
     text = (
         "https://host/@a/f http://host:80/f@1 http://host:$PORT/@a http://host?to=a@b "
         'ssh://git@host/a docker-image://shop:1@sha256:00 ["http://host","a@b"] '
         "sed 's@http://old@http://new@g;s@^deb http://.*old@deb http://new:81/a@' "
-        "'http://host','a@b' http://host:{port}/@a"
+        "'http://host','a@b' http://host:{port}/@a file:///a@b COPY --chown=http:http a@b"
     )
     assert hide_logins(text) == text
 
@@ -50,8 +56,9 @@ def test_steps_failures_and_history_have_no_login() -> None:
         assert "secret" not in str(shown)
 
 
-def test_a_wrong_address_is_refused_without_its_login(tmp_path: Path) -> None:
-    link = "http://localhost:secret/1@localhost/f"
+@pytest.mark.parametrize("password", ["secret/1", "secret\N{FULLWIDTH NUMBER SIGN}"])
+def test_a_wrong_address_is_refused_without_its_login(tmp_path: Path, password: str) -> None:
+    link = f"http://localhost:{password}@localhost/f"
     with pytest.raises(BuildError) as added:
         download(link, tmp_path, "", "/")
     with pytest.raises(RegistryError) as imported:
