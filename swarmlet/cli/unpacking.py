@@ -14,6 +14,7 @@ from contextlib import contextmanager, suppress
 from posixpath import join
 
 from swarmlet.cli.app import Failure, progress
+from swarmlet.files.holes import split_at_holes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -91,8 +92,19 @@ def _place(tar: tarfile.TarFile, member: tarfile.TarInfo, root: str, path: str) 
         assert reader is not None
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
         with os.fdopen(os.open(path, flags, 0o600), "wb") as out:
-            while data := reader.read(1 << 20):
-                out.write(data)
+            _copy_with_holes(reader, out)
+
+
+def _copy_with_holes(reader: IO[bytes], out: IO[bytes]) -> None:
+    is_hole = False
+    while data := reader.read(1 << 20):
+        for is_hole, run in split_at_holes(memoryview(data)):
+            if is_hole:
+                out.seek(len(run), os.SEEK_CUR)
+            else:
+                out.write(run)
+    if is_hole:
+        out.truncate()
 
 
 def _dress(file: int, member: tarfile.TarInfo) -> None:

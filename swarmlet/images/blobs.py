@@ -28,6 +28,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from swarmlet.files.durable import is_damage, is_disk_full, sync_folder
+from swarmlet.files.holes import split_at_holes
 from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, NoSpace
 from swarmlet.images.files import WRITE_BYTES, start_writing
 from swarmlet.images.manifest import BLOB_BYTES_MAX
@@ -41,8 +42,6 @@ BLOCK_BYTES = 1024 * 1024
 SEND_BYTES = 256 * 1024
 #: The same where a thread gives all of it. Larger blocks cost page faults at each use.
 POUR_BYTES = 64 * 1024
-#: Bytes in a piece of a blob that is left as a hole if all of them are zero.
-HOLE_BYTES = 32 * 1024
 #: Seconds for which a blob is believed after it was summed.
 PROVEN_SECONDS = 3600.0
 #: A partial blob that no transfer has resumed for so long is given up (seconds).
@@ -388,7 +387,7 @@ class BlobWriter:
             raise DigestMismatch(f"{self._expected or 'a blob'} is longer than {limit} bytes")
         self._sum.update(data)
         with self._full_disk_is_no_space():
-            for is_hole, view in _split_at_holes(memoryview(data)):
+            for is_hole, view in split_at_holes(memoryview(data)):
                 self.offset += len(view)
                 if is_hole:
                     self._file.truncate(self.offset)  # the file is opened to append
@@ -436,17 +435,6 @@ class BlobWriter:
 
     def throw_away(self) -> None:
         self._temporary.unlink(missing_ok=True)
-
-
-def _split_at_holes(data: memoryview) -> Iterator[tuple[bool, memoryview]]:
-    """Yield all of *data* in runs, each with whether it is only zeros."""
-
-    def is_hole(at: int) -> bool:
-        return not data[at] and data[at : at + HOLE_BYTES].tobytes() == bytes(HOLE_BYTES)
-
-    for found, run in itertools.groupby(range(0, len(data), HOLE_BYTES), is_hole):
-        starts = list(run)
-        yield found, data[starts[0] : starts[-1] + HOLE_BYTES]
 
 
 def _private(path: str, flags: int) -> int:

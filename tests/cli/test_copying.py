@@ -220,3 +220,13 @@ def test_a_source_that_cannot_be_read_is_named(tmp_path: Path) -> None:
         _copy_in(Mock(), f"{tmp_path}/file/", "web", "/srv", follow=False, keep_owners=False)
     with pytest.raises(Failure, match="gone: No such file"):
         pack(io.BytesIO(), f"{tmp_path}/gone", "gone", follow=False)
+
+
+@pytest.mark.parametrize("end", [b"", b"end"])
+def test_zeros_are_unpacked_as_holes(tmp_path: Path, end: bytes) -> None:
+    data = b"start".ljust(2 << 20, b"\0") + end
+    info = tarfile.TarInfo("disk")
+    info.size = len(data)
+    unpack(io.BytesIO(info.tobuf() + data + bytes(2048)), str(tmp_path), "", keep_owners=False)
+    assert (tmp_path / "disk").read_bytes() == data
+    assert (tmp_path / "disk").stat().st_blocks * 512 < len(data) // 4
