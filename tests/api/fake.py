@@ -55,6 +55,7 @@ from swarmlet.runtime.host import Host
 from swarmlet.runtime.logfile import JsonFileLog
 from swarmlet.runtime.logs import read_pieces
 from swarmlet.runtime.others.programs import Programs
+from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.runtime.table import Subscription
@@ -131,6 +132,9 @@ class FakeSupervisor:
         (self._folder / id_).mkdir(parents=True)
         (self._folder / id_ / "log.json").touch()
         return self.containers[id_]
+
+    def place_of(self, id_: str) -> Place:
+        return Place(id_, str(self._folder / id_), str(self._folder / id_))
 
     def state_of(self, id_: str) -> ContainerState | None:
         return self.containers.get(id_)

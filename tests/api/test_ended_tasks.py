@@ -71,3 +71,16 @@ async def test_a_hidden_container_holds_no_volume(api: Api) -> None:
     assert (await api.call("DELETE", f"/containers/{state.id}")).status == 204
     assert state.id in node.supervisor.containers
     assert node.standalone.volume_users.of("v") == []
+
+
+async def test_a_removed_container_stays_hidden_for_the_next_daemon(api: Api) -> None:
+    node = api.fake.nodes[H1]
+    state = node.supervisor.add("task", "web.1.task")
+    node.supervisor.end(state.id, 0)
+    assert (await api.call("DELETE", f"/containers/{state.id}")).status == 204
+    node.standalone.amendments._removed.clear()
+    await node.standalone.amendments.load()
+    assert (await api.call("GET", "/containers/json?all=1")).json == []
+
+    node.supervisor.containers[state.id] = state.changed(created_at=state.created_at + 1)
+    assert not node.standalone.amendments.is_removed(state.id)

@@ -19,6 +19,7 @@ from swarmlet.agent.building import resources_of
 from swarmlet.agent.container import limits_of
 from swarmlet.agent.entry import attempt_of, companion_of, task_of
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.cpus import check_cpus
 from swarmlet.agent.standalone.devices import io_limits
@@ -41,6 +42,16 @@ from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import Kind, TaskAssignment
 
 logger = logging.getLogger(__name__)
+
+#: Beside the log of a container that a user has removed, and that the agent still needs.
+REMOVED_NOTE = "removed"
+
+
+@dataclass(frozen=True, slots=True)
+class Removed:
+    """Says which container: after a reboot a companion's new one may get the same id."""
+
+    created_at: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +100,7 @@ class Amendments:
         self._table: Mapping[str, Amendment] = {}
         # Also of removed containers, until the next rename: their last events have the name.
         self._names: Mapping[str, str] = {}
-        self._removed: set[str] = set()
+        self._removed: dict[str, Removed] = {}
 
     async def load(self) -> None:
         try:
@@ -99,6 +110,15 @@ class Amendments:
             found = None
         self._table = {one.record.id: one for one in found.amendments} if found else {}
         self._names = found.names if found else {}
+        states = self._supervisor.containers.values()
+        ended = [state.id for state in states if not state.status.running]
+        self._removed = await trio.to_thread.run_sync(self._read_removed, ended)
+
+    def _read_removed(self, containers: Sequence[str]) -> dict[str, Removed]:
+        return {id_: note for id_ in containers if (note := read_note(self._note(id_), Removed))}
+
+    def _note(self, container: str) -> Path:
+        return Path(self._supervisor.table.place_of(container).state, REMOVED_NOTE)
 
     def name_of(self, container: str) -> str:
         """The name that a user gave the *container* of a task; "" if none did."""
@@ -106,7 +126,15 @@ class Amendments:
 
     def note_removed(self, container: str) -> None:
         """A user removes the *container* of a task: the agent keeps it only while it needs it."""
-        self._removed = {*filter(self._supervisor.state_of, self._removed), container}
+        there = self._supervisor.state_of
+        self._removed = {id_: note for id_, note in self._removed.items() if there(id_)}
+        if state := there(container):
+            self._removed[container] = Removed(state.created_at)
+
+    async def store_removed(self, container: str) -> None:
+        """Tell the next daemon what note_removed() was told."""
+        note = self._removed.get(container)
+        await trio.to_thread.run_sync(leave_note, self._note(container), note)
 
     def is_needed(self, container: str) -> bool:
         """Whether *container* has ended, and the agent would run it again if it were gone."""
@@ -124,7 +152,10 @@ class Amendments:
         )
 
     def is_removed(self, container: str) -> bool:
-        return container in self._removed
+        if (note := self._removed.get(container)) is None:
+            return False
+        state = self._supervisor.state_of(container)
+        return state is None or state.created_at == note.created_at
 
     def names(self) -> dict[str, str]:
         """Those of the containers that there are, by their ids."""

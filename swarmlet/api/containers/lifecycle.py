@@ -25,6 +25,7 @@ from swarmlet.agent.standalone.records import (
     Limits,
     MountKind,
 )
+from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
@@ -257,20 +258,28 @@ async def remove_container(call: Call) -> Answer:
     found, force = find_container(call.node, call.params["id"]), query.flag("force")
     if found.standalone is not None:
         await call.node.standalone.remove(found.standalone, force=force, volumes=query.flag("v"))
-    elif force and found.runs and call.node.status.in_swarm:
+    else:
+        await _remove_of_task(call.node, found, force=force)
+    return Response(204)
+
+
+async def _remove_of_task(node: LocalNode, found: Found, *, force: bool) -> None:
+    amendments, supervisor = node.standalone.amendments, node.supervisor
+    if force and found.runs and node.status.in_swarm:
         # Its service starts another one in its place, and the agent removes this one then.
-        call.node.note_end_by_hand(found.id)
-        call.node.standalone.amendments.note_removed(found.id)
-        await call.node.supervisor.kill(found.id, "SIGKILL")
-        if call.node.supervisor.state_of(found.id):
-            await call.node.supervisor.wait(found.id)
-    elif call.node.status.in_swarm and call.node.standalone.amendments.is_needed(found.id):
-        call.node.standalone.amendments.note_removed(found.id)
-        await call.node.supervisor.keep_log(found.id)  # its files and volumes are free at once
+        node.note_end_by_hand(found.id)
+        amendments.note_removed(found.id)
+        await supervisor.kill(found.id, "SIGKILL")
+        await amendments.store_removed(found.id)
+        if supervisor.state_of(found.id):
+            await supervisor.wait(found.id)
+    elif node.status.in_swarm and amendments.is_needed(found.id):
+        amendments.note_removed(found.id)
+        await supervisor.keep_log(found.id)  # its files and volumes are free at once
+        await amendments.store_removed(found.id)
     else:
         # Replaced, or of a task that is over, or left over from a swarm that this host has left.
-        await call.node.supervisor.remove(found.id, force=force)
-    return Response(204)
+        await supervisor.remove(found.id, force=force)
 
 
 async def rename_container(call: Call) -> Answer:
