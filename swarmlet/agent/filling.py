@@ -56,8 +56,11 @@ async def wait_for_binds(asked: Iterable[Mount]) -> None:
 async def clear_volumes(volumes: Volumes, task: str) -> None:
     """Leave the volumes of a task that is gone, and remove those that were its alone."""
     volumes.leave(task)
-    names = [name for name, one in volumes.all(prefix=f"{task}-").items() if one.anonymous]
-    await remove_unused(volumes, names)
+    await remove_unused(volumes, anonymous_of(volumes, task))
+
+
+def anonymous_of(volumes: Volumes, task: str) -> list[str]:
+    return [name for name, one in volumes.all(prefix=f"{task}-").items() if one.anonymous]
 
 
 async def remove_unused(volumes: Volumes, names: Iterable[str]) -> None:

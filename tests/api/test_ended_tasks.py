@@ -84,3 +84,26 @@ async def test_a_removed_container_stays_hidden_for_the_next_daemon(api: Api) ->
 
     node.supervisor.containers[state.id] = state.changed(created_at=state.created_at + 1)
     assert not node.standalone.amendments.is_removed(state.id)
+
+
+@pytest.mark.parametrize("desired", [Desired.RUNNING, Desired.SHUTDOWN, None])
+async def test_rm_v_takes_the_volumes_that_no_later_container_needs(
+    api: Api, desired: Desired | None
+) -> None:
+    node = api.fake.nodes[H1]
+    volumes = node.standalone.volumes
+    node.standalone.amendments._host = host = Mock()
+    host.assignment.find.return_value = None if desired is None else Mock(desired=desired)
+    for attempt in range(2):
+        names = ("named", "task-0", f"task-{attempt}.image-0")
+        for name in names:
+            volumes.create(name, labels={}, options={}, anonymous=name != "named")
+        mounts = (Mount(target=f"/{n}", source=str(volumes.data(n)), type="volume") for n in names)
+        state = node.supervisor.add("task", "web.1.task", id_=f"task.{attempt}")
+        spec = changed(state.spec, mounts=tuple(mounts))
+        node.supervisor.containers[state.id] = state.changed(spec=spec)
+        node.supervisor.end(state.id, 0)
+    await api.call("DELETE", "/containers/task.0?v=1")
+    assert set(volumes.all()) == {"named", "task-0", "task-1.image-0"}
+    await api.call("DELETE", "/containers/task.1?v=1")
+    assert set(volumes.all()) == ({"named"} if desired is Desired.SHUTDOWN else {"named", "task-0"})

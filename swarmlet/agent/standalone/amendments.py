@@ -139,11 +139,7 @@ class Amendments:
     def is_needed(self, container: str) -> bool:
         """Whether *container* has ended, and the agent would run it again if it were gone."""
         state, task = self._supervisor.state_of(container), task_of(container)
-        if state is None or state.status is not Status.EXITED:
-            return False
-        # Not is_ending(): a locked manager knows no task, and goes on with all of them later.
-        assigned = self._host.assignment.find(Kind.TASK, task, TaskAssignment)
-        if assigned is not None and assigned.desired > Desired.RUNNING:
+        if state is None or state.status is not Status.EXITED or self.is_over(task):
             return False
         return not any(
             (attempt_of(id_), other.created_at) > (attempt_of(container), state.created_at)
@@ -190,6 +186,11 @@ class Amendments:
         """Whether the swarm does not want *task* to run any more."""
         assigned = self._host.assignment.find(Kind.TASK, task, TaskAssignment)
         return assigned is None or assigned.desired > Desired.RUNNING
+
+    def is_over(self, task: str) -> bool:
+        """Whether that is certain: a locked manager knows no task, and goes on with all later."""
+        assigned = self._host.assignment.find(Kind.TASK, task, TaskAssignment)
+        return assigned is not None and assigned.desired > Desired.RUNNING
 
     async def update(self, task: str, container: ContainerRecord, limits: Limits) -> None:
         """Give the *container* of *task* other limits. Raises LocalError, RuntimeFailure."""

@@ -13,6 +13,7 @@ from signal import SIGKILL
 
 import trio
 
+from swarmlet.agent import filling, imagevolumes
 from swarmlet.agent.entry import companion_of, task_of
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch, name_in_use, not_running
@@ -260,6 +261,8 @@ async def remove_container(call: Call) -> Answer:
         await call.node.standalone.remove(found.standalone, force=force, volumes=query.flag("v"))
     else:
         await _remove_of_task(call.node, found, force=force)
+        if query.flag("v"):
+            await filling.remove_unused(call.node.standalone.volumes, _left_by(call.node, found))
     return Response(204)
 
 
@@ -280,6 +283,20 @@ async def _remove_of_task(node: LocalNode, found: Found, *, force: bool) -> None
     else:
         # Replaced, or of a task that is over, or left over from a swarm that this host has left.
         await supervisor.remove(found.id, force=force)
+
+
+def _left_by(node: LocalNode, removed: Found) -> list[str]:
+    """The anonymous volumes that nothing of its task needs, now that a container is *removed*.
+
+    Those of its image were its own. The others pass from one container of the task to the next.
+    """
+    task, engine = task_of(removed.id), node.standalone
+    others = (id_ for id_ in node.supervisor.containers if task_of(id_) == task)
+    is_over = engine.amendments.is_over(task) or not node.status.in_swarm
+    if is_over and all(map(engine.amendments.is_removed, others)):
+        return filling.anonymous_of(engine.volumes, task)
+    assert removed.state is not None, "a task's container is found by its state"
+    return [point.source for point in imagevolumes.of_container(removed.state)]
 
 
 async def rename_container(call: Call) -> Answer:
