@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import tracemalloc
 from unittest.mock import Mock
 
 import pytest
@@ -134,3 +135,28 @@ async def test_the_memory_of_a_client_that_was_behind_is_given_back(
     with pytest.raises(ClientLeft):
         await carry(RawStream(ours), session, Wanted())
     assert give_back.called == (size > 10)
+
+
+@pytest.mark.parametrize("only_watches", [False, True])
+async def test_output_that_waits_for_a_client_is_kept_once(
+    only_watches: bool, autojump_clock: trio.abc.Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RawStream, "wait_hung_up", staticmethod(trio.sleep_forever))
+    monkeypatch.setattr(streams, "_behind", trio.Semaphore(0))
+    pipe, stdout = trio.testing.memory_stream_one_way_pair()
+
+    async def stall(_: bytes) -> None:
+        await trio.sleep_forever()
+
+    raw = RawStream(Mock(send_all=stall))
+    session = Session(stdin=None, stdout=stdout, stderr=None, wait=trio.sleep_forever)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(carry, raw, session, Wanted(only_watches=only_watches))
+        await pipe.send_all(bytes(8 * streams.CHUNK_BYTES))
+        tracemalloc.start()
+        await trio.sleep(2 * streams.WATCHER_SECONDS)
+        blocks = tracemalloc.take_snapshot().traces
+        tracemalloc.stop()
+        nursery.cancel_scope.cancel()
+    chunks = sum(block.size // streams.CHUNK_BYTES for block in blocks)
+    assert chunks == streams.UNSENT_BYTES_MIN // streams.CHUNK_BYTES

@@ -11,7 +11,7 @@ import trio
 
 from swarmlet.api.calls.exchange import ApiError, RawStream
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
-from swarmlet.docker.multiplexing import STDERR, STDOUT, encode_frame
+from swarmlet.docker.multiplexing import HEADER, STDERR, STDOUT
 from swarmlet.files.heap import give_back_gaps
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.sessions import Session
@@ -171,6 +171,7 @@ class _Carrier:
             self._read_bytes += len(data)
             if is_wanted:
                 self._queue(number, data)
+                del data  # hundreds may wait here
                 if self._wanted.only_watches and self._is_full:
                     await self._wait_or_skip(stream)
                 else:
@@ -213,10 +214,12 @@ class _Carrier:
                 while not self._unsent:
                     await self._queued.wait()
                 number, piece = self._unsent[0]
-                data = bytes(piece)
-                await self._raw.send_all(encode_frame(number, data) if self._framed else data)
+                size = len(piece)
+                if self._framed:  # in place: a copy would wait for the client, too
+                    piece[:0] = HEADER.pack(number, size)
+                await self._raw.send_all(piece)
                 self._unsent.popleft()
-                self._unsent_bytes -= len(data) + PIECE_BYTES
+                self._unsent_bytes -= size + PIECE_BYTES
                 self._eased.ring()
         self._scope.cancel()
 
@@ -235,8 +238,8 @@ class _Carrier:
         async def skip() -> None:
             nonlocal skipped
             await trio.sleep(WATCHER_SECONDS)
-            while not self._has_ended and (more := await stream.receive_some()):
-                skipped += len(more)
+            while not self._has_ended and (size := len(await stream.receive_some(CHUNK_BYTES))):
+                skipped += size
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(skip)
