@@ -36,12 +36,10 @@ class Compressions:
         """Compress the oldest plain file of *log* but the one that is written; one at a time."""
         if any(other is log for other, _ in self._running.values()):
             return  # with its end comes the next
-        paths = (f"{log.path}.{number}" for number in range(log.files_max - 1, 0, -1))
-        oldest = next((path for path in paths if os.path.exists(path)), "")
-        if not oldest:
+        if not (plain := _plain_files(log)):
             return
         try:
-            source = os.open(oldest, os.O_RDONLY | os.O_CLOEXEC)
+            source = os.open(plain[-1], os.O_RDONLY | os.O_CLOEXEC)
         except OSError:
             return
         try:
@@ -85,9 +83,18 @@ class Compressions:
         return True
 
 
+def _plain_files(log: JsonFileLog) -> list[str]:
+    """Return the rotated files of *log* that are not compressed, the newest first."""
+    folder, name = os.path.split(log.path)
+    try:
+        there = set(os.listdir(folder or "."))
+    except OSError:  # the container was removed
+        return []
+    return [f"{log.path}.{n}" for n in range(1, log.files_max) if f"{name}.{n}" in there]
+
+
 def _place(log: JsonFileLog, inode: int) -> str:
-    for number in range(1, log.files_max):
-        path = f"{log.path}.{number}"
+    for path in _plain_files(log):
         with suppress(FileNotFoundError):  # also that of a container that is being removed
             if os.stat(path).st_ino == inode:
                 return path

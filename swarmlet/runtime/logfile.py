@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from json.encoder import encode_basestring
 
 TYPE_CHECKING = False
@@ -102,8 +103,7 @@ class JsonFileLog:
             if self.files_max == 1:
                 fd = self._replace()
             else:
-                for number in range(self.files_max - 1, 0, -1):
-                    self._shift(number)
+                self._shift()
                 fd = _open(self.path)
             os.close(self._fd)
             self._fd = fd
@@ -115,15 +115,28 @@ class JsonFileLog:
         self._size = os.fstat(self._fd).st_size
         self._torn = False
 
-    def _shift(self, number: int) -> None:
-        """Make the file before *number* the one of that number, which goes."""
-        newer = self.path if number == 1 else f"{self.path}.{number - 1}"
-        older = f"{self.path}.{number}"
-        for suffix, other in (("", ".gz"), (".gz", "")):
-            if os.path.exists(newer + suffix):
-                os.replace(newer + suffix, older + suffix)
-                if os.path.exists(older + other):
-                    os.unlink(older + other)
+    def _shift(self) -> None:
+        """Give each file the next number, the oldest first. One that had that number goes.
+
+        All containers wait meanwhile, and there may be a thousand files: one system call for each.
+        """
+        path, name = os.path.split(self.path)
+        folder = os.open(path or ".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            there = set(os.listdir(folder))
+            for number in range(self.files_max - 1, 0, -1):
+                newer, older = name if number == 1 else f"{name}.{number - 1}", f"{name}.{number}"
+                for suffix, other in (("", ".gz"), (".gz", "")):
+                    if (source := newer + suffix) not in there:
+                        continue
+                    with suppress(FileNotFoundError):  # somebody is clearing old logs away
+                        os.replace(source, older + suffix, src_dir_fd=folder, dst_dir_fd=folder)
+                        there.remove(source)
+                        there.add(older + suffix)
+                        if older + other in there:
+                            os.unlink(older + other, dir_fd=folder)
+        finally:
+            os.close(folder)
 
     def _replace(self) -> int:
         """Put an empty file in the place of the only one, which followers can read to its end."""

@@ -91,8 +91,8 @@ def test_a_follower_finds_its_way_in_the_middle_of_a_rotation(
     reader.start()
     found: list[bytes] = []
 
-    def replace_and_look(old: str, new: str) -> None:
-        replace(old, new)
+    def replace_and_look(old: str, new: str, **folders: int) -> None:
+        replace(old, new, **folders)
         assert not _has_exited(path)
         found.extend(read_on(reader))
 

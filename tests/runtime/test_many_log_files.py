@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import threading
 from contextlib import closing
 
 import pytest
 
 from swarmlet.runtime import logreader
-from swarmlet.runtime.compressing import write_member
+from swarmlet.runtime.compressing import Compressions, write_member
 from swarmlet.runtime.logfile import JsonFileLog
 from tests.images.test_cost import count
 
@@ -54,3 +55,20 @@ def test_rotations_move_neither_the_place_nor_the_end(log, tmp_path, compressed)
         if compressed:
             compress(tmp_path)
         assert numbers(reader) == list(range(FILES))
+
+
+def test_the_writer_does_not_ask_for_each_file_that_there_may_be(log, tmp_path, monkeypatch):
+    asked = count(monkeypatch, os, "stat")
+    log.append("stdout", [b"%d\n" % FILES], 0)
+    compress(tmp_path)
+    Compressions().start(log)
+    assert asked.call_count < 5
+
+
+def test_an_old_file_that_is_removed_during_a_rotation_costs_no_other(log, tmp_path, monkeypatch):
+    names = os.listdir(tmp_path)
+    os.unlink(f"{log.path}.{FILES - 1}")
+    monkeypatch.setattr(os, "listdir", lambda _: names)
+    log.append("stdout", [b"%d\n" % FILES], 0)
+    with closing(logreader.Reader(log.path, follow=False)) as reader:
+        assert numbers(reader) == list(range(1, FILES + 1))
