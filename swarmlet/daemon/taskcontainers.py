@@ -87,11 +87,15 @@ def _companions_of(
         view = part_of(task, companion, "host")
         made_from = replace(part.config, image=companion.container.image)
         config = _as_it_is_now(made_from, view, find_network)
+        name = part.config.labels.get(TASK_NAME, view.name)
+        for older in part.made:
+            if older != part.container:
+                yield row_id(older), TaskContainer(container=older, name=name, config=made_from)
         yield (
             row_id(part.container),
             TaskContainer(
                 container=part.container,
-                name=part.config.labels.get(TASK_NAME, view.name),
+                name=name,
                 config=config,
                 health=part.health,
                 restarts=part.restarts,

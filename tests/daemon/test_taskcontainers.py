@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarmlet.agent.container import TASK_NAME
-from swarmlet.agent.entry import Entry
+from swarmlet.agent.entry import Entry, Part, companion_id
 from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.daemon.taskcontainers import containers_of
 from swarmlet.model import (
+    Companion,
     ContainerTemplate,
     Desired,
     End,
@@ -45,3 +46,13 @@ def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() ->
     # The leader says so: the service, and its name with it, is gone.
     entry.task = replace(TASK, service_name=TASK.service, desired=Desired.SHUTDOWN)
     assert [one.name for _, one in containers_of(entry, lambda _: None)] == names
+
+
+def test_an_older_container_of_a_companion_has_its_image() -> None:
+    side = Companion(name="side", container=ContainerTemplate(image="proxy"))
+    task = replace(TASK, template=replace(TASK.template, companions=(side,)))
+    made = [companion_id(f"{TASK.id}.0", "side", life) for life in range(2)]
+    config = ContainerConfig(image="")
+    entry = Entry(TASK.id, task, config=config, parts={"side": Part(made[1], made, config)})
+    images = {one.container: one.config.image for _, one in containers_of(entry, lambda _: None)}
+    assert images == dict.fromkeys(made, "proxy")
