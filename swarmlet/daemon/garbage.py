@@ -1,4 +1,4 @@
-"""When Python looks for garbage that reference counts do not find.
+"""When Python looks for garbage that reference counts do not find, and free memory goes back.
 
 The whole process waits meanwhile, the longer the more there is: for 50 ms with the modules alone,
 for 100 beside 600 containers. So each look is at what is new since the one before, and only once an
@@ -12,10 +12,14 @@ from typing import Any
 
 import trio
 
+from swarmlet.files.heap import give_back_gaps
+
 #: The generation with which all others are looked at.
 OLDEST = 2
 #: Seconds from one look at everything to the next.
 LOOK_AT_ALL = 3600.0
+#: Seconds for which free memory in the middle of the heap stays with the process at most.
+GIVE_BACK = 60.0
 
 
 def look_at_what_is_new() -> None:
@@ -40,3 +44,10 @@ async def look_at_all_seldom() -> None:
         await trio.sleep(LOOK_AT_ALL)
         gc.unfreeze()
         gc.collect()
+
+
+async def give_back_free_memory() -> None:
+    """Do so until cancelled. Else a burst of clients or tasks would leave the daemon large."""
+    while True:
+        await trio.sleep(GIVE_BACK)
+        give_back_gaps()

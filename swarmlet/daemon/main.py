@@ -20,7 +20,7 @@ from swarmlet.daemon import malloc, sdnotify
 from swarmlet.daemon.config import Settings
 from swarmlet.daemon.copies import check_copy
 from swarmlet.daemon.daemon import IMAGES_FOLDER, Daemon
-from swarmlet.daemon.garbage import look_at_all_seldom, look_at_what_is_new
+from swarmlet.daemon.garbage import give_back_free_memory, look_at_all_seldom, look_at_what_is_new
 from swarmlet.daemon.gateway import settle_gateway
 from swarmlet.daemon.ground import check_file_systems, leave_private_namespaces
 from swarmlet.daemon.latemodules import keep_late_modules
@@ -139,6 +139,7 @@ async def _serve(settings: Settings, boundary: Boundary) -> None:
         await nursery.start(_wait_for_signal, daemon, systemd, nursery.cancel_scope)
         nursery.start_soon(systemd.feed_watchdog, HANGS_AFTER)
         nursery.start_soon(look_at_all_seldom)
+        nursery.start_soon(give_back_free_memory)
         await nursery.start(daemon.run)
         systemd.ready()
         await trio.to_thread.run_sync(keep_late_modules)

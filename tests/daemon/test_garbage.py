@@ -36,3 +36,25 @@ def test_what_was_in_use_is_looked_at_again_only_with_everything() -> None:
     # By itself: it changes how all of its process's garbage is found.
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True)
     assert done.stdout.splitlines() == ["left out", "found at last"], done.stderr
+
+
+BURST = """
+import mmap, trio, trio.testing
+from swarmlet.daemon import garbage
+
+def resident_mb():
+    return int(open("/proc/self/statm").read().split()[1]) * mmap.PAGESIZE >> 20
+
+async def main():
+    with trio.move_on_after(garbage.GIVE_BACK + 1):
+        await garbage.give_back_free_memory()
+
+kept = [b"x" * 60_000 for _ in range(1000)][99::100]
+before = resident_mb()
+trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+print(before - resident_mb())
+"""
+
+
+def test_what_a_burst_has_freed_goes_back_to_the_kernel() -> None:
+    assert int(subprocess.check_output([sys.executable, "-c", BURST])) > 40
