@@ -36,11 +36,10 @@ def mount(*words: str | Path) -> None:
 
 def shield_machine(folder: Path) -> None:
     """Keep a kubelet's settings and files, whose places are fixed, to this host's mounts."""
-    if folder.exists():
+    if (folder / "proc").is_mount():  # the folders outlive a reboot of the host, the mounts do not
         return
-    folder.mkdir()
     # The kernel lets a user namespace have a /proc only where one is that nothing covers.
-    (folder / "proc").mkdir()
+    (folder / "proc").mkdir(parents=True, exist_ok=True)
     mount("-t", "proc", "proc", folder / "proc")
     for name, value in TUNABLES.items():
         file = folder / name.replace("/", ".")
@@ -48,8 +47,8 @@ def shield_machine(folder: Path) -> None:
         mount("--bind", file, f"/proc/sys/{name}")
     for place in ("/var/lib", "/var/log"):
         upper, work = (folder / f"{place[5:]}.{word}" for word in ("upper", "work"))
-        upper.mkdir()
-        work.mkdir()
+        upper.mkdir(exist_ok=True)
+        work.mkdir(exist_ok=True)
         options = f"lowerdir={place},upperdir={upper},workdir={work}"
         mount("-t", "overlay", "-o", options, "kubelet", place)
 
