@@ -134,7 +134,8 @@ def test_after_a_reboot_the_policy_decides_who_comes_back() -> None:
     assert booted(UNLESS) == back
     assert booted(UNLESS, stopped=True) == Rest()
     assert booted(NO) == Rest()
-    assert booted(ON_FAILURE) == Again(Streak(1, PAUSE_MIN))
+    assert booted(ON_FAILURE) == back
+    assert booted(RestartPolicy(Restart.ON_FAILURE, 2), restarts=1) == back
     assert booted(ON_FAILURE, was_running=False) == Rest()
     assert booted(RestartPolicy(Restart.ON_FAILURE, 2), restarts=2) == Rest()
 

@@ -7,8 +7,8 @@ container is noted before anything more is done.
 
 Docker's rules (restartmanager.go): the pause before a restart doubles from PAUSE_MIN to
 PAUSE_MAX and begins again after a run of STEADY seconds; `on-failure:3` counts since the last start
-by hand; what a person stopped stays stopped until the daemon starts again, and `unless-stopped`
-also then.
+by hand or at boot; what a person stopped stays stopped until the daemon starts again, and
+`unless-stopped` also then.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ def ended_with(record: ContainerRecord, other: ContainerRecord) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Streak:
-    """Restarts since the container was last started by hand, and the last pause before one."""
+    """Restarts since the last start by hand or at boot, and the last pause before one."""
 
     restarts: int = 0
     pause: float = 0.0
@@ -182,7 +182,7 @@ def after_boot(
         case Restart.UNLESS_STOPPED if not stopped:
             return Again(Streak())
         case Restart.ON_FAILURE if was_running and _wants_again(policy, restarts, code):
-            return Again(Streak(restarts + 1, PAUSE_MIN))
+            return Again(Streak())
     return Rest()
 
 
