@@ -313,6 +313,7 @@ async def test_after_a_reboot_the_policies_decide_with_nobody_in_reach() -> None
             await eventually(partial(b.docker, "exec", name, "test", "-s", "/lives"))
         await b.docker("run", "-d", "--rm", "--name", "gone", "busybox", "sleep", "1000")
         await b.docker("stop", "-t", "0", "stopped")
+        stopped_at = (await b.inspect("stopped"))["State"]["FinishedAt"]
         await b.host.reboot()
         await b.host.start_daemon()
         await b.host.wait_ready()
@@ -323,6 +324,8 @@ async def test_after_a_reboot_the_policies_decide_with_nobody_in_reach() -> None
         assert await b.state("stopped") == "exited"
         await eventually(partial(b.inspect, "no"), until=lambda c: c["State"]["ExitCode"] == 255)
         assert await b.state("no") == "exited"
+        lost = await b.inspect("no")
+        assert lost["Created"] < lost["State"]["StartedAt"] < stopped_at
         kept = ["always", "no", "stopped", "unless"]
         await eventually(partial(b.names, "-a"), until=kept.__eq__)
 

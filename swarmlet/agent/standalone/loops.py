@@ -279,7 +279,7 @@ class Loops:
         before = record.ended.at if record.ended is not None else record.ended_before
         container.record = record.changed(wanted=True, ended=None, ended_before=before)
         container.error = container.fault = ""
-        await self._own.starter.store(container.record)
+        await self._own.starter.store(container.record.changed(started_at=time.time()))
         with container.preparing():
             spec = await self._own.starter.spec(container.record, layers, points)
         if container.files or container.variables:
