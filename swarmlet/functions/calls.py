@@ -11,7 +11,7 @@ import copy
 import logging
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Container
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Container
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
@@ -47,10 +47,14 @@ STARTING_PAUSE, STARTING_PAUSE_MAX = 0.01, 1.0
 DOUBT_SECONDS = 0.5
 #: What the error of a task begins with whose place is empty until the swarm tries again.
 EMPTY_UNTIL = "tried again "
-#: For the program of a task that runs to listen.
+#: For the program of a task that runs to listen, at least.
 LISTEN_SECONDS = 30.0
+#: That wait ends so long before the call's time is up, so that the caller learns the reason.
+REASON_SECONDS = 5.0
 #: From one try of a task that cannot be reached to the next, at least.
 REFUSED_PAUSE = 0.2
+#: For so long after it was not reached, a task is not the first choice of other calls.
+SHUN_SECONDS = 1.0
 #: Connections to one function that wait for a next call.
 IDLE_MAX = 32
 #: To change a service that others change as well.
@@ -76,6 +80,7 @@ class Function:
         self.tasks: dict[str, Place] = {}  # by id
         self.calls: Counter[str] = Counter()  # on their way, by task; "" waits for one
         self.idle = Pool[str](IDLE_MAX)  # by task
+        self.shunned: dict[str, float] = {}  # until when, by task
         self.invocations = 0
         self.used = Used()
         self.looked_at = -FRESH_SECONDS
@@ -114,6 +119,11 @@ class Function:
     def count(self, calls: int) -> None:
         """There are so many *calls* now."""
         self.used = self.scaling.used_by(calls, time.time(), self.used)
+
+    def shun(self, task: str) -> None:
+        now = trio.current_time()
+        self.shunned = {one: until for one, until in self.shunned.items() if until > now}
+        self.shunned[task] = now + SHUN_SECONDS
 
     def first_size(self) -> int:
         """For a call that has found no task."""
@@ -162,6 +172,7 @@ class Calls:
         """Return a task, to which the call is counted then, and a connection to it."""
         refused: dict[str, float] = {}  # since when, by task
         deadline = trio.current_time() + START_SECONDS
+        to_listen = max(LISTEN_SECONDS, min(self.seconds, START_SECONDS) - REASON_SECONDS)
         while True:
             now = trio.current_time()
             if function.is_stale:
@@ -171,16 +182,17 @@ class Calls:
                 self._more.set()
             calls = function.calls
             await function.idle.close_old()
-            if connected := function.idle.take(function.tasks):
-                calls[connected[0]] += 1
-                calls[""] -= 1
-                return connected
             if not function.tasks:  # other calls change them: nothing waits from here to the choice
                 if now >= deadline:
                     raise self._too_late(function)
                 await function.share(partial(self._wait_for_task, deadline=deadline))
                 continue
-            place = self._choose(function, refused)
+            best = self._choose(function, refused)
+            if connected := function.idle.take(best):
+                calls[connected[0]] += 1
+                calls[""] -= 1
+                return connected
+            place = function.tasks[best[0]]
             is_new = not place.runs and place.task not in refused
             if is_new and now - function.looked_at > STARTING_PAUSE:
                 # It may have gone meanwhile, and only one that is there is waited for.
@@ -201,12 +213,13 @@ class Calls:
                     raise
                 if isinstance(exc, Refused) and exc.status == 429:
                     raise CallFailed(429, str(exc)) from None
+                function.shun(place.task)
                 if place.runs or function.looked_at == looked_at:  # else another call has looked
                     function.looked_at = -FRESH_SECONDS
                 if place.task in refused:  # so were all others
                     await trio.sleep_until(now + REFUSED_PAUSE)
                 since = refused.setdefault(place.task, now)
-                if place.runs and trio.current_time() - since >= LISTEN_SECONDS:
+                if place.runs and trio.current_time() - since >= to_listen:
                     text = f"function {function.name} cannot be reached: {exc}"
                     raise CallFailed(502, text) from None
                 if trio.current_time() >= deadline:
@@ -228,14 +241,19 @@ class Calls:
                     raise
             function.is_unanswered = True
 
-    def _choose(self, function: Function, refused: Container[str]) -> Place:
-        """Of the tasks that are most likely to answer at once, the one with the fewest calls."""
+    def _choose(self, function: Function, refused: Collection[str]) -> list[str]:
+        """Of the tasks that are most likely to answer at once, those with the fewest calls."""
+        now = trio.current_time()
+        # Calls that wait for several starts are to spread evenly, whichever has refused last.
+        last = refused or {task for task, until in function.shunned.items() if until > now}
 
         def rank(place: Place) -> tuple[bool, bool, bool, int]:
             is_avoided = self._connector.avoids(place.node)
-            return place.task in refused, is_avoided, not place.runs, function.calls[place.task]
+            return place.task in last, is_avoided, not place.runs, function.calls[place.task]
 
-        return min(function.tasks.values(), key=rank)
+        ranks = {task: rank(place) for task, place in function.tasks.items()}
+        best = min(ranks.values())
+        return [task for task, its in ranks.items() if its == best]
 
     async def _wait_for_task(self, function: Function, deadline: float) -> None:
         """Have a first task made. Raises CallFailed with the reason when none can be."""

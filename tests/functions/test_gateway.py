@@ -68,6 +68,36 @@ async def test_a_task_that_runs_comes_before_one_that_starts(autojump_clock: Moc
         assert await gateway.call() == 0
 
 
+@pytest.mark.parametrize(("seconds", "start"), [(60, 45), (600, 110)])
+async def test_a_slow_start_has_the_time_of_the_call(
+    autojump_clock: MockClock, seconds: int, start: int
+) -> None:
+    gateway = Gateway(seconds)
+    gateway.listening = set()
+    with trio.fail_after(seconds), pytest.raises(CallFailed, match="cannot be reached"):
+        await gateway.call()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(gateway.call)
+        await trio.sleep(start)
+        gateway.listening = {"old"}
+
+
+@pytest.mark.parametrize("listening", [{"old", "new"}, {"old"}], ids=["listens", "not yet"])
+async def test_a_new_task_is_tried_though_connections_are_kept(
+    autojump_clock: MockClock, listening: set[str]
+) -> None:
+    gateway = Gateway()
+    gateway.tasks["new"], gateway.listening = "running", listening
+    for _ in range(2):
+        kept = AsyncMock(begin_again=lambda: True)
+        await gateway.calls.function("web").idle.give_back("old", kept)
+    async with gateway.calls.reach("web"):
+        assert gateway.tried == []
+        for _ in range(3):
+            await gateway.call()
+    assert gateway.tried == ["new"] * (3 if "new" in listening else 1)
+
+
 async def test_a_lost_node_holds_up_one_call(autojump_clock: MockClock) -> None:
     gateway = Gateway()
     gateway.tasks, gateway.lost = {"far": "running", "old": "running"}, {"far": LOSS_SECONDS}
