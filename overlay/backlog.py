@@ -86,8 +86,8 @@ class Backlog:
         self._lets_pass = False
         self._remembering = dict.fromkeys(id_ for id_ in waiting if id_ not in now)
         self._owed = [
-            # Ports and broadcasts are the host's, whose turn is now.
-            (replace(one, opened=frozenset(), arrived=frozenset()), left)
+            # Ports, broadcasts and switches go with the host, whose turn is now.
+            (replace(one, opened=frozenset(), arrived=frozenset(), switches=frozenset()), left)
             for one, ids in self._owed
             if (left := ids & self._remembering.keys())
         ]

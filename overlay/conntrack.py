@@ -1,7 +1,7 @@
 """The kernel's table of connections: where flows were sent, and how to end them.
 
 Sync; works in the namespace that its socket was opened in. Only flows whose destination was
-translated are ended, and those that should be, at a port or virtual IP that is new: no others.
+translated are ended, and those that should be, at a port, virtual IP or address that is new.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from functools import cache
 from ipaddress import ip_address
 
 from overlay.naming import STRANDED_MARK
-from overlay.retirement import Datagrams, Flow, Survivors
+from overlay.retirement import Datagrams, Flow, Survivors, Switch
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attribute, attributes, nested, u8
 from overlay.savedsettings import PROC_SYS_NET
 from overlay.topology import IPAddress
@@ -114,6 +114,30 @@ def end_flows(
             stranded += (entry for entry in entries if not _number(_parts(entry), CTA_MARK))
     _change(sock, CT_NEW, head + attribute(CTA_MARK, STRANDED_MARK.to_bytes(4, "big")), stranded)
     return _end(sock, head, over)
+
+
+def end_switched(switch: Switch) -> None:
+    """Forget the datagrams that are sent on to its sandbox, and what that has sent too early.
+
+    Its answers from the new address count as flows of their own, for whose sake the kernel would
+    give each client another port. So both kinds go in one batch. And what it began before the host
+    had rules for the address would never be translated.
+    """
+    old, new = switch.old.packed, switch.new.packed
+
+    def is_over(found: dict[int, bytes]) -> bool:
+        if flow := _flow(found):
+            return flow.is_datagram and flow.backend in (switch.old, switch.new)
+        asked, status = attributes(found[CTA_TUPLE_ORIG]), _number(found, CTA_STATUS)
+        if _sender(asked) != new or status & IPS_SEEN_REPLY:
+            return False
+        protocol = _number(attributes(asked[CTA_TUPLE_PROTO]), CTA_PROTO_NUM)
+        return protocol == socket.IPPROTO_UDP or not status & IPS_SRC_NAT
+
+    head = _NFGENMSG.pack(FAMILIES[switch.new.version], 0, 0)
+    with NetlinkSocket(NETFILTER) as sock:
+        entries = (body for body in sock.dump(CT_GET, head) if old in body or new in body)
+        _end(sock, head, (entry for entry in entries if is_over(_parts(entry))))
 
 
 def _dump(sock: NetlinkSocket, head: bytes, status: int, bit: int = IPS_DST_NAT) -> Iterable[bytes]:
@@ -240,7 +264,7 @@ def _is_astray(survivors: Survivors, own: Set[IPAddress], found: dict[int, bytes
     answer_ports = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_PROTO])
     addresses = attributes(asked[CTA_TUPLE_IP])
     status = _number(found, CTA_STATUS)
-    sender = ip_address(addresses.get(CTA_IP_V4_SRC) or addresses[CTA_IP_V6_SRC])
+    sender = ip_address(_sender(asked))
     receiver = ip_address(addresses.get(CTA_IP_V4_DST) or addresses[CTA_IP_V6_DST])
     flow = Datagrams(
         sender=sender,
@@ -273,7 +297,10 @@ def _flow(found: dict[int, bytes]) -> Flow | None:
 
 def _asked_and_backend(found: dict[int, bytes]) -> tuple[bytes, bytes]:
     to = attributes(attributes(found[CTA_TUPLE_ORIG])[CTA_TUPLE_IP])
-    sender = attributes(attributes(found[CTA_TUPLE_REPLY])[CTA_TUPLE_IP])
     asked = to.get(CTA_IP_V4_DST) or to[CTA_IP_V6_DST]
-    backend = sender.get(CTA_IP_V4_SRC) or sender[CTA_IP_V6_SRC]
-    return asked, backend
+    return asked, _sender(attributes(found[CTA_TUPLE_REPLY]))
+
+
+def _sender(direction: Mapping[int, bytes]) -> bytes:
+    addresses = attributes(direction[CTA_TUPLE_IP])
+    return addresses.get(CTA_IP_V4_SRC) or addresses[CTA_IP_V6_SRC]

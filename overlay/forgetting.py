@@ -44,6 +44,11 @@ def carry_over(visits: Visits, tables: Tables, namespace: str, generation: int) 
 def end_flows(
     visits: Visits, tables: Tables, topology: Topology, survivors: Survivors, where: Collection[str]
 ) -> None:
+    for switch in survivors.switches if HOST in where else ():
+        if any(sandbox.id == switch.sandbox for sandbox in topology.sandboxes):
+            for namespace in HOST, switch.sandbox:
+                visits.enter(namespace)
+                conntrack.end_switched(switch)
     changed = {address.packed for address in survivors.changed or ()}
     if survivors.changed is not None and not changed:
         where = {HOST}.intersection(where)

@@ -8,7 +8,7 @@ keeps a MAC for half a minute after its owner is another.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from operator import attrgetter
@@ -62,6 +62,18 @@ class Datagrams:
 
 
 @dataclass(frozen=True, slots=True)
+class Switch:
+    """A running *sandbox* has joined or left a bridge, and so has a *new* outer address.
+
+    A server of UDP answers from that at once, which fits no flow that leads to the *old* one.
+    """
+
+    sandbox: str
+    old: IPAddress
+    new: IPAddress
+
+
+@dataclass(frozen=True, slots=True)
 class Survivors:
     """Which flows may go on, by the backend that they were sent to.
 
@@ -91,6 +103,7 @@ class Survivors:
     staying: frozenset[IPAddress] = frozenset()
     #: Ports of UDP whose clients of IPv6 go straight to a sandbox, with its address and port.
     onward: frozenset[tuple[int, IPAddress, int]] = frozenset()
+    switches: frozenset[Switch] = frozenset()
 
     def is_astray(self, flow: Datagrams) -> bool:
         """Whether *flow* began before a port was opened, and may keep a client away from it."""
@@ -191,14 +204,15 @@ def survivors(
         if _opens_ports(old, new):
             concerned |= {new.gateway}  # the host's own clients were refused until now
     opened = _opened(old, new)
+    switches = frozenset(_switches(old, new) if old else ())
     for earlier in owed:
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
         left, opened, served = left | earlier.left, opened | earlier.opened, served | earlier.served
         changed = None if changed is None or earlier.changed is None else changed | earlier.changed
-        arrived |= earlier.arrived
+        arrived, switches = arrived | earlier.arrived, switches | earlier.switches
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
-    if not (moved or arrived or concerned or opened):
+    if not (moved or arrived or concerned or opened or switches):
         return None
     return Survivors(
         subnets=subnets,
@@ -216,6 +230,7 @@ def survivors(
         onward=frozenset(
             (p.port, *p.onward) for p in new.redirects if p.onward and p.protocol is Protocol.UDP
         ),
+        switches=switches,
     )
 
 
@@ -234,13 +249,25 @@ def _announced(
     return frozenset(found if len(found) <= ANNOUNCED_MAX else ())
 
 
+def _altered(old: Topology, new: Topology) -> Iterator[tuple[Sandbox, Sandbox]]:
+    """The running sandboxes that may have changed, as they were and as they are."""
+    had = {sandbox.id: sandbox for sandbox in old.sandboxes}
+    return ((had[one.id], one) for one in new.sandboxes if had.get(one.id, one) is not one)
+
+
+def _switches(old: Topology, new: Topology) -> Iterator[Switch]:
+    for before, sandbox in _altered(old, new):
+        for version in 4, 6:
+            had, has = old.outer_address(before, version), new.outer_address(sandbox, version)
+            if had and has and had != has:
+                yield Switch(sandbox.id, had, has)
+
+
 def _joined(old: Topology, new: Topology) -> set[NetworkId]:
     """The networks that a running sandbox was connected to: it has an address before its rules."""
-    had = {sandbox.id: sandbox for sandbox in old.sandboxes}
     return {
         attachment.network
-        for sandbox in new.sandboxes
-        if (before := had.get(sandbox.id, sandbox)) is not sandbox
+        for before, sandbox in _altered(old, new)
         for attachment in sandbox.attachments
         if attachment not in before.attachments
     }
