@@ -154,9 +154,10 @@ def names(
     starting = _by_service(
         (e for e in endpoints if not e.ready and (e.opening or e.task in begun)), networks
     )
-    unready = _by_service((e for e in endpoints if not e.ready), networks)
     of_tasks: dict[tuple[ServiceId, str], list[str]] = {}
     entries = list(_entries(services, networks, ready))
+    asking = {service.id for service, entry, _, _ in entries if _names_unready(service, entry)}
+    unready = _by_service((e for e in endpoints if not e.ready and e.service in asking), networks)
     answering = {(on.id, a) for _, entry, on, tasks in entries if tasks for a in entry.aliases}
     for service, entry, network, tasks in entries:
         key, basis = (service.id, network.id), (service.name, entry, network, tasks)
@@ -175,6 +176,11 @@ def names(
             service_names.get(endpoint.service, ""),
             of_tasks.get((endpoint.service, endpoint.network), []),
         )
+
+
+def _names_unready(service: ServiceView, entry: ServiceNetwork) -> bool:
+    ending = OUTSIDE + tasks_name(service.name, with_unready=True)
+    return any(alias.endswith(ending) for alias in entry.aliases)
 
 
 def _names_of_service(
