@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import signal
+from contextlib import AsyncExitStack, closing
 from functools import partial
 from typing import Any
 
 import pytest
 import trio
 
+from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT
 from swarmlet.daemon.config import Membership
 from tests.lab import Host, eventually
 from tests.seeds import in_turns
@@ -18,19 +20,38 @@ from tests.swarm.cluster import WAITS_FOR_NODE, Swarm, swarm
 pytestmark = pytest.mark.level5
 
 
-async def test_a_killed_hosts_tasks_run_on_the_others() -> None:
+async def test_a_killed_hosts_tasks_run_on_the_others_and_their_clients_are_reset() -> None:
     async with swarm(1, 2) as s:
         await s.create("web", "--replicas", "3", "--publish", "8080:80")
         assert await s.hosts_of("web") == ["h1", "h2", "h3"]
-        await s.hosts[2].kill()
-        await eventually(
-            lambda: s.hosts_of("web"),
-            until=lambda on: len(on) == 3 and "h3" not in on,
-        )
+        await s.ask_until(s.first, {task["ID"][:12] for task in await s.running("web")})
+        async with AsyncExitStack() as stack:
+            door = stack.enter_context(closing(s.lab.door()))
+            one_round = [
+                await stack.enter_async_context(await door.connect(s.first.address, 8080))
+                for _ in range(LOCAL_WEIGHT + 2 * REMOTE_WEIGHT)
+            ]
+            await s.hosts[2].cut()  # else its dying programs would close their connections
+            await s.hosts[2].kill()
+            await eventually(
+                lambda: s.hosts_of("web"),
+                until=lambda on: len(on) == 3 and "h3" not in on,
+            )
+            assert sum([await _is_reset(one) for one in one_round]) == 1
         nodes = await s.nodes()
         assert nodes["h3"]["Status"]["State"] == "down"
         names = {task["ID"][:12] for task in await s.running("web")}
         await s.ask_until(s.hosts[1], names)
+
+
+async def _is_reset(connection: trio.SocketStream) -> bool:
+    try:
+        with trio.fail_after(60):
+            await connection.send_all(b"GET / HTTP/1.0\r\n\r\n")
+            await connection.receive_some()
+    except trio.BrokenResourceError:
+        return True
+    return False
 
 
 async def test_a_host_that_is_cut_off_and_back_has_restarted_nothing() -> None:
