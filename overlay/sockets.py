@@ -1,8 +1,9 @@
-"""Which ports of TCP and UDP programs listen on, and which have open connections.
+"""Which ports of TCP, UDP and SCTP programs listen on, and which have open connections.
 
 Sync; looks at the network namespace of the calling thread. The kernel's socket diagnosis answers in
 0.3 ms for all four tables. /proc/net/tcp takes 10 ms, since it goes through all connections there
 could be, so it is for kernels that lack the other (CONFIG_INET_DIAG, CONFIG_INET_UDP_DIAG).
+SCTP is always read from /proc: asking its diagnosis would load its module on every host.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import struct
 import sys
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 
 from overlay.rtnetlink import NetlinkError, NetlinkSocket, attributes, number
@@ -33,6 +34,8 @@ WAITING = {Protocol.TCP: 10, Protocol.UDP: 7}
 OPEN = (1, 3, 4, 8, 9, 11)
 NUMBERS = {Protocol.TCP: socket.IPPROTO_TCP, Protocol.UDP: socket.IPPROTO_UDP}
 PROC_NET = Path("/proc/thread-self/net")
+#: The column LPORT of sctp/assocs there.
+_ASSOCIATION_PORT = 11
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +61,7 @@ def read_listeners(*, ipv6: bool = False, besides: Container[int] = ()) -> list[
                 if exc.errno not in (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP):
                     raise
                 found += (one for one in _read_tables(protocol) if one.inode not in besides)
-    return found
+    return found + [one for one in _sctp_listeners() if one.inode not in besides]
 
 
 def has_sctp() -> bool:
@@ -71,7 +74,7 @@ def has_sctp() -> bool:
 
 
 def read_connected() -> list[int]:
-    """Return the local port of each open TCP connection. Raises OSError."""
+    """Return the local port of each open connection of TCP or SCTP. Raises OSError."""
     found: list[int] = []
     states = sum(1 << state for state in OPEN)
     with NetlinkSocket(SOCK_DIAG) as sock:
@@ -79,7 +82,21 @@ def read_connected() -> list[int]:
             request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, states)
             bodies = sock.dump(SOCK_DIAG_BY_FAMILY, request)
             found += (int.from_bytes(_ANSWER.unpack_from(body)[4], "big") for body in bodies)
-    return found
+    return found + [int(row[_ASSOCIATION_PORT]) for row in _sctp_rows("assocs")]
+
+
+def _sctp_rows(table: str) -> list[list[str]]:
+    try:
+        return [line.split() for line in (PROC_NET / "sctp" / table).read_text().splitlines()[1:]]
+    except FileNotFoundError:  # no program has used SCTP yet
+        return []
+
+
+def _sctp_listeners() -> Iterator[Socket]:
+    for _, _, _, state, _, port, _, inode, *addresses in _sctp_rows("eps"):
+        if int(state) == WAITING[Protocol.TCP]:
+            for address in map(ip_address, addresses):
+                yield from _socket(Protocol.SCTP, address.packed, int(port), int(inode))
 
 
 def _ask(

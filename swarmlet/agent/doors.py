@@ -5,6 +5,7 @@ it meanwhile. So load balancers wait until the ports that its service publishes 
 one that its image exposes. Where neither names a port, they wait until the task listens on as many
 as the service's other tasks do: the number alone, since ports may be chosen by chance or change
 with an update. Some programs never listen, or not on all of them: patience has an end.
+Ports of SCTP count as those of TCP.
 
 UDP ports say less. Telephone exchanges open theirs for each call, and web servers publish one for
 QUIC without using it. So one of them is enough, and only where no TCP port says as much.
@@ -31,7 +32,7 @@ PATIENCE_WITH_IPV6 = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Doors:
-    """The ports of a task that connections come to: of TCP, but for *datagrams*."""
+    """The ports of a task that connections come to: of TCP or SCTP, but for *datagrams*."""
 
     published: frozenset[int] = frozenset()
     exposed: frozenset[int] = frozenset()  # by the image, which says less
@@ -76,12 +77,12 @@ def doors_of(published: Sequence[PortConfig], exposed: Iterable[str], usual: int
     """Return the ports to wait for; *exposed* is as images have it: "80/tcp"."""
     declared = [port.partition("/") for port in exposed]
     tcp, udp = (
-        frozenset(port.target for port in published if port.protocol is protocol)
-        for protocol in (Protocol.TCP, Protocol.UDP)
+        frozenset(port.target for port in published if port.protocol in protocols)
+        for protocols in ((Protocol.TCP, Protocol.SCTP), (Protocol.UDP,))
     )
     exposed_tcp, exposed_udp = (
         frozenset(int(port) for port, _, kind in declared if is_number(port) and kind in kinds)
-        for kinds in (("", "tcp"), ("udp",))
+        for kinds in (("", "tcp", "sctp"), ("udp",))
     )
     if tcp or (exposed_tcp and not udp):
         return Doors(tcp, exposed_tcp, usual)

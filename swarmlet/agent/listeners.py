@@ -37,7 +37,7 @@ class Memory:
         before, self._before = self._before, frozenset(found)
         is_late, self._looked_at = now - self._looked_at >= RELEASE, now
         for one in self._before:
-            if is_late or one in before or one.protocol is Protocol.TCP:
+            if is_late or one in before or one.protocol is not Protocol.UDP:
                 self._seen_at[one] = now
         for one in [one for one, at in self._seen_at.items() if now - at >= RELEASE]:
             del self._seen_at[one]

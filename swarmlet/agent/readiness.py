@@ -7,7 +7,7 @@ namespace.
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Container, Iterable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -47,6 +47,7 @@ COUNT_FIRST, COUNT_RARER = 0.5, 3
 #: daemon, as the container does.
 MOST_FILE = "ports"
 _Port: TypeAlias = tuple[Protocol, int]
+_CONNECTED = Protocol.TCP, Protocol.SCTP
 _NONE: frozenset[_Port] = frozenset()
 
 
@@ -170,12 +171,12 @@ async def _wait_open(
         age = container.seconds_up
         counts_at = {port: counts_at.get(port, age + PATIENCE_WITH_IPV6) for port in ipv6_only}
         counted = [port for port in ports if counts_at.get(port, age) <= age]
-        listening, bound = _numbers(counted, Protocol.TCP), _numbers(counted, Protocol.UDP)
+        listening, bound = _numbers(counted, _CONNECTED), _numbers(counted, {Protocol.UDP})
         if doors.are_open(listening, age) and doors.take_datagrams(bound, age):
             entry.awaits = None
             if not doors.awaited:
                 entry.listens = len(listening)  # with its readiness: the next task may start then
-            missed = doors.missed(_numbers(ports, Protocol.TCP), _numbers(ipv6_only, Protocol.TCP))
+            missed = doors.missed(_numbers(ports, _CONNECTED), _numbers(ipv6_only, _CONNECTED))
             reach(TaskState.RUNNING, f"started; {missed}" if missed else "started")
             return
         await pace.rest()
@@ -270,18 +271,18 @@ def _has_ipv6() -> bool:
         return any(read_addresses(sock, AF_INET6))
 
 
-def _numbers(ports: Iterable[_Port], protocol: Protocol) -> frozenset[int]:
-    return frozenset(number for kind, number in ports if kind is protocol)
+def _numbers(ports: Iterable[_Port], protocols: Container[Protocol]) -> frozenset[int]:
+    return frozenset(number for kind, number in ports if kind in protocols)
 
 
 def _listening() -> frozenset[int]:
-    return _numbers(_ports()[0], Protocol.TCP)
+    return _numbers(_ports()[0], _CONNECTED)
 
 
 def _ports_of(pids: Callable[[], Iterable[int]]) -> frozenset[int]:
     inodes = {inode for pid in pids() for inode in sockets_of(pid)}
     own = (one.listener for one in read_listeners(ipv6=True) if one.inode in inodes)
-    return frozenset(one.port for one in own if one.protocol is Protocol.TCP)
+    return frozenset(one.port for one in own if one.protocol in _CONNECTED)
 
 
 def _is_used(own: frozenset[int] | None) -> bool:

@@ -245,7 +245,7 @@ def _to_tell(
 
 def serves(one: Listener) -> bool:
     """Whether that is a server's port, and not a client's."""
-    return one.protocol is Protocol.TCP or one.port < EPHEMERAL
+    return one.protocol is not Protocol.UDP or one.port < EPHEMERAL
 
 
 def programs_of(inodes: Collection[int]) -> dict[int, str]:

@@ -17,6 +17,7 @@ CALLS = [PortConfig(target=n, published=n, protocol=Protocol.UDP) for n in (1000
     [
         ([WEB], ["443/tcp"], {80}, 0.0),
         ([WEB], [], {81}, PATIENCE),  # on another port than is published
+        ([PortConfig(target=2905, published=2905, protocol=Protocol.SCTP)], [], set(), PATIENCE),
         ([WEB, ADMIN], [], {80, 81}, 0.0),
         ([WEB, ADMIN], [], {80}, PATIENCE_WITH_SOME),
         ([], ["80/tcp", "443"], {443}, 0.0),

@@ -164,6 +164,26 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
     assert not entry.observation().opening
 
 
+def test_a_server_of_sctp_listens_and_has_clients(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("overlay.sockets.PROC_NET", tmp_path)
+    (tmp_path / "sctp").mkdir()
+    (tmp_path / "sctp/eps").write_text(
+        "ENDPT SOCK STY SST HBKT LPORT UID INODE LADDRS\n"
+        "0 0 2 10 25 2905 0 71 127.0.0.1 10.1.0.7 \n"
+        "0 0 2 10 26 2906 0 72 127.0.0.1 \n"
+        "0 0 0 7  27 2907 0 73 0.0.0.0 \n"
+    )
+    assert readiness._listening() & {2905, 2906, 2907} == {2905}
+    assert not readiness._is_used(frozenset({2905}))
+    (tmp_path / "sctp/assocs").write_text(
+        "ASSOC SOCK STY SST ST HBKT ASSOC-ID TX_QUEUE RX_QUEUE UID INODE LPORT RPORT LADDRS\n"
+        "0 0 2 1 3 0 4 0 0 0 74 2905 40000 10.1.0.7 <-> *10.1.0.8\n"
+    )
+    assert readiness._is_used(frozenset({2905}))
+
+
 @pytest.mark.parametrize("drains", [False, True])
 async def test_a_task_with_many_sockets_is_looked_at_less_often(
     drains: bool, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch

@@ -6,14 +6,15 @@
 from __future__ import annotations
 
 import socket
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
 
 from overlay import netns
-from overlay.sockets import has_sctp
-from overlay.topology import HostPort, Protocol, SandboxId, VirtualIp
+from overlay.sockets import has_sctp, read_connected, read_listeners
+from overlay.topology import HostPort, Listener, Protocol, SandboxId, VirtualIp
 from tests.overlay.lab import (
     OUTSIDE,
     PATIENCE,
@@ -49,12 +50,17 @@ async def test_clients_outside_and_inside_reach_a_port_of_sctp(
             assert "sctp dport vmap { 5000 : goto sctp-5000" in rules
             if traffic:
                 await _use(lab, host.sandbox("one"), host.sandbox("two"))
+            program = Listener(protocol=Protocol.SCTP, port=PORT.port)
+            await host.reconciler.converge(replace(asked, listeners=frozenset({program})))
+            assert " . 5000 } return" in run_in(host.namespace, "nft", "list", "table", "ip", "swl")
 
 
 async def _use(lab: Lab, server: Path, neighbour: Path) -> None:
     with _socket(server) as listener:
         await listener.bind(("0.0.0.0", PORT.target_port))
         listener.listen()
+        (found,) = netns.run_in_netns(server, read_listeners)
+        assert found.listener == Listener(protocol=Protocol.SCTP, port=PORT.target_port)
         for client, address, port in (
             (lab.client, OUTSIDE[1], PORT.port),
             (neighbour, VIRTUAL.address, PORT.target_port),
@@ -65,6 +71,7 @@ async def _use(lab: Lab, server: Path, neighbour: Path) -> None:
                 with connection:
                     await connection.send(b"hello")
                     assert await asking.recv(10) == b"hello"
+                    assert PORT.target_port in netns.run_in_netns(server, read_connected)
 
 
 def _socket(namespace: Path) -> trio.socket.SocketType:
