@@ -26,6 +26,7 @@ from typing import Final
 import trio
 
 from swarmlet.api.calls.clients import CLIENTS_MAX, CLIENTS_PER_USER_MAX, Client, Clients
+from swarmlet.api.calls.entrance import Entrance
 from swarmlet.api.calls.exchange import Answer, Peer, Relayed, Request, error_response
 from swarmlet.api.calls.http import (
     CLOSE_SECONDS,
@@ -74,13 +75,14 @@ async def serve_unix(
 ) -> None:
     """Serve clients on the Unix socket *path* until cancelled. Raises OSError if it cannot."""
     listener = unix_listener(path)
-    clients = Clients()
+    clients, entrance = Clients(), Entrance()
 
     async def serve(stream: trio.SocketStream) -> None:
         credentials = stream.socket.getsockopt(
             socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size
         )
-        _, uid, _ = CREDENTIALS.unpack(credentials)
+        pid, uid, _ = CREDENTIALS.unpack(credentials)
+        await entrance.wait_turn(pid)
         await _serve_client(
             clients, f"uid {uid}", stream, respond, has_tunnels=True, may_pause=True
         )

@@ -18,11 +18,12 @@ from swarmlet.api.calls.exchange import (
     Send,
     Streamed,
     as_json,
+    json_list_response,
     json_object_response,
     json_response,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import Found, all_containers, find_container, tell
+from swarmlet.api.containers.found import Found, containers_in_turns, find_container, tell
 from swarmlet.api.containers.processes import FULL, read_processes
 from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
@@ -30,6 +31,8 @@ from swarmlet.api.convert.stats import Reading, write_stats
 
 #: Seconds between two readings of a stream, and between those for a single answer.
 INTERVAL, INTERVAL_ONCE = 1.0, 0.3
+#: Streams that are due within the same tick are read together, which is cheaper.
+TICK = 0.025
 PS_SECONDS = 10.0
 PS_ARGUMENTS_MAX = 20
 #: Characters of a shell's syntax; ps needs none of them.
@@ -65,7 +68,7 @@ async def container_stats(call: Call) -> Answer:
             document = write_stats(id_, now.name, before, reading)
             await send(as_json(document) + b"\n")
             due = max(due + INTERVAL, trio.current_time())
-            await trio.sleep_until(due)
+            await trio.sleep_until(due + -due % TICK)
             # What it was is looked up each time: it may have been removed, or started again.
             try:
                 now = find_container(call.node, found.id)
@@ -79,15 +82,13 @@ async def container_stats(call: Call) -> Answer:
 async def all_stats(call: Call) -> Answer:
     """One reading of each container that runs, with *all* of the others as well."""
     wants_all = call.request.query.flag("all")
-    candidates = all_containers(call.node, stopped=wants_all)
+    candidates = await containers_in_turns(call.node, stopped=wants_all)
     containers = [found for found in candidates if wants_all or found.runs]
     readings = await _read_all(call, containers)
     ids = listed_ids(call) if wants_all else {}
-    return json_response(
-        [
-            write_stats(ids.get(one.id, one.id), one.name, None, readings[one.id], brief=True)
-            for one in containers
-        ]
+    return await json_list_response(
+        write_stats(ids.get(one.id, one.id), one.name, None, readings[one.id], brief=True)
+        for one in containers
     )
 
 

@@ -1,0 +1,78 @@
+"""A program that opens hundreds of connections at once does not hold up the others."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import ExitStack
+
+import trio
+
+from swarmlet.api.calls import entrance
+from swarmlet.api.calls.exchange import Response
+from swarmlet.api.calls.listening import serve_unix
+
+CROWD, OTHER = 1, 2
+
+
+class Line:
+    def __init__(self):
+        self.entrance = entrance.Entrance()
+        self.begun = []
+
+    async def connect(self, pid):
+        await self.entrance.wait_turn(pid)
+        self.begun.append(pid)
+
+    async def fill(self, nursery):
+        for _ in range(200):
+            nursery.start_soon(self.connect, CROWD)
+        await pass_turns(3)
+
+
+async def pass_turns(count):
+    for _ in range(count):
+        await trio.lowlevel.checkpoint()
+
+
+async def test_another_program_does_not_wait_behind_the_crowd(mock_clock):
+    line = Line()
+    async with trio.open_nursery() as nursery:
+        await line.fill(nursery)
+        await line.connect(OTHER)
+    assert line.begun.index(OTHER) < 20
+    assert len(line.begun) == 201
+
+
+async def test_long_turns_of_the_loop_do_not_starve_the_crowd(mock_clock, nursery):
+    line = Line()
+    await line.fill(nursery)
+    mock_clock.jump(1)
+    await pass_turns(3)
+    assert len(line.begun) == 200
+
+
+async def test_the_line_is_bounded(mock_clock, nursery, monkeypatch):
+    monkeypatch.setattr(entrance, "CLIENTS_MAX", 50)
+    line = Line()
+    await line.fill(nursery)
+    assert 150 <= len(line.begun) < 200
+
+
+async def test_connections_at_the_socket_begin_a_few_at_a_time(mock_clock, nursery, tmp_path):
+    requests = []
+
+    async def respond(request):
+        requests.append(request)
+        return Response(204)
+
+    path = await nursery.start(serve_unix, tmp_path / "s", respond)
+    with ExitStack() as stack:
+        for _ in range(40):
+            client = stack.enter_context(socket.socket(socket.AF_UNIX))
+            client.connect(str(path))
+            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        for _ in range(100):
+            before = len(requests)
+            await pass_turns(1)
+            assert len(requests) - before < 10
+    assert len(requests) == 40
