@@ -82,7 +82,11 @@ def read_all(group: str, name: str) -> list[str]:
 
     An init such as systemd moves the processes of its container into groups of its own.
     """
-    folders = (folder for folder, _, _ in os.walk(group))
+    try:
+        is_leaf = os.stat(group).st_nlink == 2  # most are, and a walk lists dozens of files
+    except OSError:
+        return []
+    folders = [group] if is_leaf else [folder for folder, _, _ in os.walk(group)]
     return [word for folder in folders for word in read_if_there(f"{folder}/{name}").split()]
 
 
