@@ -192,6 +192,8 @@ class Host:
         if self._first is None:
             return
         with trio.move_on_after(DEATH_SECONDS, shield=True) as scope:
+            # Else the kernel would tell the peers of each connection that its program has ended.
+            await self.network.silence(self.number)
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
             # The first process is only reaped when its whole namespace is empty.

@@ -122,8 +122,15 @@ class Network:
 
     async def unplug(self, number: int) -> None:
         """Remove the port and with it the card, also if the host is gone already."""
+        await self._if_plugged(f"link delete p{number}")
+
+    async def silence(self, number: int) -> None:
+        """Take a host's port off the bridge, which neither it nor any other host is told."""
+        await self._if_plugged(f"link set p{number} nomaster")
+
+    async def _if_plugged(self, command: str) -> None:
         try:
-            await self._ip(f"link delete p{number}")
+            await self._ip(command)
         except LabError as error:
             # The kernel takes the card of a dead host away by itself, some time: before the tool
             # looks for it, or between its look and its request.

@@ -31,7 +31,6 @@ async def test_a_killed_hosts_tasks_run_on_the_others_and_their_clients_are_rese
                 await stack.enter_async_context(await door.connect(s.first.address, 8080))
                 for _ in range(LOCAL_WEIGHT + 2 * REMOTE_WEIGHT)
             ]
-            await s.hosts[2].cut()  # else its dying programs would close their connections
             await s.hosts[2].kill()
             await eventually(
                 lambda: s.hosts_of("web"),
