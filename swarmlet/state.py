@@ -26,6 +26,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 import msgpack
 
 from swarmlet.codec import BadMessage, encoder_of, pack, unpack_untrusted
+from swarmlet.lineage import Successor
 from swarmlet.model import (
     Cluster,
     Config,
@@ -331,10 +332,15 @@ def apply(
     if change.request:
         rows.append((Table.REQUEST, change.request, _request(change, index)))
     tables = dict(state.tables)
-    touched = {p.table for p in change.puts} | {d.table for d in change.deletes}
-    if change.request:
-        touched.add(Table.REQUEST)
-    fresh: dict[Table, dict[str, Any]] = {table: dict(tables.get(table, {})) for table in touched}
+    written: dict[Table, list[str]] = {}
+    for table, id_, _ in rows:
+        written.setdefault(table, []).append(id_)
+    for delete in change.deletes:
+        written.setdefault(delete.table, []).append(delete.id)
+    fresh = {
+        table: Successor(state.rows(table), state.rows(table), ids)
+        for table, ids in written.items()
+    }
     digest = state.digest
     for table, id_, row in rows:
         digest ^= _mark(table, id_, state.version_of(table, id_)) ^ _mark(table, id_, index)

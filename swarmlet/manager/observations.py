@@ -10,6 +10,7 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 
 from swarmlet.codec import BadMessage
+from swarmlet.lineage import Successor
 from swarmlet.manager.copies import Lacks
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
@@ -23,6 +24,8 @@ class Observations:
     def __init__(self) -> None:
         self._bell = Bell()
         self._seen: dict[TaskId, Observation] = {}
+        self._seen_copy: Mapping[TaskId, Observation] = {}
+        self._stirred: dict[TaskId, None] = {}  # in _seen, since that copy
         self._node_of: dict[TaskId, NodeId] = {}
         self._ready_since: dict[TaskId, float] = {}
         self._failed_at: dict[TaskId, float] = {}
@@ -65,6 +68,7 @@ class Observations:
                 # States only grow: a host that rebooted starts a running task again, not ready.
                 seen = dataclasses.replace(seen, state=known.state)
             self._seen[report.task] = seen
+            self._stirred[report.task] = None
             self._node_of[report.task] = node
             self._keep_times(report.task, known, seen, now)
         self._change()
@@ -249,10 +253,13 @@ class Observations:
         wrong_clocks: Mapping[NodeId, float] | None = None,
     ) -> View:
         """One consistent look; several in a row, with no news between, share their copies."""
+        if self._stirred:
+            self._seen_copy = Successor(self._seen, self._seen_copy, self._stirred)
+            self._stirred = {}
         if self._copies is None:
             self._copies = View(
                 state=state,
-                observations=dict(self._seen),
+                observations=self._seen_copy,
                 reported=frozenset(self._reported),
                 acknowledged=dict(self._acknowledged),
                 ready_since=dict(self._ready_since),
@@ -290,6 +297,7 @@ class Observations:
     def _forget(self, task: TaskId) -> None:
         self._copies = None
         self._seen.pop(task, None)
+        self._stirred[task] = None
         self._node_of.pop(task, None)
         self._ready_since.pop(task, None)
         self._failed_at.pop(task, None)

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Generic, TypeAlias, TypeVar
 
+from swarmlet.lineage import differing
 from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.fitting import VersionId, version_id
 from swarmlet.manager.view import View
@@ -112,9 +113,9 @@ class Roster:
     def _stirred(self, old: View) -> list[TaskId]:
         """The tasks of which the row, the observation or the node is another one than in *old*."""
         view = self._view
-        found = _differing(old.state.tasks, view.state.tasks)
-        found += _differing(old.observations, view.observations)
-        nodes = _differing(old.state.nodes, view.state.nodes)
+        found = differing(old.state.tasks, view.state.tasks)
+        found += differing(old.observations, view.observations)
+        nodes = differing(old.state.nodes, view.state.nodes)
         for node in (*nodes, *sorted(old.reported ^ view.reported)):
             found += self.on_node.get(node, ())
         return found
@@ -160,14 +161,3 @@ def _groups_of(task: Task) -> list[tuple[NetworkId, str]]:
     if task.outcome is not None or not task.node:
         return []
     return [(endpoint.network, task.id[-1:]) for endpoint in task.endpoints]
-
-
-def _differing(old: Mapping[K, object], new: Mapping[K, object]) -> list[K]:
-    """The keys that only one has, or for which they have not the very same object."""
-    if old is new:
-        return []
-    get = old.get
-    found = [key for key, value in new.items() if get(key) is not value]
-    if len(old) + sum(key not in old for key in found) != len(new):
-        found += [key for key in old if key not in new]
-    return found
