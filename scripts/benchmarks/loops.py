@@ -13,13 +13,15 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import count
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.daemon.garbage import look_at_what_is_new
+from swarmlet.lineage import Successor
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import INGRESS_NAME
 from swarmlet.manager.assignments import Assignments, Plan
+from swarmlet.manager.census import Census
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
 from swarmlet.manager.roster import roster_of
@@ -75,7 +77,10 @@ from swarmlet.model.replicas import Replica, volume_marks
 from swarmlet.session import HostView
 from swarmlet.state import SCHEMA, ClusterState, apply
 
-Loop: TypeAlias = Callable[[View, Attempt], Steps[Decisions]]
+K = TypeVar("K")
+V = TypeVar("V")
+
+Loop: TypeAlias = Callable[[View, Attempt, Census], Steps[Decisions]]
 #: The services for so many nodes.
 Shape: TypeAlias = Callable[[int], list[Service]]
 Told: TypeAlias = tuple[dict[NodeId, Plan], Assignments]
@@ -92,7 +97,7 @@ class Scene:
     def __init__(self, report: Report, side: str, title: str, shape: Shape) -> None:
         self._report, self._side = report, side
         self._title = title and f"{title}, "
-        self._misfits = scheduler.Misfits()
+        self._census, self._misfits = Census(), scheduler.Misfits()
         self._rng = random.Random(1)
         nodes = [_node(number) for number in range(NODES if side == OURS else NODES // 10)]
         services = shape(len(nodes))
@@ -135,7 +140,9 @@ class Scene:
         def steps() -> Iterator[None]:
             """As the store does, it keeps no earlier state: the collector would go through all."""
             state = self.view.state
-            for change, _ in changes_of(state, decisions, term=1, now=NOW, rng=self._rng):
+            rng, holdings = self._rng, self._census.holdings_in(state)
+            made = changes_of(state, decisions, term=1, now=NOW, rng=rng, holdings=holdings)
+            for change, _ in made:
                 state, _ = apply(state, change, index=state.index + 1, entry_term=1)
                 yield
             self.view = dataclasses.replace(self.view, state=state)
@@ -147,7 +154,7 @@ class Scene:
         found: list[Decision] = []
 
         def steps() -> Iterator[None]:
-            found.extend((yield from role(self.view, straight)))
+            found.extend((yield from role(self.view, straight, self._census)))
             yield
 
         self.longest(what, steps())
@@ -158,7 +165,7 @@ class Scene:
 
         def steps() -> Iterator[None]:
             decisions, explanations = yield from scheduler.schedule_in_steps(
-                self.view, straight, self._misfits
+                self.view, straight, self._census, self._misfits
             )
             found.extend(decisions)
             self.view = dataclasses.replace(self.view, explanations=explanations)
@@ -173,13 +180,23 @@ class Scene:
         self.write("", self.place(f"{what}: placed"))
         self.write("", self.decide(f"{what}: seen", reaper.reap_in_steps))
 
+    def settle(self, what: str = "") -> None:
+        """Let the census follow: the leader looks again after each of its own changes, too."""
+        self.place(what)
+
+    def go_back(self, view: View) -> None:
+        self.view = view
+        self.settle()
+
     def run_all(self) -> None:
         """Let every task have been running for a while."""
         tasks = [id_ for id_, task in self.view.state.tasks.items() if task.node]
         seen = Observation(state=TaskState.RUNNING, ready=True, at=NOW, listens=1)
         self.view = dataclasses.replace(
             self.view,
-            observations={id_: dataclasses.replace(seen, container=id_) for id_ in tasks},
+            observations=_with_more(
+                {}, {id_: dataclasses.replace(seen, container=id_) for id_ in tasks}
+            ),
             ready_since=dict.fromkeys(tasks, NOW),
             now=NOW + 60,
         )
@@ -188,12 +205,12 @@ class Scene:
         """Write *rows*, which are of one table."""
         state, new = self.view.state, {row.id: row for row in rows}
         table = next(iter(new.values())).table
-        tables: dict[Table, Any] = {**state.tables, table: {**state.rows(table), **new}}
+        tables: dict[Table, Any] = {**state.tables, table: _with_more(state.rows(table), new)}
         self.view = dataclasses.replace(self.view, state=dataclasses.replace(state, tables=tables))
 
     def fail(self, *tasks: TaskId) -> None:
         seen = Observation(state=TaskState.FAILED, exit_code=1, at=NOW)
-        observations = {**self.view.observations, **dict.fromkeys(tasks, seen)}
+        observations = _with_more(self.view.observations, dict.fromkeys(tasks, seen))
         self.view = dataclasses.replace(self.view, observations=observations)
 
     def tell(
@@ -220,6 +237,13 @@ class Scene:
         return plans, made[0]
 
 
+def _with_more(rows: Mapping[K, V], more: Mapping[K, V]) -> Mapping[K, V]:
+    """As the store and the leader's observations make their next copy."""
+    copy = Successor(rows, rows, more)
+    copy.update(more)
+    return copy
+
+
 async def measure(report: Report, side: str, *, quick: bool) -> None:
     look_at_what_is_new()  # as the daemon does, for which a whole look would be the longest step
     runs = 1 if quick else 3
@@ -231,7 +255,7 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
         running = scene.view
         scene.put(map(_emptied, running.state.services.values()))
         scene.decide("all tasks: given up")
-        scene.view = running
+        scene.go_back(running)
         scene.put(map(_updated, running.state.services.values()))
         scene.write("all replaced: written", scene.decide("all replaced: wanted"))
         scene.decide("all replaced: waiting for the old")
@@ -242,6 +266,7 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
         all_tasks(scene)
         for event in events:
             event(scene)
+        scene.settle()
         single_changes(scene)
 
 
@@ -249,6 +274,7 @@ def all_tasks(scene: Scene) -> None:
     scene.write("all tasks: written", scene.decide("all tasks: wanted"))
     scene.write("all places: written", scene.place("all tasks: placed"))
     scene.run_all()
+    scene.settle("all tasks: counted")
 
 
 def single_changes(scene: Scene) -> None:
@@ -275,10 +301,10 @@ def single_changes(scene: Scene) -> None:
     scene.put([dataclasses.replace(_node(1), spec=drained)])
     scene.look("a node drained")
     scene.tell("a node drained: told", *told)
-    scene.view = before
+    scene.go_back(before)
     if not first.spec.is_job:
         updates(scene, first, told)
-        scene.view = before
+        scene.go_back(before)
 
 
 def updates(scene: Scene, row: Service, told: Told) -> None:
@@ -291,7 +317,7 @@ def updates(scene: Scene, row: Service, told: Told) -> None:
     scene.put([_with_task(new, reservations=Resources(memory_bytes=9 << 30))])
     scene.look("")
     scene.look("a new task fits nowhere")
-    scene.view = before
+    scene.go_back(before)
     _replace_half(scene, row)
     half, back = scene.view, UpdateStatus(phase=UpdatePhase.ROLLBACK_STARTED, started_at=NOW)
     for what, changed in {
@@ -301,7 +327,7 @@ def updates(scene: Scene, row: Service, told: Told) -> None:
     }.items():
         scene.view = half
         scene.put([changed])
-        scene.place("")
+        scene.settle()
         scene.look(what)
 
 

@@ -30,8 +30,8 @@ The loop
     leadership.py runs the roles one after the other: each is a function from a View (the state, the
     observations, the time) to Decisions. It is level-triggered. Nothing depends on having seen an
     event, so a new leader, a restart and a lost message are one case: look, act, wait for another
-    view. A flood of changes is taken together (lulls.py), and what needs nothing is passed over
-    (resting.py).
+    view. A flood of changes is taken together (lulls.py). The tasks stay sorted from one view to
+    the next (census.py), so what needs nothing is passed over (resting.py) at no cost for each.
 
 What always holds
     - Only the leader writes, one change after the other under a lock, and every change carries its

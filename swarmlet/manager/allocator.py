@@ -21,11 +21,13 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address
+from operator import itemgetter
 from typing import TypeAlias
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import packed, parse_address, parse_subnet
 from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.holdings import Holdings
 from swarmlet.manager.ports import PORT_CHOICE as PORT_CHOICE  # here in the first release
 from swarmlet.manager.ports import Ports
 from swarmlet.manager.rows import is_away
@@ -61,7 +63,8 @@ INGRESS_NAME = "ingress"
 class Allocator:
     """One allocation after the other against *state*; what it gave it does not give again.
 
-    *hosts* is what the nodes have told of addresses that their hosts use themselves.
+    *hosts* is what the nodes have told of addresses that their hosts use themselves. Without the
+    *holdings* of the state's tasks, those are counted here.
     """
 
     def __init__(
@@ -69,14 +72,15 @@ class Allocator:
         state: ClusterState,
         rng: random.Random,
         hosts: Mapping[NodeId, HostView] | None = None,
+        holdings: Holdings | None = None,
     ) -> None:
         self._state = state
+        self._counted = holdings
         self._rng = rng
         self._hosts = hosts or {}
         self._addresses: dict[NetworkId, set[str]] = {}
         self._cursor: dict[tuple[NetworkId, int], IPAddress] = {}  # given last, by version of IP
         self._taken_over: set[tuple[NetworkId, str]] = set()
-        self._macs: set[str] | None = None
 
     def vni(self) -> int:
         """One that no network of the state has, for a network whose id is not known yet."""
@@ -203,7 +207,6 @@ class Allocator:
 
         A LAN's other machines know a service by its address, so that has to move with it.
         """
-        live = (endpoint for _, endpoint, is_live in self._given.get(network, ()) if is_live)
         away = (
             endpoint
             for task in self._state.tasks.values()
@@ -211,7 +214,8 @@ class Allocator:
             for endpoint in task.endpoints
             if endpoint.network == network
         )
-        holders = Counter(_stored(live))
+        holders = Counter(self._holdings.taken.get(network, ()))
+        holders.update(_stored(endpoint for _, endpoint in self._others.get(network, ())))
         holders.subtract(_stored(away))
         for address, count in holders.items():
             key = network, address
@@ -276,21 +280,19 @@ class Allocator:
         )
 
     @cached_property
-    def _given(self) -> dict[NetworkId, list[tuple[float, Endpoint, bool]]]:
-        """Every endpoint that the state holds, with its object's age, and whether that is alive."""
-        found: dict[NetworkId, list[tuple[float, Endpoint, bool]]] = {}
-        for task in self._state.tasks.values():
-            for endpoint in task.endpoints:
-                given = task.created_at, endpoint, task.outcome is None
-                found.setdefault(endpoint.network, []).append(given)
+    def _holdings(self) -> Holdings:
+        return self._counted or Holdings(self._state.tasks.values())
+
+    @cached_property
+    def _others(self) -> dict[NetworkId, list[tuple[float, Endpoint]]]:
+        """The endpoints that are not of tasks, each with the time at which its object was made."""
+        found: dict[NetworkId, list[tuple[float, Endpoint]]] = {}
         for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
             # Never the newest: after `--ip` the next address is likely meant for another container.
-            given = -math.inf, row.endpoint, True
-            found.setdefault(row.endpoint.network, []).append(given)
+            found.setdefault(row.endpoint.network, []).append((-math.inf, row.endpoint))
         for node in self._state.nodes.values():
             if node.ingress is not None:
-                given = node.created_at, node.ingress, True
-                found.setdefault(node.ingress.network, []).append(given)
+                found.setdefault(node.ingress.network, []).append((node.created_at, node.ingress))
         return found
 
     def in_use(self, network: Network) -> set[str]:
@@ -312,32 +314,38 @@ class Allocator:
         taken = self._addresses.get(network.id)
         if taken is not None:
             return taken
-        given = self._given.get(network.id, [])
         virtual = [
-            (service.created_at, one, True)
+            (service.created_at, one)
             for service in self._state.services.values()
             for one in service.virtual_addresses
             if one.network == network.id
         ]
-        holders: list[tuple[float, Holder, bool]] = [*given, *virtual]
-        taken = _set_aside(network).union(_stored([one for _, one, is_live in holders if is_live]))
+        others: list[tuple[float, Holder]] = [*self._others.get(network.id, ()), *virtual]
+        taken = _set_aside(network).union(
+            self._holdings.taken.get(network.id, ()), _stored([one for _, one in others])
+        )
         if network.spec.is_lan:
             taken.update(node.facts.address for node in self._state.nodes.values())
-        newest_at = max([0.0, *[at for at, _, _ in holders]])
-        newest = list(map(packed, _stored([one for at, one, _ in holders if at == newest_at])))
+        given = self._holdings.given.get(network.id, ())
+        newest_at = max([0.0, *map(itemgetter(0), [*given, *others])])
+        newest = [address for at, address in given if at == newest_at]
+        newest += map(packed, _stored([one for at, one in others if at == newest_at]))
         for subnets in filter(None, (network.subnets, network.pools_ipv6)):
             last = _last_of(newest, subnets)
             self._cursor[network.id, last.version] = last
         self._addresses[network.id] = taken
         return taken
 
+    @cached_property
+    def _macs(self) -> set[str]:
+        """Those that are not of the state's tasks."""
+        return {endpoint.mac for given in self._others.values() for _, endpoint in given}
+
     def _mac(self) -> str:
-        if self._macs is None:
-            self._macs = {e.mac for given in self._given.values() for _, e, _ in given}
         while True:
             # Locally administered, unicast: x2, x6, xA or xE in the first octet.
-            mac = "02:" + ":".join(f"{self._rng.randrange(256):02x}" for _ in range(5))
-            if mac not in self._macs:
+            mac = "02:" + self._rng.randbytes(5).hex(":")
+            if mac not in self._macs and mac not in self._holdings.macs:
                 self._macs.add(mac)
                 return mac
 

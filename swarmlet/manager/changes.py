@@ -34,6 +34,7 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.errors import Exhausted
+from swarmlet.manager.holdings import Holdings
 from swarmlet.manager.updater import UNDER_WAY
 from swarmlet.model import (
     Object,
@@ -93,6 +94,7 @@ def changes_of(
     now: float,
     rng: random.Random,
     attempt: Attempt = straight,
+    holdings: Holdings | None = None,
 ) -> Iterator[Made]:
     """Yield the changes that carry out *decisions*, each with the tasks that got no address.
 
@@ -100,7 +102,7 @@ def changes_of(
     One that is too large or fails is made in halves, until a decision that cannot be carried out is
     alone.
     """
-    allocator = Allocator(state, rng)
+    allocator = Allocator(state, rng, holdings=holdings)
 
     def make(some: Sequence[Decision]) -> Made:
         draft = Draft(state)

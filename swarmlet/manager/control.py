@@ -529,7 +529,7 @@ class Control:
         return result
 
     def _allocator(self, state: ClusterState) -> Allocator:
-        return Allocator(state, self._leadership.rng, self.view.hosts)
+        return self._leadership.allocator(state)
 
     def _check(self, spec: ServiceSpec) -> None:
         check_service(spec)

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
+from swarmlet.manager.census import census_of
 from swarmlet.manager.clock import LOSS
 from swarmlet.manager.decisions import Decisions, at_once
 from swarmlet.manager.placement import Constraint, is_met, parse_choice
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import advance_in_steps
 from swarmlet.manager.view import View
-from swarmlet.model import Node, Service, Task, TaskTemplate
+from swarmlet.model import Node, Service, Table, Task, TaskTemplate
+from swarmlet.state import ClusterState
 
 
 def advance(view: View, service: Service, tasks: list[Task]) -> Decisions:
     """Return the next steps of *service*'s update; none when there is none."""
-    return at_once(advance_in_steps(view, service, tasks, Room(view)))
+    given = ClusterState(tables={Table.TASK: {task.id: task for task in tasks}})
+    crew = at_once(census_of(replace(view, state=given))).crew_of(service.id)
+    return at_once(advance_in_steps(view, service, crew, Room(view, at_once(census_of(view)))))
 
 
 def parse(text: str) -> Constraint:

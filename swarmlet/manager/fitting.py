@@ -27,7 +27,6 @@ from swarmlet.model import (
     Placement,
     PortConfig,
     PublishMode,
-    Service,
     ServiceId,
     Task,
     TaskTemplate,
@@ -95,10 +94,11 @@ class Load:
     host_ports: set[HostPort] = field(default_factory=set)
     known_devices: tuple[str, ...] = ()
     devices: defaultdict[str, int] = field(default_factory=_counts)  # that tasks have alone
+    is_altered: bool = False  # since it was counted (loads.py)
 
     def take(self, version: Version, tasks: int = 1, *, stays: bool = True) -> None:
         """Add so many *tasks*. One that is to stop has its share of the node until it has ended."""
-        reserved = version.template.reserved
+        reserved, self.is_altered = version.template.reserved, True
         self.memory_bytes += tasks * reserved.memory_bytes
         self.nano_cpus += tasks * reserved.nano_cpus
         self.bridge_ports += tasks * version.bridge_ports
@@ -109,6 +109,10 @@ class Load:
             self.tasks += tasks
             self.services[version.id[0]] += tasks
             self.versions[version.id] += tasks
+
+    def blame(self, version: VersionId, failures: int) -> None:
+        self.failures[version] += failures
+        self.is_altered = True
 
     def peers(self, version: Version) -> int:
         """The tasks here that count first when one of *version* is spread.
@@ -152,15 +156,6 @@ def any_ports(ports: Iterable[PortConfig]) -> tuple[str, ...]:
         for port in ports
         if port.mode is PublishMode.HOST and not port.published
     )
-
-
-def is_plain(service: Service) -> bool:
-    """Whether a task of its present version takes only a port of the bridge: see Load.take()."""
-    template = service.spec.task
-    reserved = template.reserved
-    if reserved.memory_bytes or reserved.nano_cpus or host_ports(service.ports):
-        return False
-    return not (template.network_mode or any(one.devices for one in template.containers))
 
 
 def read_version(state: ClusterState, task: Task) -> Version | None:

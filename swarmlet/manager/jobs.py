@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Sequence, Set
+from itertools import filterfalse
 
+from swarmlet.manager.crews import Crew
 from swarmlet.manager.decisions import (
     Decisions,
     NewTask,
@@ -33,7 +35,7 @@ FOLLOWED_WITHIN = 60.0
 
 
 def begin_due_run(
-    view: View, service: Service, schedule: Schedule, tasks: list[Task], decided: Decisions
+    view: View, service: Service, schedule: Schedule, tasks: Iterable[Task], decided: Decisions
 ) -> Decisions:
     """Begin the run that is due. Those that were missed, while no manager led say, are one.
 
@@ -80,48 +82,46 @@ def _fits_nowhere(task: Task, at: float) -> bool:
 def run_job(
     view: View,
     service: Service,
-    tasks: list[Task],
-    places: list[tuple[int, NodeId]],
+    crew: Crew,
+    places: Sequence[PlaceKey],
     most: int,
     rests: Set[PlaceKey],
 ) -> Steps[Decisions]:
     """See that a task ends well in each of *places*, in *most* of them at a time."""
     decisions = Decisions()
-    schedule = service.spec.schedule
-    is_changed = service.run_version != service.spec_version
+    schedule, version = service.spec.schedule, service.spec_version
+    done = crew.done.get(version, set()).intersection(places)
+    going_on = (crew.sole.get(version, {}).keys() & rests).intersection(places) - done
+    quiet = going_on | (done & crew.vacant)
+    tasks = crew.tasks_outside(quiet)
+    is_changed = service.run_version != version
     if schedule is not None and (is_changed or schedule.overlap is Overlap.ALLOW):
-        decisions.add((yield from _earlier_runs(view, service, tasks, most)))
+        decisions.add((yield from _earlier_runs(view, service, crew, most)))
         if is_changed:
             return decisions  # this version waits for its time
-        tasks = [t for t in tasks if t.spec_version == service.spec_version or t.outcome]
-    by_place: dict[tuple[int, NodeId], list[Task]] = {place: [] for place in places}
-    earlier: set[tuple[int, NodeId]] = set()  # places where a task of an earlier run goes on
-    busy: set[tuple[int, NodeId]] = set()
-    done: set[tuple[int, NodeId]] = set()
+        tasks = [t for t in tasks if t.spec_version == version or t.outcome]
+    by_place: dict[PlaceKey, list[Task]] = {p: [] for p in filterfalse(quiet.__contains__, places)}
+    earlier: set[PlaceKey] = set()  # places where a task of an earlier run goes on
+    busy: set[PlaceKey] = set()
     for task, pause in paced(tasks):
         yield from pause
         if task.desired >= Desired.REMOVE:
             continue
-        if (place := task.place) not in by_place:
+        if (place := place_key(task)) not in by_place:
             decisions.extend(retire([task], Desired.REMOVE))
-        elif task.spec_version == service.spec_version:
+        elif task.spec_version == version:
             by_place[place].append(task)
             if is_wanted(task):
                 busy.add(place)
-            elif task.completed:
-                done.add(place)
         elif task.outcome is None:
             decisions.extend(retire([task], Desired.SHUTDOWN))
             earlier.add(place)
-    free = most - len(busy)
+    free = most - len(busy) - len(going_on)
     for (place, mine), pause in paced(by_place.items()):
         yield from pause
-        slot, node = place
-        if place not in busy:
-            if free <= 0 or place in done:
-                continue
-        elif place not in done and place_key(mine[0]) in rests:
+        if place not in busy and (free <= 0 or place in done):
             continue
+        slot, node = (place, NodeId("")) if isinstance(place, int) else (0, place)
         wanted = list(filter(is_wanted, mine))
         if place in done or not _may_run(view, service, node, wanted):
             decisions.extend(retire(wanted, Desired.SHUTDOWN))
@@ -134,7 +134,7 @@ def run_job(
     return decisions
 
 
-def _earlier_runs(view: View, service: Service, tasks: list[Task], most: int) -> Steps[Decisions]:
+def _earlier_runs(view: View, service: Service, tasks: Crew, most: int) -> Steps[Decisions]:
     """Let runs go on in their own version after the next has begun, or the job was changed.
 
     What fails in them is not tried again: a version that was mended since would fail for ever.

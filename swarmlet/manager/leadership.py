@@ -23,7 +23,9 @@ import trio
 from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.codec import pack
 from swarmlet.manager import gossipkeys, levels, orchestrator, reaper, rootrotation, scheduler
+from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.attempts import Attempts
+from swarmlet.manager.census import Census
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.clock import ClusterTime, newest_stamp, restamped
 from swarmlet.manager.decisions import Attempt, Decisions, Steps
@@ -34,7 +36,7 @@ from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Table, TaskId
 from swarmlet.session import in_pieces
-from swarmlet.state import STEP_BYTES_MAX, Draft
+from swarmlet.state import STEP_BYTES_MAX, ClusterState, Draft
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.waiting import wait_any
 
@@ -54,7 +56,7 @@ FAILED_RETRY = 5.0
 REPORTS_PATIENCE = 10.0
 
 
-Role: TypeAlias = Callable[[View, Attempt], Decisions | Steps[Decisions]]
+Role: TypeAlias = Callable[[View, Attempt, Census], Decisions | Steps[Decisions]]
 
 
 async def in_turns(work: Steps[T]) -> T:
@@ -99,6 +101,7 @@ class Leadership:
         self._misfits = scheduler.Misfits()
         self._heard_by = math.inf
         self.writing = trio.Lock()  #: held from the look at the state to the commit
+        self._census = Census()  # used under that lock
         self.wall = wall
         self.time = ClusterTime(wall, time.monotonic, own=own, floor=newest_stamp(store.state))
         self.now = self.time.now
@@ -111,6 +114,10 @@ class Leadership:
             led_from=self.led_from,
             wrong_clocks=self.time.wrong_clocks(),
         )
+
+    def allocator(self, state: ClusterState) -> Allocator:
+        """For a change that is computed under the lock."""
+        return Allocator(state, self.rng, self.view.hosts, self._census.holdings_in(state))
 
     async def hear_nodes(self, until: Callable[[], object] = lambda: False) -> None:
         """Wait while this leader is too new to know all nodes, or *until* says that it need not."""
@@ -205,7 +212,7 @@ class Leadership:
         async with self.writing:
             view, attempts = self.view, Attempts(self.boundary)
             try:
-                work = role(view, attempts)
+                work = role(view, attempts, self._census)
                 decisions = work if isinstance(work, Decisions) else await in_turns(work)
             except Exception as exc:  # outside of any one object: the other roles go on
                 self.boundary.explain(role.__name__, exc)
@@ -218,6 +225,7 @@ class Leadership:
                 now=view.now,
                 rng=self.rng,
                 attempt=attempts,
+                holdings=self._census.holdings_in(view.state),
             ):
                 refused.update(without_address)
                 if change.puts or change.deletes:
@@ -234,9 +242,9 @@ class Leadership:
             logger.warning("allocation refused reason=%s", text)
         self._refused[who] = refused
 
-    def _schedule(self, view: View, attempt: Attempt) -> Steps[Decisions]:
+    def _schedule(self, view: View, attempt: Attempt, census: Census) -> Steps[Decisions]:
         decisions, explanations = yield from scheduler.schedule_in_steps(
-            view, attempt, self._misfits
+            view, attempt, census, self._misfits
         )
         self.observations.explain(explanations)
         return decisions

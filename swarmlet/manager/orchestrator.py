@@ -1,7 +1,7 @@
 """Orchestrator: the tasks that the services want and the tasks that there are.
 
-Pure and complete: it looks at the whole view, not at what changed, so a lost event, a new leader
-and a restart are all the same case.
+Pure and complete: it looks at the whole view, as the census has sorted it, and not at what changed.
+So a lost event, a new leader and a restart are all the same case.
 
 A replicated service owns slots; a slot holds at most one task that is meant to run, except while
 an update starts the new one first or while a lost node's task has a replacement coming up. A
@@ -14,12 +14,15 @@ a node that comes back before that keeps them, and the replacement goes.
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Set
 from dataclasses import replace
 from functools import partial
 from heapq import heapify, heappop, heapreplace
-from itertools import islice
+from itertools import filterfalse, islice
+from typing import cast
 
+from swarmlet.manager.census import Census, census_of
+from swarmlet.manager.crews import Crew
 from swarmlet.manager.decisions import (
     TASKS_A_STEP,
     Attempt,
@@ -53,7 +56,6 @@ from swarmlet.model import (
     Task,
 )
 from swarmlet.model.specs import RECREATE
-from swarmlet.state import by_service
 
 #: How long a replacement waits for the old task of its slot to stop, beyond its grace.
 OLD_TASK_TIMEOUT = 60.0
@@ -64,85 +66,84 @@ def reconcile(view: View, attempt: Attempt = straight) -> Decisions:
     return at_once(reconcile_in_steps(view, attempt))
 
 
-def reconcile_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
+def reconcile_in_steps(
+    view: View, attempt: Attempt, census: Census | None = None
+) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
-    decisions = Decisions()
-    groups = by_service(view.state.tasks.values())
-    looked_at, room, resting = 0, Room(view), Resting(view.state)
+    decisions, services = Decisions(), view.state.services
+    census = yield from census_of(view, census)
+    looked_at, room, resting = 0, Room(view, census), Resting(view.state)
     index = NodeIndex(view.state.nodes.values())
-    for service in view.state.services.values():
-        tasks = groups.pop(service.id, [])
+    for service in services.values():
+        crew = census.crew_of(service.id)
         before = len(decisions)
-        if not attempt(service, partial(resting.is_settled, service, tasks)):
-            steps = _service(view, service, tasks, room, index, resting)
+        if not attempt(service, partial(resting.is_settled, service, crew)):
+            steps = _service(view, service, crew, room, index, resting)
             decisions.add((yield from attempt_steps(attempt, service, steps)))
-        looked_at += 1 + len(tasks) + len(decisions) - before
+        looked_at += 1 + len(crew.places) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
             yield
-    for orphans in groups.values():  # the service was removed
-        decisions.extend(retire(orphans, Desired.REMOVE))
+    for id_ in sorted(census.crews.keys() - services.keys()):  # the service was removed
+        decisions.extend(retire(census.crews[id_], Desired.REMOVE))
     return decisions
 
 
 def _service(
-    view: View, service: Service, tasks: list[Task], room: Room, index: NodeIndex, resting: Resting
+    view: View, service: Service, crew: Crew, room: Room, index: NodeIndex, resting: Resting
 ) -> Steps[Decisions]:
     decisions = Decisions()
     constraints = service.spec.task.placement.constraints
-    rests = yield from resting.places(service, tasks)
+    rests = resting.places(service, crew)
     match service.spec.mode:
         case Replicated(replicas):
-            decisions.add((yield from _replicated(view, service, tasks, replicas, rests)))
+            decisions.add((yield from _replicated(view, service, crew, replicas, rests)))
         case Global():
-            decisions.add(_global(view, service, tasks, index.sift(constraints)[0], rests))
+            decisions.add(_global(view, service, crew, index.sift(constraints)[0], rests))
         case ReplicatedJob(completions=completions, concurrent=concurrent):
-            slots = [(slot, NodeId("")) for slot in range(1, completions + 1)]
-            most = concurrent or completions
-            decisions.add((yield from run_job(view, service, tasks, slots, most, rests)))
+            slots, most = range(1, completions + 1), concurrent or completions
+            decisions.add((yield from run_job(view, service, crew, slots, most, rests)))
         case GlobalJob():
-            used = view.state.nodes.keys() & {task.only_node for task in tasks}
-            nodes = [(0, node) for node in sorted(used.union(index.sift(constraints)[0]))]
-            most = len(view.state.nodes)
-            decisions.add((yield from run_job(view, service, tasks, nodes, most, rests)))
+            used = view.state.nodes.keys() & crew.places.keys()
+            nodes, most = sorted(used.union(index.sift(constraints)[0])), len(view.state.nodes)
+            decisions.add((yield from run_job(view, service, crew, nodes, most, rests)))
     if service.spec.schedule is not None:
-        decisions.add(begin_due_run(view, service, service.spec.schedule, tasks, decisions))
-    if len(tasks) >= TASKS_A_STEP:
+        decisions.add(begin_due_run(view, service, service.spec.schedule, crew, decisions))
+    if len(crew.places) >= TASKS_A_STEP:
         yield
-    if (until := _recreated_at(view, service, tasks)) > view.now:
+    if (until := _recreated_at(view, service, crew)) > view.now:
         decisions[:] = (
             replace(one, desired=Desired.READY) if isinstance(one, NewTask) else one
             for one in decisions
         )
         decisions.wake(until)
-    else:
-        decisions.add((yield from _promote(view, service, tasks)))
+    elif crew.held:
+        decisions.add((yield from _promote(view, service, crew.tasks_in(crew.held))))
     coming = sum(isinstance(decision, NewTask) for decision in decisions)
-    decisions.add((yield from advance_in_steps(view, service, tasks, room, coming=coming)))
-    spare_hosts(view, service, tasks, decisions)
+    decisions.add((yield from advance_in_steps(view, service, crew, room, coming=coming)))
+    spare_hosts(view, service, crew, decisions)
     return decisions
 
 
 def _replicated(
-    view: View, service: Service, tasks: list[Task], replicas: int, rests: Set[PlaceKey]
+    view: View, service: Service, crew: Crew, replicas: int, rests: Set[PlaceKey]
 ) -> Steps[Decisions]:
     decisions, removed = Decisions(), Desired.REMOVE
-    used = {task.slot for task in tasks if task.desired < removed}
+    used = cast(set[int], crew.places.keys() - crew.given_up)
     if ORDINAL in service.spec.task.container.hostname:  # others count on db-0 to db-N
-        decisions.extend(retire((task for task in tasks if task.slot > replicas), removed))
-        used = {slot for slot in used if slot <= replicas}
-    slots: dict[int, list[Task]] = {
-        slot: [] for slot in (used if len(used) > replicas else used - rests)
-    }
-    for task in tasks if slots else ():
-        if task.slot in slots and task.desired < removed:
-            slots[task.slot].append(task)
+        beyond = {slot for slot in used if slot > replicas}
+        decisions.extend(retire(crew.tasks_in(beyond), removed))
+        used -= beyond
+    slots: dict[int, list[Task]] = {}
+    for slot, pause in paced(used if len(used) > replicas else used - rests):
+        yield from pause
+        slots[slot] = [task for task in crew.places[slot].values() if task.desired < removed]
     for slot, pause in paced((yield from _surplus(view, slots, replicas))):
         yield from pause
         decisions.extend(retire(slots.pop(slot), removed))
-    free = (slot for slot in range(1, replicas + 1) if slot not in used)
+    free = filterfalse(used.__contains__, range(1, replicas + 1))
     slots |= {slot: [] for slot in islice(free, max(0, replicas - len(used)))}
-    for slot, pause in paced(sorted(slot for slot in slots if slot not in rests)):
+    for slot, pause in paced(sorted(slots.keys() - rests)):
         yield from pause
         decisions.add(fill(view, service, slots[slot], NewTask(service=service, slot=slot)))
     return decisions
@@ -185,14 +186,14 @@ def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[l
 
 
 def _global(
-    view: View, service: Service, tasks: list[Task], met: Set[NodeId], rests: Set[PlaceKey]
+    view: View, service: Service, crew: Crew, met: Set[NodeId], rests: Set[PlaceKey]
 ) -> Decisions:
     """*met*: the nodes that meet its constraints."""
     decisions = Decisions()
     template = service.spec.task
     on_node: dict[NodeId, list[Task]] = {node: [] for node in sorted(met - rests)}
-    for task in tasks:
-        if task.only_node not in rests and task.desired < Desired.REMOVE:
+    for task in crew.tasks_outside(rests):
+        if task.desired < Desired.REMOVE:
             on_node.setdefault(task.only_node, []).append(task)
     nodes = view.state.nodes
     for id_, mine in on_node.items():
@@ -210,7 +211,7 @@ def _patience(view: View, service: Service, old: Task) -> float:
     return OLD_TASK_TIMEOUT + template.drain + template.stop_grace
 
 
-def _recreated_at(view: View, service: Service, tasks: list[Task]) -> float:
+def _recreated_at(view: View, service: Service, tasks: Iterable[Task]) -> float:
     """Until when, at most, no task starts because all of other versions are to end first."""
     if RECREATE not in service.spec.labels or config_of(service).parallelism:
         return 0.0
@@ -227,8 +228,6 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
     decisions = Decisions()
     running = Desired.RUNNING
     others = [t for t in tasks if t.outcome is None and t.desired is not running]
-    if all(task.desired > running for task in others):
-        return decisions
     awaited: dict[tuple[int, NodeId], float] = {}  # until when, for the old tasks of a place
     for old, pause in paced(others):
         yield from pause

@@ -8,8 +8,10 @@ An update that has paused for this reason is halted: no further host gets its ve
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 
+from swarmlet.manager.crews import Crew
 from swarmlet.manager.decisions import (
     Decision,
     Decisions,
@@ -56,7 +58,7 @@ class Failure:
 
 
 def taken_down(
-    view: View, service: Service, tasks: list[Task], monitor: float, order: UpdateOrder
+    view: View, service: Service, tasks: Iterable[Task], monitor: float, order: UpdateOrder
 ) -> Steps[dict[tuple[int, NodeId], Failure]]:
     """The places whose hosts this update has taken down, with the reason.
 
@@ -109,7 +111,7 @@ def is_halted(status: UpdateStatus | None) -> bool:
     return status.halted
 
 
-def spare_hosts(view: View, service: Service, tasks: list[Task], decisions: Decisions) -> None:
+def spare_hosts(view: View, service: Service, tasks: Crew, decisions: Decisions) -> None:
     """Change *decisions* so that a version that takes hosts down gets to no other one.
 
     An earlier version stands in only while a task of it serves: else it may not work any more.

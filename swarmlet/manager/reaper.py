@@ -5,12 +5,13 @@ Pure.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 
+from swarmlet.manager.census import Census, census_of
+from swarmlet.manager.crews import Crew, Tasks
 from swarmlet.manager.decisions import (
-    TASKS_A_STEP,
     Attempt,
     Decisions,
     End,
@@ -26,7 +27,6 @@ from swarmlet.manager.payloads import named_again, unneeded
 from swarmlet.manager.view import View, history_key
 from swarmlet.model import (
     Desired,
-    NodeId,
     NodeState,
     Outcome,
     ServiceId,
@@ -42,38 +42,26 @@ ORPHANED_AFTER = 86400.0
 TOKEN_KEPT = 7 * 86400.0
 #: How long an admitted node may take to open a session. It knows no gossip key until then.
 NEWCOMER_PATIENCE = 86400.0
-#: Task.place without a call of Python code: a full history is several times all other tasks.
-_place_of = attrgetter("slot", "only_node")
 
 
 def reap(view: View, attempt: Attempt = straight) -> Decisions:
     return at_once(reap_in_steps(view, attempt))
 
 
-def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
+def reap_in_steps(view: View, attempt: Attempt, census: Census | None = None) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
-    state = view.state
-    history: defaultdict[ServiceId, list[Task]] = defaultdict(list)
-    nodes, removed = state.nodes, Desired.REMOVE
-    for task, pause in paced(state.tasks.values()):
+    state, nodes = view.state, view.state.nodes
+    census = yield from census_of(view, census)
+    doubtful = yield from _doubtful(view, census, decisions)
+    for task, pause in paced(doubtful.values()):
         yield from pause
-        if task.outcome is None:
-            seen = view.observations.get(task.id)
-            goes_on = task.desired <= Desired.RUNNING and (not task.node or task.node in nodes)
-            if not goes_on or (seen is not None and seen.state.is_terminal):
-                decisions.add(attempt(task, partial(_live, view, task)))
-        elif task.desired >= removed:
-            decisions.append(Forget(task))
-        else:
-            history[task.service].append(task)
-    looked_at = 0
-    for id_, ended in history.items():
-        if (looked_at := looked_at + len(ended)) >= TASKS_A_STEP:
-            looked_at = 0
-            yield
-        decisions.extend((yield from _beyond_history(state, id_, ended)))
-    decisions.add(_revisions(view))
+        decisions.add(attempt(task, partial(_live, view, task)))
+    decisions.extend(map(Forget, census.removed.values()))
+    for id_, crew in census.crews.items():
+        if crew.history:
+            decisions.extend((yield from _beyond_history(state, id_, crew)))
+    decisions.add(_revisions(view, census))
     decisions.extend(map(Forget, unneeded(state)))
     decisions.extend(map(Relist, named_again(state)))
     for token in state.join_tokens.values():
@@ -89,25 +77,38 @@ def reap_in_steps(view: View, attempt: Attempt) -> Steps[Decisions]:
     return decisions
 
 
-def _beyond_history(state: ClusterState, id_: ServiceId, tasks: list[Task]) -> Steps[list[Forget]]:
-    """Forget those of a service's ended *tasks* that their places have too many."""
+def _doubtful(view: View, census: Census, decisions: Decisions) -> Steps[Tasks]:
+    """The tasks without an outcome that may have ended. Has *decisions* wake for some others."""
+    found: Tasks = {}
+    uneasy = (crew.uneasy.values() for crew in census.crews.values())
+    for task, pause in paced(chain.from_iterable(uneasy)):
+        yield from pause
+        if (seen := view.observations.get(task.id)) is not None and seen.state.is_terminal:
+            found[task.id] = task
+    for node in sorted(census.on_node.keys() - view.state.nodes.keys()):
+        found |= census.on_node[node]
+    for node, tasks in census.stopping.items():
+        at = _orphaned_at(view, next(iter(tasks.values())))
+        if at is not None and view.now < at and node not in view.acknowledged:
+            decisions.wake(at)  # a lost site has thousands, for a day
+        else:
+            found |= tasks
+    return found
+
+
+def _beyond_history(state: ClusterState, id_: ServiceId, crew: Crew) -> Steps[list[Forget]]:
+    """Forget those of a service's ended tasks that their places have too many."""
     # The last one stays in any case: restarts are counted from it, and a job knows by it that it
     # was done.
     kept = max(history_limit(state, id_), 1)
-    if len(tasks) <= kept:
+    if max(crew.history.values()) <= kept:
         return []
-    crowded: dict[tuple[int, NodeId], list[Task]] = {
-        place: [] for place, count in Counter(map(_place_of, tasks)).items() if count > kept
-    }
-    for task, pause in paced(tasks if crowded else ()):
-        yield from pause
-        if task.place in crowded:
-            crowded[task.place].append(task)
     service = state.services.get(id_)
     run = service.spec_version if service is not None and service.spec.is_job else 0
     found: list[Forget] = []
-    for ended, pause in paced(crowded.values()):
+    for place, pause in paced(place for place, count in crew.history.items() if count > kept):
         yield from pause
+        ended = [t for t in crew.places[place].values() if t.outcome and t.desired < Desired.REMOVE]
         ended.sort(
             key=lambda task: (task.completed and task.spec_version == run, history_key(task))
         )
@@ -173,13 +174,10 @@ def _orphaned_at(view: View, task: Task) -> float | None:
     return node.state_since + ORPHANED_AFTER
 
 
-def _revisions(view: View) -> Decisions:
+def _revisions(view: View, census: Census) -> Decisions:
     """Task templates of versions that no task and no service speaks of."""
-    if not view.state.revisions:
-        return Decisions()
-    needed = {(task.service, task.spec_version) for task in view.state.tasks.values()}
     return Decisions(
         Forget(revision)
         for revision in view.state.revisions.values()
-        if (revision.service, revision.spec_version) not in needed
+        if not census.crew_of(revision.service).has_version(revision.spec_version)
     )

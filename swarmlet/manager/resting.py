@@ -7,15 +7,15 @@ would decide the same without this file.
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TypeAlias
+from collections.abc import Iterable
+from typing import TypeAlias, cast
 
-from swarmlet.manager.decisions import TASKS_A_STEP, Steps, paced
+from swarmlet.manager.crews import Crew
 from swarmlet.manager.placement import first_unmet
 from swarmlet.manager.updater import SETTLED
-from swarmlet.manager.view import PlaceKey, place_key
+from swarmlet.manager.view import PlaceKey
 from swarmlet.model import (
     Availability,
-    Desired,
     Global,
     GlobalJob,
     NodeId,
@@ -36,47 +36,40 @@ class Resting:
 
     def __init__(self, state: ClusterState) -> None:
         self._state = state
-        self._verdicts: defaultdict[_Terms, dict[NodeId, bool]] = defaultdict(dict)
+        #: The nodes that were found to keep their tasks.
+        self._keeping: defaultdict[_Terms, set[NodeId]] = defaultdict(set)
 
-    def places(self, service: Service, tasks: list[Task]) -> Steps[set[PlaceKey]]:
+    def places(self, service: Service, crew: Crew) -> set[PlaceKey]:
         """The slots, or else the nodes, that have one wanted task, which stays where it is."""
-        rests: dict[PlaceKey, bool] = {}
-        versions: dict[int, tuple[_Terms, dict[NodeId, bool]]] = {}
-        running = Desired.RUNNING
-        for task, pause in paced([t for t in tasks if t.outcome is None and t.desired <= running]):
-            yield from pause
-            if task.spec_version not in versions:
-                terms = self._terms(service, task)
-                versions[task.spec_version] = terms, self._verdicts[terms]
-            terms, keeps = versions[task.spec_version]
-            place, node = place_key(task), task.node or task.only_node
-            if node not in keeps:
-                keeps[node] = self._keeps(node, terms)
-            rests[place] = place not in rests and keeps[node]
-        return {place for place, is_so in rests.items() if is_so}
+        rests = set[PlaceKey]().union(*crew.sole.values())
+        for version, nodes in crew.sole_on.items():
+            terms = self._terms(service, next(iter(crew.sole[version].values())))
+            rests.difference_update(*(nodes[id_] for id_ in self._losing(nodes, terms)))
+            if _is_tied(service):  # a task that waits for the scheduler has its node already
+                rests -= self._losing(cast(set[NodeId], nodes.get(NodeId(""), ())), terms)
+        return rests
 
-    def is_settled(self, service: Service, tasks: list[Task]) -> bool:
+    def is_settled(self, service: Service, crew: Crew) -> bool:
         """Whether the whole service needs nothing: each change has all others looked at, too."""
-        mode, update = service.spec.mode, service.update
-        if len(tasks) >= TASKS_A_STEP or not isinstance(mode, Replicated) or service.spec.schedule:
+        mode, update, version = service.spec.mode, service.update, service.spec_version
+        if not isinstance(mode, Replicated) or service.spec.schedule or crew.held:
             return False
         if update is not None and update.phase not in SETTLED:
             return False
+        if not mode.replicas == len(crew.places) == len(crew.sole.get(version, ())):
+            return False
         terms = False, (service.spec.task.placement,)
-        slots, filled, keeps, running = set(), [], self._verdicts[terms], Desired.RUNNING
-        for task in tasks:
-            slots.add(task.slot)
-            if task.outcome is None and task.desired <= running:
-                if task.node not in keeps:
-                    keeps[task.node] = self._keeps(task.node, terms)
-                is_current = task.spec_version == service.spec_version
-                if not (is_current and task.desired is running and keeps[task.node]):
-                    return False
-                filled.append(task.slot)
-        return mode.replicas == len(slots) == len(filled) == len(set(filled))
+        return not self._losing(crew.sole_on.get(version, ()), terms)
+
+    def _losing(self, nodes: Iterable[NodeId], terms: _Terms) -> set[NodeId]:
+        """Those of *nodes* that may not keep their tasks."""
+        keeping = self._keeping[terms]
+        if unknown := set(nodes) - keeping:
+            keeping.update([id_ for id_ in unknown if self._keeps(id_, terms)])
+        return unknown - keeping
 
     def _terms(self, service: Service, task: Task) -> _Terms:
-        is_tied, present = isinstance(service.spec.mode, Global | GlobalJob), service.spec.task
+        is_tied, present = _is_tied(service), service.spec.task
         if task.spec_version == service.spec_version:
             return is_tied, (present.placement,)
         own = self._state.template_of(task) or present
@@ -97,3 +90,7 @@ class Resting:
             if first_unmet(placement, node):
                 return False
         return is_tied or node.state is NodeState.READY  # no other takes a tied one's place
+
+
+def _is_tied(service: Service) -> bool:
+    return isinstance(service.spec.mode, Global | GlobalJob)

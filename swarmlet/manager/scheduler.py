@@ -7,15 +7,17 @@ user reads in `service ps`.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
-from collections.abc import Container, Hashable, Iterable
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import replace
 from functools import cache, cached_property, partial
+from itertools import chain
 from typing import TypeAlias
 
 from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
+from swarmlet.manager.census import Census, census_of
+from swarmlet.manager.crews import Crew
 from swarmlet.manager.decisions import (
-    TASKS_A_STEP,
     Attempt,
     Connect,
     Decisions,
@@ -33,7 +35,6 @@ from swarmlet.manager.fitting import (
     Needs,
     Version,
     VersionId,
-    is_plain,
     read_version,
     size_of,
     version_id,
@@ -49,9 +50,9 @@ from swarmlet.manager.homes import (
     predecessor_at_home,
     told_replicas,
 )
-from swarmlet.manager.hosts import bridge_ports_of, devices_of, ports_in_use, swarm_ports
+from swarmlet.manager.hosts import ports_in_use, swarm_ports
 from swarmlet.manager.placement import NodeIndex, may_keep
-from swarmlet.manager.view import View, is_wanted
+from swarmlet.manager.view import View, is_wanted, place_key
 from swarmlet.model import (
     Desired,
     Node,
@@ -126,22 +127,23 @@ def schedule(view: View, attempt: Attempt = straight) -> Placements:
 
 
 def schedule_in_steps(
-    view: View, attempt: Attempt, misfits: Misfits | None = None
+    view: View, attempt: Attempt, census: Census | None = None, misfits: Misfits | None = None
 ) -> Steps[Placements]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     misfits = misfits or Misfits()
     explanations = misfits.recall(view)
-    tasks = view.state.tasks.values()
-    waiting = [t for t in tasks if not t.node and t.id not in explanations and is_wanted(t)]
+    census = yield from census_of(view, census)
+    loads = yield from census.loads(view)  # also if none waits: a later task shall not wait for it
+    waiting = [task for task in census.waiting.values() if task.id not in explanations]
     if not waiting:
         return decisions, explanations
-    places = _Places(view, waiting, misfits.versions)
+    places = _Places(view, loads, waiting, misfits.versions)
     services, asked = view.state.services, {task.service for task in waiting}
-    yield from places.count(asked)
+    yield from places.recall({id_: census.crews[id_] for id_ in asked})
     pinned = {id_ for id_ in asked if is_pinned(services.get(id_))}
     homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
-    homes = yield from _homes(view, attempt, places, homed)
+    homes = yield from _homes(view, attempt, census, places, homed)
     yield
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there;
@@ -174,7 +176,11 @@ def schedule_in_steps(
 
 
 def _homes(
-    view: View, attempt: Attempt, places: _Places, homed: dict[ServiceId, list[Task]]
+    view: View,
+    attempt: Attempt,
+    census: Census,
+    places: _Places,
+    homed: dict[ServiceId, list[Task]],
 ) -> Steps[dict[TaskId, Home]]:
     """The nodes that some of the waiting tasks in *homed* are to go back to."""
     services = view.state.services
@@ -182,19 +188,14 @@ def _homes(
         return {}
     homes: dict[TaskId, Home] = {}
     told = cache(partial(told_replicas, view, {services[id_].spec.name for id_ in homed}))
-    for id_, tasks in by_service(
-        [t for t in view.state.tasks.values() if t.service in homed]
-    ).items():
+    for id_, waiting in homed.items():
         yield
-        service = services[id_]
-        slots: dict[int, list[Task]] = {task.slot: [] for task in homed[id_]}
-        for task in tasks:
-            if task.node and task.slot in slots:
-                slots[task.slot].append(task)
+        service, tasks = services[id_], census.crews[id_]
+        slots = {task.slot: tasks.places[place_key(task)] for task in waiting}
         lasts: dict[int, Task] = {}
         for (slot, its), pause in paced(slots.items()):
             yield from pause
-            if last := predecessor_at_home(service, its):
+            if last := predecessor_at_home(service, [t for t in its.values() if t.node]):
                 lasts[slot] = last
         found: dict[int, Home] = {}
         if (new := slots.keys() - lasts) and service.spec.name in told():
@@ -202,10 +203,10 @@ def _homes(
             search = former_homes(view, service, new, told()[service.spec.name], used)
             found = (yield from attempt_steps(attempt, service, search)) or {}
         if not is_pinned(service):
-            steps = places.returning(service, homed[id_][0], lasts, tasks)
+            steps = places.returning(service, waiting[0], lasts, tasks)
             lasts = (yield from attempt_steps(attempt, service, steps)) or {}
         found.update((slot, Home(last.node, last)) for slot, last in lasts.items())
-        homes.update((task.id, found[task.slot]) for task in homed[id_] if task.slot in found)
+        homes.update((task.id, found[task.slot]) for task in waiting if task.slot in found)
     return homes
 
 
@@ -231,7 +232,7 @@ def _waiting_for(load: Load, reason: str) -> str:
     return f"waits for its node {load.node.facts.hostname} ({reason})"
 
 
-def connect_nodes(view: View, _: Attempt = straight) -> Decisions:
+def connect_nodes(view: View, *_: object) -> Decisions:
     """Give every node an interface on the ingress network, where it passes on published ports."""
     return Decisions(map(Connect, nodes_without_ingress(view.state)))
 
@@ -246,9 +247,14 @@ class _Places:
     """The nodes with what is on them, while tasks are placed one after the other."""
 
     def __init__(
-        self, view: View, waiting: Iterable[Task], versions: dict[VersionId, Version | None]
+        self,
+        view: View,
+        loads: dict[NodeId, Load],
+        waiting: Iterable[Task],
+        versions: dict[VersionId, Version | None],
     ) -> None:
         self._view = view
+        self._loads = loads
         #: The slots that are to try other nodes.
         self._failing = {
             (version_id(task), task.slot) for task in waiting if task.attempt >= TRIES_BEFORE_MOVING
@@ -261,71 +267,24 @@ class _Places:
         #: The nodes that have tasks of a service, which are to stay.
         self._used: defaultdict[ServiceId, set[NodeId]] = defaultdict(set)
 
-    @cached_property
-    def _loads(self) -> dict[NodeId, Load]:
-        return {
-            id_: Load(
-                node,
-                known_devices=devices_of(self._view, id_),
-                bridge_ports=bridge_ports_of(self._view, id_),
-            )
-            for id_, node in sorted(self._view.state.nodes.items())
-        }
-
-    def count(self, asked: Container[ServiceId]) -> Steps[None]:
-        """Add to the nodes what their tasks have of them, before any is placed.
-
-        Only tasks of the services *asked* for can be placed then. Most others take little of their
-        node: those are just counted, which is several times as fast.
-        """
-        state, loads, running = self._view.state, self._loads, Desired.RUNNING
-        plain = {
-            id_: service.spec_version
-            for id_, service in state.services.items()
-            if id_ not in asked and is_plain(service)
-        }
-        alike: defaultdict[tuple[ServiceId, int, bool], list[Task]] = defaultdict(list)
-        for task, pause in paced(state.tasks.values()):
+    def recall(self, crews: Mapping[ServiceId, Crew]) -> Steps[None]:
+        """Note where the services that have tasks to place are, and where they have failed."""
+        for service, crew in crews.items():
+            self._used[service] = crew.nodes() & self._loads.keys()
+        over = (tasks.values() for crew in crews.values() for tasks in crew.over.values())
+        for task, pause in paced(chain.from_iterable(over)):
             yield from pause
-            if task.outcome is not None:
-                if task.service in asked and task.outcome.state in _FAILED:
-                    self._count_failure(task)
-            elif (load := loads.get(task.node)) is not None:
-                stays = task.desired <= running
-                if plain.get(task.service) == task.spec_version and not task.host_ports:
-                    load.tasks += stays
-                    load.bridge_ports += 1
-                else:
-                    alike[task.service, task.spec_version, stays].append(task)
-        counted = 0
-        for (_, _, stays), tasks in alike.items():
-            if (counted := counted + len(tasks)) >= TASKS_A_STEP:
-                counted = 0
-                yield
-            self._count_alike(tasks, stays=stays)
-
-    def _count_alike(self, tasks: list[Task], *, stays: bool) -> None:
-        """Add *tasks*, which are of one version, to their nodes."""
-        loads, version = self._loads, self._version_of(tasks[0])
-        if version is None:
-            return
-        counts = Counter([task.node for task in tasks])
-        for node, count in counts.items():
-            loads[node].take(version, count, stays=stays)
-        if stays:
-            self._used[tasks[0].service].update(counts)
-        for task in tasks if version.any_ports else ():
-            chosen = zip(task.host_ports, version.any_ports, strict=False)
-            loads[task.node].host_ports.update(chosen)
+            if task.outcome is not None and task.outcome.state in _FAILED:
+                self._count_failure(task)
 
     def _count_failure(self, task: Task) -> None:
         now, id_, load = self._view.now, version_id(task), self._loads.get(task.node)
         if load is None:
             return
         if (id_, task.slot) in self._failing and now - task.created_at < STREAK_WINDOW:
-            load.failures[id_] += FAILURES_MAX
+            load.blame(id_, FAILURES_MAX)
         elif now - task.updated_at < FAILURES_WINDOW:
-            load.failures[id_] += 1
+            load.blame(id_, 1)
 
     def candidates_for(self, task: Task) -> Candidates | None:
         """The nodes for *task*; None if its service is gone."""
@@ -393,7 +352,7 @@ class _Places:
         return _waiting_for(load, reason)
 
     def returning(
-        self, service: Service, like: Task, lasts: dict[int, Task], tasks: list[Task]
+        self, service: Service, like: Task, lasts: dict[int, Task], tasks: Crew
     ) -> Steps[dict[int, Task]]:
         """Those of *lasts*, by slot, whose nodes are to get their successors, such as *like*.
 
@@ -479,8 +438,9 @@ class _Places:
 class Room(_Places):
     """Where tasks would fit, for updates with a waiting task to ask. It serves one look."""
 
-    def __init__(self, view: View) -> None:
-        super().__init__(view, (), {})
+    def __init__(self, view: View, census: Census) -> None:
+        super().__init__(view, {}, (), {})
+        self._census = census
         self._fits: dict[tuple[VersionId, NodeId], bool] = {}
         #: A task of each version that waits for a node, by the node that it has to be.
         self._waiting: dict[NodeId, dict[VersionId, Task]] = {}
@@ -492,10 +452,9 @@ class Room(_Places):
         if self._is_counted:
             return
         self._is_counted = True
-        waiting = [t for t in self._view.state.tasks.values() if not t.node and is_wanted(t)]
-        for task in waiting:
+        for task in self._census.waiting.values():
             self._waiting.setdefault(task.only_node, {})[version_id(task)] = task
-        yield from self.count({task.service for task in waiting})
+        self._loads = yield from self._census.loads(self._view)
 
     def fits(self, like: Task, node: NodeId) -> bool:
         """Whether another task *like* this one fits on *node*, or anywhere if that is ""."""

@@ -11,9 +11,11 @@ The update then goes on, but only in places where the next task is sure of its r
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
-from operator import attrgetter
+from collections.abc import Callable, Iterable, Set
+from functools import cache, partial, reduce
+from operator import attrgetter, or_
 
+from swarmlet.manager.crews import Crew
 from swarmlet.manager.decisions import (
     Adopt,
     Decisions,
@@ -75,7 +77,7 @@ class _PlaceUnderUpdate:
 
 
 def advance_in_steps(
-    view: View, service: Service, tasks: list[Task], room: Room, *, coming: int = 0
+    view: View, service: Service, crew: Crew, room: Room, *, coming: int = 0
 ) -> Steps[Decisions]:
     """Return the next steps of *service*'s update; none when there is none.
 
@@ -83,30 +85,28 @@ def advance_in_steps(
     """
     status = service.update
     if status is not None and status.phase in PAUSED and not is_halted(status):
-        return (yield from _watch_paused(view, service, tasks, status))
+        return (yield from _watch_paused(view, service, crew, status))
     if status is None or status.phase not in UNDER_WAY:
-        return _reopen(view, service, tasks)
+        return _reopen(view, service, crew)
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
     config = config_of(service)
     order = order_of(service, config)
-    away = yield from _slots_away(view, service, tasks)
-    present = [task for task in tasks if task.slot not in away] if away else tasks
+    absent = away = yield from _slots_away(view, service, crew)
     if isinstance(service.spec.mode, Global):
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
-        present = [task for task in present if _takes_tasks(view, task.node or task.only_node)]
-    passed, queues = yield from _passed_over(view, service, present, config)
-    present = [task for task in present if place_key(task) not in passed]
-    by_place = yield from _places(view, service, present, config)
+        absent = {node for node in crew.places if not _takes_tasks(view, NodeId(str(node)))}
+    passed, queues = yield from _passed_over(view, service, crew, absent, config)
+    by_place = yield from _places(view, service, crew.tasks_outside(passed | absent), config)
     places = [by_place[key] for key in sorted(by_place)]
-    failures = yield from taken_down(view, service, tasks, config.monitor, order)
+    failures = yield from taken_down(view, service, crew, config.monitor, order)
     count = len(places) + len(passed) + sum(key not in by_place for key in failures)
     failures |= {key: place.failed for key, place in by_place.items() if place.failed}
     too_many = len(failures) > config.max_failure_ratio * count
     if too_many and config.failure_action is not FailureAction.CONTINUE:
         first = min(failures, key=lambda key: (not failures[key].blames_hosts, key))
         return _on_failure(service, config, failures[first])
-    if _awaits_report(view, service, tasks):
+    if _awaits_report(view, service, crew):
         return Decisions()
     if (away or coming) and not places:
         return Decisions()  # the new version has not been tried anywhere
@@ -117,7 +117,7 @@ def advance_in_steps(
             decisions.append(Adopt(place.old[0], service))
     if decisions:
         return decisions
-    crowded_out = yield from _crowded_out(view, service, tasks, places, room)
+    crowded_out = yield from _crowded_out(view, service, crew, places, room)
     busy = coming
     dirty: list[_PlaceUnderUpdate] = []
     for place, pause in paced(places):
@@ -170,7 +170,7 @@ def advance_in_steps(
 
 
 def _watch_paused(
-    view: View, service: Service, tasks: list[Task], status: UpdateStatus
+    view: View, service: Service, tasks: Crew, status: UpdateStatus
 ) -> Steps[Decisions]:
     """Tasks that end are replaced by the new version, which may yet take hosts down."""
     config = service.spec.update if status.phase is UpdatePhase.PAUSED else service.spec.rollback
@@ -197,10 +197,11 @@ def missed_update(service: Service, task: Task, node: Node) -> bool:
     )
 
 
-def _reopen(view: View, service: Service, tasks: list[Task]) -> Decisions:
+def _reopen(view: View, service: Service, crew: Crew) -> Decisions:
     """Go on with an update that ended without the slots of a node, which is back now."""
     if not _waits_for_nodes(service):
         return Decisions()
+    tasks = crew.tasks_outside(crew.sole.get(service.spec_version, {}).keys())
     since = service.spec_version_at  # a rollback meets earlier tasks of its version
     tried = {task.slot for task in tasks if is_current(service, task) and task.created_at >= since}
     if not any(
@@ -222,7 +223,7 @@ def _waits_for_nodes(service: Service) -> bool:
 
 
 def _crowded_out(
-    view: View, service: Service, tasks: list[Task], places: list[_PlaceUnderUpdate], room: Room
+    view: View, service: Service, crew: Crew, places: list[_PlaceUnderUpdate], room: Room
 ) -> Steps[dict[tuple[int, NodeId], Task]]:
     """The new tasks that fit nowhere, and would not in the version that ran before, by place."""
     waiting = [
@@ -233,10 +234,14 @@ def _crowded_out(
     if not waiting:
         return {}
     yield from room.count_all()
-    version, slots = service.spec_version, {task.slot for task in waiting}
-    older = [task for task in tasks if task.node and task.spec_version != version]
+    version = service.spec_version
+    older = [task for task in crew if task.node and task.spec_version != version]
     before = max(older, key=attrgetter("created_at", "id"), default=waiting[0])
-    held = {t.place for t in older if t.slot in slots and t.outcome is None and view.is_up(t.node)}
+    held = {
+        task.place
+        for task in crew.tasks_in(map(place_key, waiting))
+        if task.spec_version != version and task.outcome is None and view.is_up(task.node)
+    }
     return {
         task.place: task
         for task in waiting
@@ -265,7 +270,7 @@ def _room_for(view: View, new: Task, order: UpdateOrder, room: Room) -> Callable
 
 def _with_room(
     dirty: list[_PlaceUnderUpdate],
-    queues: list[list[Task]],
+    queues: list[Iterable[Task]],
     most: int,
     has_room: Callable[[Task], bool],
 ) -> Steps[list[_PlaceUnderUpdate]]:
@@ -317,49 +322,50 @@ def _only_moves(view: View, service: Service, task: Task) -> bool:
 
 
 def _passed_over(
-    view: View, service: Service, tasks: list[Task], config: UpdateConfig
-) -> Steps[tuple[set[PlaceKey], list[list[Task]]]]:
+    view: View, service: Service, crew: Crew, absent: Set[PlaceKey], config: UpdateConfig
+) -> Steps[tuple[set[PlaceKey], list[Iterable[Task]]]]:
     """The slots, or else the nodes, that are plainly done or far from their turn.
 
     The next step is the same without them, and costs much less. The first of each kind are not
     among them: those stand for the others. In case they have no room, the old tasks that are
     passed over are returned too, in their order: those that serve, and those that do not.
     """
-    done: list[PlaceKey] = []
-    serving: dict[PlaceKey, Task] = {}
-    idle: dict[PlaceKey, Task] = {}
-    filled: set[PlaceKey] = set()
-    unclear: set[PlaceKey] = set()
-    older: dict[int, Task] = {}  # one of each version
-    steady = {
-        node
-        for node in {task.node for task in tasks}
-        if view.is_up(node) and view.connections.get(node) is not Connection.DISCONNECTED
-    }
-    version, running, now = service.spec_version, Desired.RUNNING, view.now
-    for task, pause in paced([t for t in tasks if t.outcome is None or t.spec_version == version]):
+    version, now, since = service.spec_version, view.now, service.spec_version_at
+    ended = crew.over.get(version, {}).values()
+    unclear = absent | {
+        place_key(t) for t in ended if t.created_at >= since
+    }  # they may have failed
+    is_unsteady = cache(lambda node: not _is_steady(view, node))
+    uneasy = {place_key(task) for task in crew.uneasy.values() if is_wanted(task)}
+    uneasy = uneasy.union(*(crew.sole_where(each, is_unsteady) for each in crew.sole))
+    yield
+    new, ready_since = crew.sole.get(version, {}), view.ready_since
+    done = [
+        place
+        for place in new.keys() - unclear - uneasy
+        if ready_since.get(new[place].id, now) + config.monitor + config.delay < now
+    ]
+    passed, queues = set(sorted(done)[1:]), list[Iterable[Task]]()
+    older = [tasks for each, tasks in crew.sole.items() if each != version]
+    if not config.parallelism or any(
+        _only_moves(view, service, next(iter(tasks.values()))) for tasks in older
+    ):
+        return passed, queues
+    old: dict[PlaceKey, Task] = reduce(or_, older, {})
+    idle = set()
+    for place, pause in paced(uneasy & old.keys()):
         yield from pause
-        place = place_key(task)
-        if task.outcome is not None or task.desired > running:
-            if task.spec_version == version and task.created_at >= service.spec_version_at:
-                unclear.add(place)  # it may have failed
-            continue
-        (unclear if place in filled else filled).add(place)
-        seen = view.observations.get(task.id) if task.node in steady else None
-        if task.spec_version != version:
-            older[task.spec_version] = task
-            (serving if (seen.ready if seen else view.is_ready(task)) else idle)[place] = task
-        elif seen and seen.ready and not seen.ends:
-            since = view.ready_since.get(task.id, now)
-            if since + config.monitor + config.delay < now:
-                done.append(place)
-    passed, queues = set([place for place in done if place not in unclear][1:]), []
-    if config.parallelism and not any(_only_moves(view, service, task) for task in older.values()):
-        for kind in (serving, idle):
-            later = sorted(kind.keys() - unclear)[config.parallelism :]
-            passed.update(later)
-            queues.append([kind[place] for place in later])
+        if not view.is_ready(old[place]):
+            idle.add(place)
+    for kind in (old.keys() - idle, idle):
+        later = sorted(kind - unclear)[config.parallelism :]
+        passed.update(later)
+        queues.append(map(old.__getitem__, later))
     return passed, queues
+
+
+def _is_steady(view: View, node: NodeId) -> bool:
+    return view.is_up(node) and view.connections.get(node) is not Connection.DISCONNECTED
 
 
 def _places(
@@ -376,18 +382,16 @@ def _places(
     return by_place
 
 
-def _slots_away(view: View, service: Service, tasks: list[Task]) -> Steps[set[int]]:
+def _slots_away(view: View, service: Service, crew: Crew) -> Steps[set[PlaceKey]]:
     """The slots that wait for their node. They are updated when it is back (_reopen)."""
     if not _waits_for_nodes(service):
         return set()
     pinned, patience = is_pinned(service), service.spec.replace_after
-    slots: dict[int, list[Task]] = {}
-    for task in tasks:
-        slots.setdefault(task.slot, []).append(task)
+    present = (crew.sole_where(version, partial(_takes_tasks, view)) for version in crew.sole)
     away = set()
-    for (slot, mine), pause in paced(slots.items()):
+    for slot, pause in paced(crew.places.keys() - set[PlaceKey]().union(*present)):
         yield from pause
-        last = last_at_home(mine)
+        last = last_at_home(crew.places[slot].values())
         node = view.state.nodes.get(last.node) if last else None
         if last is None or node is None or _takes_tasks(view, node.id):
             continue
@@ -466,13 +470,13 @@ def _held(view: View, task: Task, *, is_last: bool) -> float:
     return view.held.get(task.id, 0.0)
 
 
-def _awaits_report(view: View, service: Service, tasks: list[Task]) -> bool:
+def _awaits_report(view: View, service: Service, crew: Crew) -> bool:
     """Whether a node has yet to tell a new leader how soon a task of this version failed."""
     return any(
-        view.is_up(task.node) and view.connections.get(task.node) is not Connection.DISCONNECTED
-        for task in tasks
+        _is_steady(view, task.node)
+        for task in crew.over.get(service.spec_version, {}).values()
         if task.outcome is not None and task.node not in view.reported
-        if task.outcome.state in _FAILED and is_current(service, task)
+        if task.outcome.state in _FAILED
     )
 
 

@@ -245,7 +245,7 @@ def remember(state: ClusterState, alive: Collection[NodeId], now: float) -> View
 
 def place_key(task: Task) -> PlaceKey:
     """Task.place without the tuple, which takes long to make and to hash for each of thousands."""
-    return task.slot or task.only_node
+    return task.only_node or task.slot
 
 
 def history_key(task: Task) -> tuple[float, float, TaskId]:

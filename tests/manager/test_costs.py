@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import gc
 import sys
 from functools import cache, partial
 from unittest.mock import Mock
@@ -43,12 +44,14 @@ def calls_in(steps) -> list[int]:
         # That one only reads a field.
         counts[-1] += event == "call" and frame.f_code is not place_key.__code__
 
+    gc.disable()  # else what earlier tests have left may be finalized here
     sys.setprofile(count)
     try:
         for _ in steps:
             counts += [0]
     finally:
         sys.setprofile(None)
+        gc.enable()
     return counts
 
 
@@ -295,7 +298,8 @@ def test_a_service_that_needs_nothing_costs_a_look_few_calls() -> None:
         for number in range(count):
             world.add_service(service_spec(f"s{number}", 1))
         world.tick()
-        return sum(calls_in(reconciled(world)))
+        world.look()
+        return sum(calls_in(orchestrator.reconcile_in_steps(world.view, straight, world.census)))
 
     assert calls(110) - calls(10) < 100 * 8
 

@@ -16,6 +16,7 @@ from swarmlet.manager import scheduler
 from swarmlet.manager.candidates import FAILURES_MAX, Candidates
 from swarmlet.manager.decisions import at_once, straight
 from swarmlet.manager.fitting import Load, Version, host_ports, why_full, why_unfit
+from swarmlet.manager.hosts import devices_of
 from swarmlet.manager.placement import attribute
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
@@ -133,7 +134,12 @@ class PlainCandidates:
 
 
 class PlainPlaces(scheduler._Places):
-    def count(self, asked):
+    def recall(self, crews):
+        view = self._view
+        self._loads = {
+            id_: Load(node, known_devices=devices_of(view, id_))
+            for id_, node in sorted(view.state.nodes.items())
+        }
         for task in self._view.state.tasks.values():
             load, version = self._loads.get(task.node), self._version_of(task)
             if task.outcome is not None:
@@ -288,7 +294,7 @@ def test_reasons_that_are_kept_are_those_of_a_new_look(seed: int) -> None:
         view = maker.view()
         for _ in range(8):
             assert misfits.recall(view).items() <= scheduler.schedule(view)[1].items()
-            at_once(scheduler.schedule_in_steps(view, straight, misfits))
+            at_once(scheduler.schedule_in_steps(view, straight, misfits=misfits))
             other, table = maker.view(), rng.choice([*view.state.tables])
             rows = dict(other.state.rows(table)) if rng.random() < 0.7 else {}
             state = ClusterState(1, {**view.state.tables, table: rows})

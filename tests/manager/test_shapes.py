@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.manager import orchestrator, reaper, scheduler
+from swarmlet.manager import orchestrator, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.copies import find_keepers
@@ -30,6 +30,12 @@ from tests.manager.world import World, on_network, service_spec, with_task
 
 def calls_of(function, *arguments) -> int:
     return sum(calls_in(function(*arguments) for _ in range(1)))
+
+
+def calls_again(role, view) -> int:
+    """Of a look at which the census has nothing to follow."""
+    role(view)
+    return calls_of(role, view)
 
 
 def constrained(number: int, constraint: str) -> ServiceSpec:
@@ -64,11 +70,11 @@ def test_a_service_costs_the_scheduler_no_look_at_each_node(asked) -> None:
 
 def test_tasks_that_no_node_can_run_are_not_tried_again_for_another_service() -> None:
     world, misfits = waiting(10, "node.labels.site=={}"), scheduler.Misfits()
-    list(scheduler.schedule_in_steps(world.view, straight, misfits))
+    list(scheduler.schedule_in_steps(world.view, straight, misfits=misfits))
     world.add_service(service_spec(replicas=1))
     world._enact(orchestrator.reconcile(world.view))
     attempt = Mock(wraps=straight)
-    list(scheduler.schedule_in_steps(world.view, attempt, misfits))
+    list(scheduler.schedule_in_steps(world.view, attempt, misfits=misfits))
     assert attempt.call_count == 1
 
 
@@ -91,7 +97,7 @@ def test_a_task_that_runs_or_waits_costs_a_look_few_calls(mode, constraint) -> N
     world = World(100, start_ticks=0)
     world.add_service(dataclasses.replace(constrained(1, constraint), mode=mode))
     world.tick()
-    assert calls_of(orchestrator.reconcile, world.view) < 100 * 20
+    assert calls_again(world.reconcile, world.view) < 100 * 20
 
 
 def test_a_history_within_its_limit_costs_no_call_for_each_task() -> None:
@@ -101,7 +107,7 @@ def test_a_history_within_its_limit_costs_no_call_for_each_task() -> None:
     for task in world.state.tasks:
         world.fail(task)
     world.look()
-    assert calls_of(reaper.reap, world.view) < 100
+    assert calls_again(world.reap, world.view) < 100
 
 
 def test_a_pulled_image_and_a_new_service_cost_no_look_at_other_tasks(monkeypatch) -> None:
@@ -161,11 +167,11 @@ def test_a_new_subnet_parses_no_other_again(monkeypatch) -> None:
 @pytest.mark.parametrize("asked", [("node.labels.site=={}",), ("node.id!=x", 1 << 60)])
 def test_a_new_node_has_no_spec_of_a_waiting_task_read_again(monkeypatch, asked) -> None:
     world, misfits = waiting(10, *asked), scheduler.Misfits()
-    list(scheduler.schedule_in_steps(world.view, straight, misfits))
+    list(scheduler.schedule_in_steps(world.view, straight, misfits=misfits))
     world.add_node("n11")
     expected = scheduler.schedule(world.view)
     monkeypatch.delattr(scheduler, "read_version")
-    assert at_once(scheduler.schedule_in_steps(world.view, straight, misfits)) == expected
+    assert at_once(scheduler.schedule_in_steps(world.view, straight, misfits=misfits)) == expected
 
 
 def test_an_update_costs_no_call_for_places_that_are_done_or_far_from_their_turn() -> None:
@@ -178,7 +184,7 @@ def test_an_update_costs_no_call_for_places_that_are_done_or_far_from_their_turn
     world.update(web, dataclasses.replace(spec, update=UpdateConfig(monitor=1.0)))
     world.tick(8)
     assert 250 < world.images(web).count("busybox:2") < 300
-    assert calls_of(orchestrator.reconcile, world.view) < 500
+    assert calls_again(world.reconcile, world.view) < 500
 
 
 def test_tasks_that_were_given_up_with_their_node_cost_no_call_each() -> None:
@@ -187,7 +193,7 @@ def test_tasks_that_were_given_up_with_their_node_cost_no_call_each() -> None:
     world.tick()
     world.lose("n1")
     world.tick(3)
-    assert calls_of(orchestrator.reconcile, world.view) < 100
+    assert calls_again(world.reconcile, world.view) < 100
 
 
 def test_an_update_whose_task_finds_no_node_costs_no_call_for_each_place() -> None:
@@ -197,5 +203,5 @@ def test_an_update_whose_task_finds_no_node_costs_no_call_for_each_place() -> No
     world.update(web.id, with_task(web.spec, reservations=Resources(memory_bytes=1 << 60)))
     world.look()
     assert world.explanations
-    assert calls_of(orchestrator.reconcile, world.view) < 3000
-    assert calls_of(scheduler.schedule, world.view) < 3000
+    assert calls_again(world.reconcile, world.view) < 3000
+    assert calls_again(world.schedule, world.view) < 3000

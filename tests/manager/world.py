@@ -11,8 +11,9 @@ from collections.abc import Iterable, Sequence
 
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.census import Census
 from swarmlet.manager.changes import changes_of, delete_service, new_id, put_spec
-from swarmlet.manager.decisions import Decision
+from swarmlet.manager.decisions import Decision, Decisions, at_once, straight
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.subnets import choose_vni
 from swarmlet.manager.view import View
@@ -79,7 +80,7 @@ class World:
         self.rng = random.Random(seed)
         self.state = ClusterState()
         self.now = 1_000_000.0
-        self.told = Observations()
+        self.told, self.census = Observations(), Census()
         self.explanations: dict[TaskId, str] = {}
         self.hosts: dict[NodeId, HostView] = {}  # what nodes have told of them
         self.replicas: dict[NodeId, tuple[Replica, ...]] = {}
@@ -206,7 +207,7 @@ class World:
 
         *looks_first*: its loops look once before any agent has.
         """
-        before, self.told = self.told, Observations()
+        before, self.told, self.census = self.told, Observations(), Census()
         self.led_from = self.state.index + 1
         if looks_first:
             self.unheard = self.state.nodes.keys() - self.silent
@@ -225,17 +226,29 @@ class World:
     def look(self) -> None:
         """Let every loop look once."""
         view = self.view
-        for loop in (reaper.reap, orchestrator.reconcile, self._schedule, scheduler.connect_nodes):
+        for loop in (self.reap, self.reconcile, self._schedule, scheduler.connect_nodes):
             if decisions := loop(view):  # mostly there are none, and a view costs more than a loop
                 self._enact(decisions)
                 view = self.view
 
+    def reap(self, view: View) -> Decisions:
+        return at_once(reaper.reap_in_steps(view, straight, self.census))
+
+    def reconcile(self, view: View) -> Decisions:
+        return at_once(orchestrator.reconcile_in_steps(view, straight, self.census))
+
+    def schedule(self, view: View) -> scheduler.Placements:
+        return at_once(scheduler.schedule_in_steps(view, straight, self.census))
+
     def _schedule(self, view: View) -> Sequence[Decision]:
-        placements, self.explanations = scheduler.schedule(view)
+        placements, self.explanations = self.schedule(view)
         return placements
 
     def _enact(self, decisions: Sequence[Decision]) -> None:
-        for change, _ in changes_of(self.state, decisions, term=TERM, now=self.now, rng=self.rng):
+        holdings = self.census.holdings_in(self.state)
+        for change, _ in changes_of(
+            self.state, decisions, term=TERM, now=self.now, rng=self.rng, holdings=holdings
+        ):
             self.commit(change)
 
     def _agents(self) -> None:

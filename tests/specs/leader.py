@@ -106,8 +106,8 @@ class Leader:
         """
         leadership = self.leadership
         for role in (
-            reaper.reap,
-            orchestrator.reconcile,
+            reaper.reap_in_steps,
+            orchestrator.reconcile_in_steps,
             leadership._schedule,
             scheduler.connect_nodes,
         ):

@@ -1,0 +1,143 @@
+"""A census that has followed says what a new one says, and one change costs one change."""
+
+from __future__ import annotations
+
+import dataclasses
+import sys
+from unittest.mock import Mock
+
+import pytest
+
+from swarmlet.manager import orchestrator, reaper, scheduler
+from swarmlet.manager.census import Census, census_of
+from swarmlet.manager.crews import Crew
+from swarmlet.manager.decisions import at_once
+from swarmlet.manager.view import View
+from swarmlet.model import ReplicatedJob, Resources, TaskState
+from swarmlet.session import HostView
+from tests.manager.test_simulation import act
+from tests.manager.world import World, on_network, service_spec, with_task
+from tests.seeds import fresh
+
+
+def contents(census: Census, view: View):
+    found = {name: value for name, value in vars(census).items() if not name.startswith("_")}
+    found["crews"] = {id_: vars(crew) for id_, crew in census.crews.items()}
+    loads = list(at_once(census.loads(view)).items())
+    return found, loads, vars(census._holdings)
+
+
+def assert_as_new(world: World) -> None:
+    view = world.view
+    followed, new = at_once(census_of(view, world.census)), at_once(census_of(view))
+    assert contents(followed, view) == contents(new, view)
+
+
+@pytest.mark.parametrize("seed", [*range(3), *fresh("census", 2)])
+def test_it_is_as_a_new_one_whatever_has_happened(seed: int) -> None:
+    world = World(4, seed=seed)
+    world.add_network("shop")
+    world.add_network("ingress", ingress=True)
+    job = dataclasses.replace(service_spec("job"), mode=ReplicatedJob(completions=9, concurrent=2))
+    world.add_service(job)
+    rng = world.rng
+    for number in range(120):
+        act(world, number)
+        if rng.random() < 0.3 and (running := world.running()):
+            world.complete(rng.choice(running).id)
+        if rng.random() < 0.1:
+            world.hosts[rng.choice([*world.state.nodes])] = HostView(bridge_ports=number)
+        world.tick(rng.randint(0, 3))
+        assert_as_new(world)
+        view = world.view
+        assert sorted(map(repr, world.reap(view))) == sorted(map(repr, reaper.reap(view)))
+        assert world.reconcile(view) == orchestrator.reconcile(view)
+        assert world.schedule(view) == scheduler.schedule(view)
+
+
+def test_a_place_that_was_decided_but_not_written_takes_no_room() -> None:
+    world = World(1)
+    world.add_service(with_task(service_spec(replicas=1), reservations=Resources(nano_cpus=10**9)))
+    world._enact(world.reconcile(world.view))
+    for _ in range(2):
+        places, reasons = world.schedule(world.view)
+        assert (len(places), reasons) == (1, {})
+
+
+def test_tasks_are_counted_again_if_their_version_takes_something_else() -> None:
+    world = World(1)
+    web = world.add_service(service_spec())
+    world.tick(3)
+    row = world.state.services[web]
+    spec = with_task(row.spec, reservations=Resources(memory_bytes=100))
+    world.write(dataclasses.replace(row, spec=spec))
+    assert_as_new(world)
+    (load,) = at_once(world.census.loads(world.view)).values()
+    assert load.memory_bytes == 300
+
+
+def test_one_that_failed_half_way_begins_again(monkeypatch) -> None:
+    world = World(2)
+    world.add_service(on_network(service_spec(), world.add_network("shop")))
+    world.tick()
+    with monkeypatch.context() as patch:
+        patch.setattr(Crew, "change", Mock(side_effect=MemoryError))
+        with pytest.raises(MemoryError):
+            world.look()
+    assert world.census.holdings_in(world.state) is None
+    assert_as_new(world)
+
+
+def test_an_address_that_is_not_one_stops_no_other_task() -> None:
+    world = World(1)
+    web = world.add_service(on_network(service_spec(replicas=1), world.add_network("shop")))
+    world.tick(4)
+    (task,) = world.running()
+    endpoint = dataclasses.replace(task.endpoints[0], address="nonsense")
+    world.write(dataclasses.replace(task, endpoints=(endpoint,)))
+    spec = world.state.services[web].spec
+    world.update(web, dataclasses.replace(spec, mode=service_spec(replicas=2).mode))
+    world.tick(4)
+    assert len(world.running()) == 2
+
+
+def lines_in(work) -> int:
+    """Each round of a loop counts, also of one that calls nothing."""
+    count = 0
+
+    def trace(_frame, event, _argument):
+        nonlocal count
+        count += event == "line"
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        work()
+    finally:
+        sys.settrace(before)
+    return count
+
+
+@pytest.mark.parametrize("mode", [None, ReplicatedJob])
+def test_a_failed_task_is_replaced_without_a_look_at_the_others(mode) -> None:
+    def lines(others: int) -> int:
+        world = World(others // 100, start_ticks=0)
+        for name, tasks in ("large", others), ("small", 1):
+            spec = with_task(service_spec(name, tasks), reservations=Resources(memory_bytes=1))
+            if mode:
+                spec = dataclasses.replace(spec, mode=mode(completions=tasks, concurrent=tasks))
+            spec = on_network(spec, world.add_network(name, subnet=f"10.{tasks % 99}.0.0/16"))
+            small = world.add_service(spec)
+        world.tick(2)
+        world.look()
+        (failed,) = world.tasks(small)
+        world.fail(failed.id)
+        count = lines_in(world.look)
+        successor = world.tasks(small)[-1]
+        assert world.state.tasks[failed.id].outcome.state is TaskState.FAILED
+        assert successor.id != failed.id
+        assert successor.endpoints
+        return count
+
+    assert lines(2000) - lines(200) < 1800
