@@ -29,6 +29,8 @@ T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 #: Tasks that are looked at, or made, in one step.
 TASKS_A_STEP = 1000
+#: To read a service's spec takes as long as a look at so many tasks.
+TASKS_FOR_A_SERVICE = 10
 _PAUSES: tuple[tuple[None, ...], ...] = ((),) * (TASKS_A_STEP - 1) + ((None,),)
 
 

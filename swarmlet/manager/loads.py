@@ -8,7 +8,7 @@ from operator import attrgetter
 
 from swarmlet.lineage import differing
 from swarmlet.manager.crews import Tasks
-from swarmlet.manager.decisions import TASKS_A_STEP, Steps
+from swarmlet.manager.decisions import TASKS_A_STEP, TASKS_FOR_A_SERVICE, Steps
 from swarmlet.manager.fitting import Load, Version, VersionId, read_version, size_of, version_id
 from swarmlet.manager.hosts import bridge_ports_of, devices_of
 from swarmlet.manager.view import View
@@ -47,11 +47,12 @@ class Loads:
             if id_ not in nodes:
                 self._all.pop(id_, None)
                 continue
-            tasks = on_node.get(id_, {}).values()
-            if (counted := counted + 1 + len(tasks)) >= TASKS_A_STEP:
+            tasks, known = on_node.get(id_, {}).values(), len(self._versions)
+            self._all[id_] = self._count(view, id_, tasks)
+            counted += 1 + len(tasks) + TASKS_FOR_A_SERVICE * (len(self._versions) - known)
+            if counted >= TASKS_A_STEP:
                 counted = 0
                 yield
-            self._all[id_] = self._count(view, id_, tasks)
         if doubted:
             self._all = {id_: self._all[id_] for id_ in sorted(self._all)}
         doubted.clear()

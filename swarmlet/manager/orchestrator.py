@@ -25,6 +25,7 @@ from swarmlet.manager.census import Census, census_of
 from swarmlet.manager.crews import Crew
 from swarmlet.manager.decisions import (
     TASKS_A_STEP,
+    TASKS_FOR_A_SERVICE,
     Attempt,
     Decisions,
     NewTask,
@@ -80,6 +81,7 @@ def reconcile_in_steps(
         if not attempt(service, partial(resting.is_settled, service, crew)):
             steps = _service(view, service, crew, room, index, resting)
             decisions.add((yield from attempt_steps(attempt, service, steps)))
+            looked_at += TASKS_FOR_A_SERVICE
         looked_at += 1 + len(crew.places) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
