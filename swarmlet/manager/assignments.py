@@ -9,7 +9,6 @@ all of them: else each change would cost the square of the cluster.
 from __future__ import annotations
 
 from bisect import bisect
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
@@ -23,6 +22,7 @@ from swarmlet.manager.copies import Lacks, cluster_items, find_keepers, has_part
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
 from swarmlet.manager.editions import Editions
 from swarmlet.manager.encrypting import can_encrypt
+from swarmlet.manager.endpoints import NOBODY, Endpoints, Told
 from swarmlet.manager.fitting import version_id
 from swarmlet.manager.gossippreset import preset_of
 from swarmlet.manager.keptlogs import kept_for_their_logs
@@ -50,7 +50,6 @@ from swarmlet.model import (
     NetworkId,
     NodeId,
     Object,
-    PortConfig,
     PublishMode,
     Role,
     Service,
@@ -59,12 +58,10 @@ from swarmlet.model import (
     Task,
     TaskId,
     TaskTemplate,
-    endpoint_id,
 )
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     ClusterView,
-    EndpointView,
     ImageView,
     ItemKey,
     Kind,
@@ -76,8 +73,6 @@ from swarmlet.state import ClusterState
 Items = Mapping[ItemKey, Body]
 #: What to put and what to remove.
 News: TypeAlias = tuple[dict[ItemKey, Body], list[ItemKey]]
-#: The endpoints of some tasks on one network, and the services of those.
-_Group: TypeAlias = tuple[Items, set[ServiceId]]
 #: The items of a node's tasks, and the networks that those are on.
 _Own: TypeAlias = tuple[Items, set[NetworkId]]
 #: The same without images; a task that needs each of those, by digest; and whether none failed.
@@ -117,8 +112,7 @@ class Plan:
 NOTHING = Plan({}, {})
 #: Nodes that a node is told of as sources of an image.
 SOURCES_MAX = 5
-#: To pack one takes longer than a look at a task.
-ENDPOINTS_A_STEP = 400
+NETWORKS_A_STEP = 100
 
 
 class Assignments:
@@ -171,10 +165,9 @@ class Assignments:
         )
         #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
         self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
-        self._on_network: dict[NetworkId, dict[str, Tasks]] = defaultdict(dict)
-        for (network, letter), tasks in self.roster.on_network.items():
-            self._on_network[network][letter] = tasks
-        self._groups: dict[tuple[NetworkId, str], _Group] = {}
+        self._endpoints = Endpoints(view, self._editions, self._packer, attempt)
+        self._told: dict[NetworkId, Told] = {}
+        self._told_before = before._told if before is not None else {}
         self._containers: dict[NetworkId, list[ContainerEndpoint]] = {}  # run by hand
         self._attached: dict[NodeId, set[NetworkId]] = {}  # the networks of those
         for row in self._state.rows(Table.CONTAINER_ENDPOINT).values():
@@ -189,13 +182,11 @@ class Assignments:
     def prepare(self) -> Steps[None]:
         """Work out what nodes share, in steps: else the first node waits for all."""
         self._part("", self._common)
-        count = ENDPOINTS_A_STEP
-        for network in dict.fromkeys((*self._on_network, *self._containers)):
-            for letter, tasks in self._on_network.get(network, {}).items():
-                if (count := count + len(tasks)) > ENDPOINTS_A_STEP:
-                    count = len(tasks)
-                    yield
-                self._group(network, letter)
+        networks = dict.fromkeys((*self.roster.on_network, *self._containers))
+        for number, network in enumerate(networks):
+            if number % NETWORKS_A_STEP == 0:
+                yield
+            yield from self._tell(network)
             self._part(network, partial(self._of_network, network))
 
     def of(self, node: NodeId) -> Plan:
@@ -382,12 +373,11 @@ class Assignments:
         network = self._state.networks.get(id_)
         if network is None:
             return _EMPTY
-        groups = [self._group(id_, letter) for letter in self._on_network.get(id_, ())]
-        containers = self._containers.get(id_, ())
-        ids = sorted({*self._services_on.get(id_, ())}.union(*(theirs for _, theirs in groups)))
+        told, containers = at_once(self._tell(id_)), self._containers.get(id_, ())
+        ids = sorted(told.services.union(self._services_on.get(id_, ())))
         services = list(filter(None, map(self._state.services.get, ids)))
-        source = network, *services, *map(self.roster.listens.get, ids), *groups, *containers
-        make = partial(self._network_items, network, groups, services)
+        source = network, *services, *map(self.roster.listens.get, ids), told, *containers
+        make = partial(self._network_items, network, told, services)
         return self._made.find_whole(id_, source, make)
 
     @cached_property
@@ -395,36 +385,20 @@ class Assignments:
         source = tuple(map(self._state.tables.get, (Table.SERVICE, Table.NETWORK)))
         return self._made.find(("services",), source, lambda: (_by_network(self._state), True))
 
-    def _group(self, network: NetworkId, letter: str) -> _Group:
-        """The very object of before, if nothing in it has changed and nothing failed."""
-        key = network, letter
-        if key not in self._groups:
-            tasks = self._on_network[network][letter]
-            source = tasks, *self._editions_of(tasks, self._made, ("versions", *key))
-            make = partial(self._endpoints, network, tasks)
-            self._groups[key] = self._made.find_whole(("group", *key), source, make)
-        return self._groups[key]
-
-    def _endpoints(self, network: NetworkId, tasks: Tasks, made: Memo) -> tuple[_Group, bool]:
-        def make(task: Task) -> tuple[Items, bool]:
-            id_ = endpoint_id(task.id, network)
-            return self._item(task, Kind.ENDPOINT, id_, partial(self._endpoint, task, network))
-
-        items: dict[ItemKey, Body] = {}
-        for task in tasks.values():
-            seen = *self._view.standing_of(task), self._ipv6_ports(task, network)
-            source = task, *seen, self._editions[version_id(task)]
-            items.update(made.find(task.id, source, partial(make, task)))
-        return (items, {task.service for task in tasks.values()}), len(items) == len(tasks)
+    def _tell(self, network: NetworkId) -> Steps[Told]:
+        if network not in self._told:
+            members = self.roster.on_network.get(network, {})
+            before = self._told_before.get(network, NOBODY)
+            self._told[network] = yield from self._endpoints.tell(network, members, before)
+        return self._told[network]
 
     def _network_items(
-        self, network: Network, groups: list[_Group], services: list[Service], made: Memo
+        self, network: Network, told: Told, services: list[Service], made: Memo
     ) -> tuple[Items, bool]:
         items: dict[ItemKey, Body] = {}
         view = partial(network_view, network)
         is_whole = self._add(made, items, network, Kind.NETWORK, view)
-        for endpoints, _ in groups:
-            items.update(endpoints)
+        items.update(told.items)
         for row in self._containers.get(network.id, ()):
             endpoint = partial(container_endpoint_view, row)
             is_whole &= self._add(made, items, row, Kind.ENDPOINT, endpoint)
@@ -454,55 +428,6 @@ class Assignments:
         """For a memo to keep with its key: a new one takes long to make, hash and compare."""
         body = self._attempt(row, lambda: self._packer.pack(view()))
         return (_EMPTY, False) if body is None else ({ItemKey(kind, id_): body}, True)
-
-    def _endpoint(self, task: Task, network: NetworkId) -> EndpointView:
-        (endpoint,) = (e for e in task.endpoints if e.network == network)
-        template = self._state.template_of(task)
-        return EndpointView(
-            task=task.id,
-            service=task.service,
-            slot=task.slot,
-            node=task.node,
-            network=network,
-            address=endpoint.address,
-            mac=endpoint.mac,
-            ready=self._view.is_ready(task),
-            ports=self._older_ports(task, network),
-            hostname=self._hostname(template, network),
-            takes_ipv6=template is None or template.takes_ipv6(network),
-            address_ipv6=endpoint.address_ipv6,
-            ipv6_ports=self._ipv6_ports(task, network),
-            opening=network not in self._ingress and self._view.is_opening(task),
-            presumed=self._view.is_presumed_ready(task),
-            lost=self._view.is_lost(task),
-        )
-
-    def _ipv6_ports(self, task: Task, network: NetworkId) -> tuple[str, ...] | None:
-        has_ipv6 = network in self._ingress and self._state.networks[network].subnet_ipv6
-        return self._view.ipv6_ports_of(task) if has_ipv6 else ()
-
-    def _hostname(self, template: TaskTemplate | None, network: NetworkId) -> str:
-        """Not on the ingress network, where nothing has a name."""
-        ingress = self._state.ingress
-        if template is None or (ingress is not None and ingress.id == network):
-            return ""
-        hostname = template.container.hostname
-        return hostname if len(hostname) <= HOSTNAME_CHARACTERS_MAX else ""
-
-    def _older_ports(self, task: Task, network: NetworkId) -> tuple[PortConfig, ...]:
-        """What *task* publishes through *network*, if its service has changed that since."""
-        service, ingress = self._state.services.get(task.service), self._state.ingress
-        if service is None or ingress is None or ingress.id != network:
-            return ()
-        if service.spec_version == task.spec_version:
-            return ()
-        asked = self._state.asked_ports_of(task)
-
-        def make() -> tuple[tuple[PortConfig, ...], bool]:
-            ports = of_mode(asked, PublishMode.INGRESS)
-            return ports if ports != of_mode(service.ports, PublishMode.INGRESS) else (), True
-
-        return self._made.find(("ports", version_id(task)), (asked, service.ports), make)
 
     def _assignment(self, task: Task, template: TaskTemplate) -> TaskAssignment:
         if template.log_driver is None and self._log_driver is not None:
@@ -582,8 +507,6 @@ def _by_network(state: ClusterState) -> dict[str, list[ServiceId]]:
     return found
 
 
-#: Of a template for a host name that is told to all nodes, each of which fills it in.
-HOSTNAME_CHARACTERS_MAX = 255
 _EMPTY: Items = {}
 
 

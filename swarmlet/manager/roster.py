@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Generic, TypeAlias, TypeVar
 
-from swarmlet.lineage import differing
+from swarmlet.lineage import Successor, differing
 from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.fitting import VersionId, version_id
 from swarmlet.manager.view import View
@@ -19,33 +19,38 @@ from swarmlet.model import Desired, NetworkId, NodeId, ServiceId, Task, TaskId
 from swarmlet.state import ClusterState
 
 K = TypeVar("K")
+V = TypeVar("V")
 
 Tasks: TypeAlias = Mapping[TaskId, Task]
+#: A task on a network, and all that nodes are told of it there beside its row.
+Member: TypeAlias = tuple[Task, object]
 #: A service, its version, and on how many ports a task of that listens.
 _Told: TypeAlias = tuple[ServiceId, int, int]
 
 
-class _Groups(Generic[K]):
-    """Tasks by some key. A group of *before* is copied when it is first changed."""
+class _Groups(Generic[K, V]):
+    """Something of each task, by some key. A group of *before* is copied when it is changed."""
 
-    def __init__(self, before: _Groups[K] | None) -> None:
-        self.all: dict[K, dict[TaskId, Task]] = dict(before.all) if before is not None else {}
+    def __init__(self, before: _Groups[K, V] | None) -> None:
+        self.all: dict[K, Successor[TaskId, V]] = dict(before.all) if before is not None else {}
         self._copied: set[K] = set()
 
-    def put(self, key: K, task: Task) -> None:
-        self._own(key)[task.id] = task
+    def put(self, key: K, id_: TaskId, value: V) -> None:
+        self._own(key, id_)[id_] = value
 
-    def drop(self, key: K, task: Task) -> None:
-        group = self._own(key)
-        group.pop(task.id, None)
+    def drop(self, key: K, id_: TaskId) -> None:
+        group = self._own(key, id_)
+        group.pop(id_, None)
         if not group:
             del self.all[key]
             self._copied.remove(key)
 
-    def _own(self, key: K) -> dict[TaskId, Task]:
+    def _own(self, key: K, id_: TaskId) -> dict[TaskId, V]:
         if key not in self._copied:
             self._copied.add(key)
-            self.all[key] = dict(self.all.get(key, ()))
+            before: Mapping[TaskId, V] = self.all.get(key, {})
+            self.all[key] = Successor(before, before, ())
+        self.all[key].writes[-1].append(id_)
         return self.all[key]
 
 
@@ -61,8 +66,8 @@ def roster_of(view: View, before: Roster | None = None) -> Steps[Roster]:
 class Roster:
     def __init__(self, before: Roster | None) -> None:
         self._view: View = before._view if before else View(state=ClusterState())
-        self._on_node: _Groups[NodeId] = _Groups(before._on_node if before else None)
-        self._on_network: _Groups[tuple[NetworkId, str]] = _Groups(
+        self._on_node: _Groups[NodeId, Task] = _Groups(before._on_node if before else None)
+        self._on_network: _Groups[NetworkId, Member] = _Groups(
             before._on_network if before else None
         )
         self._told: Counter[_Told] = before._told.copy() if before else Counter()
@@ -79,18 +84,14 @@ class Roster:
         return self._on_node.all
 
     @property
-    def on_network(self) -> Mapping[tuple[NetworkId, str], Tasks]:
-        """In groups by the last letter of their ids, so that a change costs its group alone.
-
-        A group is another object, too, when one of its tasks has another standing, or takes
-        clients of IPv6 at other ports.
-        """
+    def on_network(self) -> Mapping[NetworkId, Mapping[TaskId, Member]]:
+        """A member is another object just if something in it has changed."""
         return self._on_network.all
 
     def _follow(self, view: View) -> Steps[None]:
         old, self._view = self._view, view
         were, tasks = old.state.tasks, view.state.tasks
-        has_ipv6 = (ingress := view.state.ingress) is not None and ingress.subnet_ipv6
+        has_ipv6 = (ingress := view.state.ingress) is not None and bool(ingress.subnet_ipv6)
         for id_, pause in paced(dict.fromkeys(self._stirred(old))):
             yield from pause
             was, task = were.get(id_), tasks.get(id_)
@@ -100,12 +101,11 @@ class Roster:
                 self._told[told] += 1
             if was is not task:
                 self._replace(was, task)
-            elif task is not None and (
-                old.standing_of(task) != view.standing_of(task)
-                or (has_ipv6 and old.ipv6_ports_of(task) != view.ipv6_ports_of(task))
-            ):
-                for key in _groups_of(task):
-                    self._on_network.put(key, task)
+            if task is not None and (networks := _networks_of(task)):
+                member = task, (view.standing_of(task), has_ipv6 and view.ipv6_ports_of(task))
+                if was is not task or member[1] != self.on_network[networks[0]][id_][1]:
+                    for network in networks:
+                        self._on_network.put(network, id_, member)
         self._told, self.versions = +self._told, +self.versions
         if (listens := self._listens()) != self.listens:
             self.listens = listens
@@ -122,18 +122,16 @@ class Roster:
 
     def _replace(self, was: Task | None, task: Task | None) -> None:
         if was is not None and was.node:
-            self._on_node.drop(was.node, was)
+            self._on_node.drop(was.node, was.id)
             self.versions[version_id(was)] -= 1
             self.stopping.pop(was.id, None)
-            for key in _groups_of(was):
-                self._on_network.drop(key, was)
+            for network in _networks_of(was):
+                self._on_network.drop(network, was.id)
         if task is not None and task.node:
-            self._on_node.put(task.node, task)
+            self._on_node.put(task.node, task.id, task)
             self.versions[version_id(task)] += 1
             if task.desired > Desired.RUNNING and task.outcome is None:
                 self.stopping[task.id] = task
-            for key in _groups_of(task):
-                self._on_network.put(key, task)
 
     def _listens(self) -> dict[ServiceId, int]:
         """The least that a task has told: one that has more, as a primary may, holds no other up.
@@ -157,7 +155,7 @@ def _told_by(view: View, task: Task) -> _Told | None:
     return task.service, task.spec_version, seen.listens
 
 
-def _groups_of(task: Task) -> list[tuple[NetworkId, str]]:
+def _networks_of(task: Task) -> list[NetworkId]:
     if task.outcome is not None or not task.node:
         return []
-    return [(endpoint.network, task.id[-1:]) for endpoint in task.endpoints]
+    return [endpoint.network for endpoint in task.endpoints]

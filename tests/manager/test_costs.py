@@ -19,6 +19,7 @@ from swarmlet.manager import leadership, orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straight
 from swarmlet.manager.draining import Draining, Position
+from swarmlet.manager.endpoints import Endpoints
 from swarmlet.manager.roster import roster_of
 from swarmlet.manager.view import place_key
 from swarmlet.model import (
@@ -215,8 +216,8 @@ def test_one_change_on_a_large_network_is_not_worked_out_for_all_tasks(monkeypat
         before = Assignments(world.view, {}, before=before)
         list(before.prepare())
     world.observe(next(iter(world.state.tasks)), TaskState.RUNNING, ready=False)
-    made = Mock(wraps=Assignments._endpoint)
-    monkeypatch.setattr(Assignments, "_endpoint", lambda own, *more: made(own, *more))
+    made = Mock(wraps=Endpoints._endpoint)
+    monkeypatch.setattr(Endpoints, "_endpoint", lambda own, *more: made(own, *more))
     list(Assignments(world.view, {}, before=before).prepare())
     assert made.call_count == 1
 

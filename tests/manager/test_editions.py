@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from swarmlet.manager.assignments import Assignments
+from swarmlet.manager.endpoints import Endpoints
 from swarmlet.model import (
     Config,
     ContainerTemplate,
@@ -48,7 +49,7 @@ def test_scaling_an_update_and_a_new_secret_have_no_task_looked_at(monkeypatch) 
     world.write(Secret(id="new", name="new", data=b"3"))
     anew = told(world, {}).of(NODE).items()
     monkeypatch.delattr(Assignments, "_task_items")
-    monkeypatch.delattr(Assignments, "_endpoint")
+    monkeypatch.delattr(Endpoints, "_endpoint")
     assert told(world, {}, before).of(NODE).items() == anew
 
 

@@ -54,11 +54,11 @@ def test_a_group_is_the_one_of_before_just_if_nothing_in_it_has_changed(seed: in
         for key, tasks in roster.on_network.items():
             were = before.on_network.get(key, {})
             is_same = tasks.keys() == were.keys() and all(
-                task is were[id_]
+                task is were[id_][0]
                 and view.is_ready(task) == old.is_ready(task)
                 and view.is_presumed_ready(task) == old.is_presumed_ready(task)
                 and view.is_lost(task) == old.is_lost(task)
-                for id_, task in tasks.items()
+                for id_, (task, _) in tasks.items()
             )
             assert (tasks is were) == (is_same and view.led_from == old.led_from)
         old, before = view, roster
