@@ -471,9 +471,12 @@ class Dispatcher:
             return
         for action in actions:
             self._actions_send.send_nowait(action)
-        # These come for each node, again and again. What they change shows with the next tick.
-        if not isinstance(event, Heard | Suspected | Confirmed):
-            self._leadership.observations.set_connections(self._liveness.connections)
+        observations = self._leadership.observations
+        # Other events come for each node, again and again: the next tick shows what they change.
+        if isinstance(event, Tick | Listed):
+            observations.set_connections(self._liveness.connections)
+        elif isinstance(event, Opened | Closed | Parted):
+            observations.set_connection(event.node, self._liveness.connection_of(event.node))
 
     async def _act_forever(self) -> None:
         async with trio.open_nursery() as nursery:

@@ -188,6 +188,9 @@ class Liveness:
     def connections(self) -> dict[NodeId, Connection]:
         return {node: self._connection(watch) for node, watch in self._nodes.items()}
 
+    def connection_of(self, node: NodeId) -> Connection:
+        return self._connection(self._watch(node))
+
     def step(self, event: Event) -> list[Action]:
         match event:
             case Tick(missed):

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from swarmlet.codec import BadMessage
 from swarmlet.lineage import Successor
 from swarmlet.manager.copies import Lacks
+from swarmlet.manager.crews import drop
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
 from swarmlet.model.replicas import Replica, ReplicaNews
@@ -27,6 +28,7 @@ class Observations:
         self._seen_copy: Mapping[TaskId, Observation] = {}
         self._stirred: dict[TaskId, None] = {}  # in _seen, since that copy
         self._node_of: dict[TaskId, NodeId] = {}
+        self._tasks_of: dict[NodeId, dict[TaskId, None]] = {}
         self._ready_since: dict[TaskId, float] = {}
         self._failed_at: dict[TaskId, float] = {}
         self._lost_at: dict[TaskId, float] = {}
@@ -54,7 +56,7 @@ class Observations:
         reports = list(reports)
         if complete:
             named = {report.task for report in reports}
-            for task in [t for t, owner in self._node_of.items() if owner == node]:
+            for task in list(self._tasks_of.get(node, ())):
                 if task not in named:
                     self._forget(task)
             self._reported.add(node)
@@ -70,6 +72,7 @@ class Observations:
             self._seen[report.task] = seen
             self._stirred[report.task] = None
             self._node_of[report.task] = node
+            self._tasks_of.setdefault(node, {})[report.task] = None
             self._keep_times(report.task, known, seen, now)
         self._change()
 
@@ -171,6 +174,11 @@ class Observations:
     def set_connections(self, connections: Mapping[NodeId, Connection]) -> None:
         if connections != self._connections:
             self._connections = connections
+            self._change()
+
+    def set_connection(self, node: NodeId, connection: Connection) -> None:
+        if connection is not self._connections.get(node):
+            self._connections = {**self._connections, node: connection}
             self._change()
 
     def explain(self, explanations: Mapping[TaskId, str]) -> None:
@@ -298,7 +306,8 @@ class Observations:
         self._copies = None
         self._seen.pop(task, None)
         self._stirred[task] = None
-        self._node_of.pop(task, None)
+        if (node := self._node_of.pop(task, None)) is not None:
+            drop(self._tasks_of, node, task)
         self._ready_since.pop(task, None)
         self._failed_at.pop(task, None)
         self._lost_at.pop(task, None)
