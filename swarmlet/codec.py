@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
 import operator
 import types
 import typing
@@ -51,6 +52,29 @@ def pack(record: Any) -> bytes:
     """Return the bytes of *record*, an instance of a dataclass made of codable types."""
     body: bytes = msgpack.packb(encoder_of(type(record))(record), buf_size=PACK_BYTES)
     return body
+
+
+def pack_with(record: Any, packed: Mapping[str, tuple[int, bytes]]) -> bytes:
+    """Return the bytes of *record*, but with other records in the tuples that *packed* names.
+
+    It has their number and their bytes: for those that many messages repeat.
+    """
+    packer = msgpack.Packer(buf_size=PACK_BYTES)
+    cls: type = type(record)
+    fields = _fields_of(cls)
+    parts = [packer.pack_array_header(len(fields))]
+    for name, encode in fields:
+        if name in packed:
+            parts += packer.pack_array_header(packed[name][0]), packed[name][1]
+        else:
+            parts.append(packer.pack(encode(getattr(record, name))))
+    return b"".join(parts)
+
+
+@functools.cache
+def _fields_of(cls: type) -> list[tuple[str, Encoder]]:
+    hints = get_type_hints(cls)
+    return [(field.name, encoder_of(hints[field.name])) for field in dataclasses.fields(cls)]
 
 
 def split_fields(body: bytes) -> list[bytes]:

@@ -165,15 +165,20 @@ class Redirect:
     managers: tuple[ManagerView, ...] = ()
 
 
-def in_pieces(records: Iterable[R], size_of: Callable[[R], int]) -> Iterator[tuple[R, ...]]:
-    """Cut *records* so that each piece fits into a message; the first may be empty."""
+def in_pieces(
+    records: Iterable[R], size_of: Callable[[R], int], count_of: Callable[[R], int] = lambda _: 1
+) -> Iterator[tuple[R, ...]]:
+    """Cut *records* so that each piece fits into a message; the first may be empty.
+
+    *count_of* says for how many records one stands.
+    """
     piece: list[R] = []
-    size = 0
+    size = count = 0
     for record in records:
-        size += size_of(record)
-        if piece and (len(piece) == RECORDS_MAX or size > RECORDS_BYTES_MAX):
+        size, count = size + size_of(record), count + count_of(record)
+        if piece and (count > RECORDS_MAX or size > RECORDS_BYTES_MAX):
             yield tuple(piece)
-            piece, size = [], size_of(record)
+            piece, size, count = [], size_of(record), count_of(record)
         piece.append(record)
     yield tuple(piece)
 

@@ -87,6 +87,11 @@ class Kinds:
         body: bytes = msgpack.packb(self._plain(message), buf_size=PACK_BYTES)
         return body
 
+    def enclose(self, cls: type[Any], record: bytes) -> bytes:
+        """Return the body of a message of *cls* that is packed already."""
+        nil: bytes = msgpack.packb([VERSION, self._numbers[cls], None], buf_size=PACK_BYTES)
+        return nil[:-1] + record
+
     def decode_untrusted(self, body: bytes | memoryview) -> Any:
         """Return the message in *body*. Raises BadMessage."""
         return self._message_untrusted(plain_untrusted(body))
@@ -172,6 +177,7 @@ _TYPES: dict[int, type[Any]] = {
 _kinds = Kinds(_TYPES, _OF_MANAGERS)
 all_types = _kinds.types
 encode = _kinds.encode
+enclose = _kinds.enclose
 encode_many = _kinds.encode_many
 decode_untrusted = _kinds.decode_untrusted
 decode_many_untrusted = _kinds.decode_many_untrusted

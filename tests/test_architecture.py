@@ -266,6 +266,7 @@ PURE = {
     "swarmlet/manager/assignments.py",
     "swarmlet/manager/readers.py",
     "swarmlet/manager/editions.py",
+    "swarmlet/manager/parcels.py",
     "swarmlet/manager/endpoints.py",
     "swarmlet/manager/roster.py",
     "swarmlet/manager/liveness.py",

@@ -23,7 +23,7 @@ def written(before, changes):
 @pytest.mark.parametrize("seed", [0, *fresh("lineage")])
 def test_any_two_copies_also_of_branches_and_far_apart(seed: int) -> None:
     rng, values = random.Random(seed), [None, object(), object(), object()]
-    copies = [{}]
+    copies = [written({}, {})]
     for _ in range(3 * WRITES_KEPT):
         before = copies[-1] if rng.random() < 0.98 else rng.choice(copies)
         keys = rng.sample(range(30), rng.randint(0, 3))
@@ -32,7 +32,7 @@ def test_any_two_copies_also_of_branches_and_far_apart(seed: int) -> None:
         old, new = rng.choices(copies, k=2)
         expected = [key for key in range(30) if old.get(key) is not new.get(key)]
         assert sorted(differing(old, new)) == expected
-    assert max(len(copy.writes) for copy in copies[1:]) <= WRITES_KEPT
+    assert max(len(copy.writes) for copy in copies) <= WRITES_KEPT
 
 
 def test_only_what_was_written_is_looked_at() -> None:

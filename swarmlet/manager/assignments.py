@@ -12,8 +12,7 @@ from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
-from itertools import chain, compress, repeat
-from operator import ne
+from operator import attrgetter
 from types import MappingProxyType
 from typing import TypeAlias
 
@@ -29,6 +28,8 @@ from swarmlet.manager.keptlogs import kept_for_their_logs
 from swarmlet.manager.logins import login_of
 from swarmlet.manager.memo import Memo
 from swarmlet.manager.packing import Body, Packer
+from swarmlet.manager.parcels import EMPTY, Items, News, Parcel, Post
+from swarmlet.manager.parcels import difference as difference  # here in the first release
 from swarmlet.manager.readers import Readers
 from swarmlet.manager.rootrotation import trust_view
 from swarmlet.manager.roster import Roster, Tasks, roster_of
@@ -70,9 +71,6 @@ from swarmlet.session import (
 )
 from swarmlet.state import ClusterState
 
-Items = Mapping[ItemKey, Body]
-#: What to put and what to remove.
-News: TypeAlias = tuple[dict[ItemKey, Body], list[ItemKey]]
 #: The items of a node's tasks, and the networks that those are on.
 _Own: TypeAlias = tuple[Items, set[NetworkId]]
 #: The same without images; a task that needs each of those, by digest; and whether none failed.
@@ -81,6 +79,7 @@ _Placed: TypeAlias = tuple[Items, set[NetworkId], dict[str, Task], bool]
 
 def managers_of(view: View) -> tuple[ManagerView, ...]:
     """The managers that have an address, the same order everywhere."""
+    managers = [node for node in view.state.nodes.values() if node.role is Role.MANAGER]
     return tuple(
         ManagerView(
             node=node.id,
@@ -88,8 +87,8 @@ def managers_of(view: View) -> tuple[ManagerView, ...]:
             port=node.facts.port,
             raft_server=node.facts.raft_server,
         )
-        for _, node in sorted(view.state.nodes.items())
-        if node.role is Role.MANAGER and node.facts.address
+        for node in sorted(managers, key=attrgetter("id"))
+        if node.facts.address
     )
 
 
@@ -163,8 +162,7 @@ class Assignments:
             self._log_driver,
             self._editions.stamp,
         )
-        #: By the ids of the old and the new part; the old one is kept, so that its id stays taken.
-        self._part_news: dict[tuple[int, int], tuple[Items, News]] = {}
+        self._post = Post()
         self._endpoints = Endpoints(view, self._editions, self._packer, attempt)
         self._told: dict[NetworkId, Told] = {}
         self._told_before = before._told if before is not None else {}
@@ -303,32 +301,15 @@ class Assignments:
             images[container.image.partition("@")[2]] = task
         return [own, self._files[id(template)]]
 
-    def news(self, told: Plan, plan: Plan) -> News:
-        """What to put and what to remove to come from *told* to *plan*, which is one of these."""
-        puts, removes = difference(told.own, plan.own)
-        before, now = told.shared, plan.shared
-        changed = [
-            (before.get(name, _EMPTY), part)
-            for name, part in now.items()
-            if before.get(name) is not part
-        ]
-        changed += [(part, _EMPTY) for name, part in before.items() if name not in now]
-        for old, new in changed:
-            some, gone = self._news_of_part(old, new)
-            puts.update(some)
-            removes += gone
-        if not removes:
-            return puts, removes
-        # A service is in all parts of its networks, all else in one part alone.
-        services = dict.fromkeys(key for key in removes if key.kind is Kind.SERVICE)
-        removes = [key for key in removes if key.kind is not Kind.SERVICE]
-        return puts, removes + [key for key in services if all(key not in p for p in now.values())]
+    def parcels(self, told: Plan, plan: Plan) -> list[Parcel]:
+        """What leads from *told* to *plan*, which is one of these."""
+        return self._post.parcels((told.own, plan.own), told.shared, plan.shared)
 
-    def _news_of_part(self, old: Items, new: Items) -> News:
-        key = id(old), id(new)
-        if key not in self._part_news:
-            self._part_news[key] = old, difference(old, new)
-        return self._part_news[key][1]
+    def news(self, told: Plan, plan: Plan) -> News:
+        """The same, unpacked."""
+        records = [record for parcel in self.parcels(told, plan) for record in parcel.records]
+        puts = {key: body for key, body in records if body is not None}
+        return puts, [key for key, body in records if body is None]
 
     def _part(self, name: str, make: Callable[[], Items]) -> Items:
         """The part *name*: the very object of before if nothing in it has changed."""
@@ -372,7 +353,7 @@ class Assignments:
         """The network with all that is on it."""
         network = self._state.networks.get(id_)
         if network is None:
-            return _EMPTY
+            return EMPTY
         told, containers = at_once(self._tell(id_)), self._containers.get(id_, ())
         ids = sorted(told.services.union(self._services_on.get(id_, ())))
         services = list(filter(None, map(self._state.services.get, ids)))
@@ -427,7 +408,7 @@ class Assignments:
     ) -> tuple[Items, bool]:
         """For a memo to keep with its key: a new one takes long to make, hash and compare."""
         body = self._attempt(row, lambda: self._packer.pack(view()))
-        return (_EMPTY, False) if body is None else ({ItemKey(kind, id_): body}, True)
+        return (EMPTY, False) if body is None else ({ItemKey(kind, id_): body}, True)
 
     def _assignment(self, task: Task, template: TaskTemplate) -> TaskAssignment:
         if template.log_driver is None and self._log_driver is not None:
@@ -505,18 +486,3 @@ def _by_network(state: ClusterState) -> dict[str, list[ServiceId]]:
     if (ingress := state.ingress) is not None:
         found[ingress.id] = [one.id for one in state.services.values() if one.is_on(ingress)]
     return found
-
-
-_EMPTY: Items = {}
-
-
-def difference(old: Items, new: Items) -> News:
-    """What to put and what to remove to come from *old* to *new*."""
-    if old is new:
-        return {}, []
-    # A look-up runs Python code to hash its key. A merge uses the hashes that are stored, and has
-    # the keys of the first in their order, then those that only the second has.
-    both = {**old, **new}
-    differs = chain(map(ne, old.values(), both.values()), repeat(True))
-    puts = dict(compress(both.items(), differs))
-    return puts, list({**new, **old})[len(new) :] if len(both) > len(new) else []

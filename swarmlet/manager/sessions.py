@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from itertools import repeat
+from operator import attrgetter
 
 import trio
 
+from swarmlet import wire
+from swarmlet.codec import pack_with
 from swarmlet.manager.assignments import NOTHING, Assignments
 from swarmlet.manager.draining import Position
-from swarmlet.manager.packing import Body
+from swarmlet.manager.parcels import Parcel
 from swarmlet.model import Cluster, NodeId
-from swarmlet.session import Assign, Item, ItemKey, Probe, in_pieces
+from swarmlet.session import Assign, Probe, in_pieces
 from swarmlet.transport import FrameStream
 from swarmlet.waiting import Bell
 
@@ -50,13 +52,12 @@ class Session:
         """Send what changed since it was last told; all of it the first time."""
         full = self._sequence == 0
         plan = assignments.of(self.node)
-        puts, removes = assignments.news(self._told, plan)
+        parcels = assignments.parcels(self._told, plan)
         self._told = plan
-        if not puts and not removes and not full:
+        if not parcels and not full:
             self.position.told = index
             return
-        records: list[tuple[ItemKey, Body | None]] = [*puts.items(), *zip(removes, repeat(None))]
-        pieces = list(in_pieces(records, _bytes_max))
+        pieces = list(in_pieces(parcels, attrgetter("bytes_max"), lambda one: len(one.records)))
         for number, piece in enumerate(pieces, 1):
             self._sequence += 1
             assign = Assign(
@@ -65,16 +66,15 @@ class Session:
                 index=index,
                 full=full,
                 done=number == len(pieces),
-                puts=tuple(
-                    Item(key.kind, key.id, bytes(body)) for key, body in piece if body is not None
-                ),
-                removes=tuple(key for key, body in piece if body is None),
                 past_epochs=cluster.past_epochs if cluster is not None else (),
             )
-            await self.stream.send(assign)
+            puts = _joined([parcel for parcel in piece if not parcel.removes])
+            removes = _joined([parcel for parcel in piece if parcel.removes])
+            record = pack_with(assign, {"puts": puts, "removes": removes})
+            await self.stream.send_bodies([wire.enclose(Assign, record)])
         self.position.told = self.position.changed = index
 
 
-def _bytes_max(record: tuple[ItemKey, Body | None]) -> int:
-    key, body = record
-    return 64 + len(key.id) + len(body or b"")
+def _joined(parcels: list[Parcel]) -> tuple[int, bytes]:
+    count = sum([len(parcel.records) for parcel in parcels])
+    return count, b"".join([parcel.pack() for parcel in parcels])

@@ -4,16 +4,23 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import pytest
 from trio.testing import memory_stream_pair
 
 from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
+from swarmlet.codec import pack
+from swarmlet.manager import parcels
 from swarmlet.manager.assignments import Assignments
+from swarmlet.manager.parcels import Post
 from swarmlet.manager.sessions import Session
 from swarmlet.model import NodeId
-from swarmlet.session import Item, ItemKey, Kind
+from swarmlet.session import RECORDS_MAX, Assign, Item, ItemKey, Kind
 from swarmlet.transport import FrameStream, Peer, Protocol
-from tests.manager.world import World
+from tests.manager.test_census import lines_in
+from tests.manager.test_simulation import act
+from tests.manager.world import World, on_network, service_spec
+from tests.seeds import fresh
 
 PEER = Peer(protocol=Protocol.SESSION, address=("192.0.2.1", 1))
 
@@ -21,7 +28,8 @@ PEER = Peer(protocol=Protocol.SESSION, address=("192.0.2.1", 1))
 async def test_a_large_config_and_many_removals_arrive_together() -> None:
     config = Item(Kind.CONFIG, "c" * 25, bytes(1000 * 1024))
     gone = [ItemKey(Kind.ENDPOINT, f"{number:051}") for number in range(500)]
-    assignments = Mock(news=lambda *_: ({ItemKey(config.kind, config.id): config.body}, gone))
+    own = dict.fromkeys(gone, b""), {ItemKey(config.kind, config.id): config.body}
+    assignments = Mock(parcels=lambda *_: Post().parcels(own, {}, {}))
     ours, theirs = (FrameStream(end, PEER, wire) for end in memory_stream_pair())
     await Session(NodeId("n1"), ours).tell(assignments, cluster=None, index=1)
     await ours.aclose()
@@ -50,3 +58,56 @@ def test_what_a_node_acknowledged_does_not_count_in_its_next_session() -> None:
     world.told.acknowledge(node, 7)
     world.told.report(node, [], complete=True, now=world.now)
     assert not world.told.view(world.state, now=world.now, led_from=0).acknowledged
+
+
+def on_one_network(nodes: int, tasks: int) -> World:
+    world = World(nodes, start_ticks=0)
+    network = world.add_network("shop", subnet="10.1.0.0/16")
+    world.add_service(on_network(service_spec(replicas=tasks), network))
+    world.tick()
+    return world
+
+
+async def heard(session: Session, assignments: Assignments) -> list[Assign]:
+    session.stream, theirs = (FrameStream(end, PEER, wire) for end in memory_stream_pair())
+    await session.tell(assignments, cluster=None, index=1)
+    await session.stream.aclose()
+    return [piece async for piece in theirs]
+
+
+async def test_what_nodes_share_is_packed_once_for_all(monkeypatch) -> None:
+    world, tasks = on_one_network(20, 1200), 1200
+    assignments, packing = Assignments(world.view, {}), Mock(wraps=pack)
+    monkeypatch.setattr(parcels, "pack", packing)
+    for node in world.state.nodes:
+        receiver, pieces = Receiver(Assignment()), await heard(Session(node, Mock()), assignments)
+        assert all(len(piece.puts) <= RECORDS_MAX for piece in pieces)
+        for piece in pieces:
+            receiver.receive(piece)
+        assert receiver.current.items == assignments.of(node).items()
+    assert packing.call_count < 2 * tasks + 100, "each task, and its endpoint"
+
+
+@pytest.mark.parametrize("seed", [0, *fresh("sessions")])
+async def test_nodes_have_their_plans_also_if_they_miss_views(seed: int) -> None:
+    world, before = World(4, seed=seed), None
+    world.add_network("shop")
+    world.add_network("ingress", ingress=True)
+    nodes = {node: (Session(node, Mock()), Receiver(Assignment())) for node in world.state.nodes}
+    for number in range(80):
+        act(world, number)
+        world.tick(world.rng.randint(0, 3))
+        before = Assignments(world.view, {}, before=before)
+        for node in world.rng.sample(sorted(nodes), 2):
+            session, receiver = nodes[node]
+            for piece in await heard(session, before):
+                receiver.receive(piece)
+            assert receiver.current.items == Assignments(world.view, {}).of(node).items()
+
+
+def test_a_session_begins_without_a_look_at_the_tasks_of_other_nodes() -> None:
+    def lines(tasks: int) -> int:
+        world = on_one_network(1, tasks)
+        return lines_in(lambda: world.told.report(NodeId("new"), [], complete=True, now=0.0))
+
+    assert lines(500) == lines(5)
