@@ -2,7 +2,8 @@
 
 In this process, without Raft and sockets: the loops are functions of the state. The peer is the
 same cluster at a tenth of the size, so that "ratio" tells how the cost grows: 10 is in proportion.
-Of a loop that pauses for others the longest step is what they wait for.
+Of a loop that pauses for others the longest step is what they wait for. The last rows are of a
+whole leader (leader.py).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from ipaddress import IPv4Address
 from itertools import count
 from typing import Any, TypeAlias, TypeVar
 
+from scripts.benchmarks import leader
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.daemon.garbage import look_at_what_is_new
 from swarmlet.lineage import Successor
@@ -129,10 +131,10 @@ class Scene:
             took = time.process_time() - began
             worst, total = max(worst, took), total + took
             began = time.process_time()
-        self._add(what, total)
-        self._add(f"{what}: longest step", worst)
+        self.add(what, total)
+        self.add(f"{what}: longest step", worst)
 
-    def _add(self, what: str, seconds: float) -> None:
+    def add(self, what: str, seconds: float) -> None:
         if what.partition(":")[0]:  # what has no name only sets the scene
             self._report.add(self._side, self._title + what, "ms", 1000 * seconds)
 
@@ -228,7 +230,7 @@ class Scene:
             for number, node in enumerate(self.view.state.nodes, 1):
                 plans[node] = assignments.of(node)
                 if node in told:
-                    assignments.news(told[node], plans[node])
+                    assignments.parcels(told[node], plans[node])
                 if number % TOLD_A_STEP == 0:
                     yield
             yield
@@ -268,6 +270,11 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
             event(scene)
         scene.settle()
         single_changes(scene)
+    for _ in range(runs):
+        scene = Scene(report, side, "a whole leader", _many)
+        scene.write("", scene.decide(""))
+        scene.write("", scene.place(""))
+        await leader.measure(scene.add, scene.view.state)
 
 
 def all_tasks(scene: Scene) -> None:
