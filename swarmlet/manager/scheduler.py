@@ -156,6 +156,7 @@ def schedule_in_steps(
             t.id in homes and homes[t.id].is_taken,
             t.created_at,
             t.service,
+            t.spec_version,
             t.id,
         )
     )
