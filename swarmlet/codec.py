@@ -24,7 +24,7 @@ import functools
 import operator
 import types
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import pairwise
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
@@ -52,6 +52,11 @@ def pack(record: Any) -> bytes:
     """Return the bytes of *record*, an instance of a dataclass made of codable types."""
     body: bytes = msgpack.packb(encoder_of(type(record))(record), buf_size=PACK_BYTES)
     return body
+
+
+def pack_columns(*columns: Iterable[Any]) -> bytes:
+    """Return records one behind the other, of which each column has a field of text or bytes."""
+    return b"".join(map(msgpack.Packer(buf_size=PACK_BYTES).pack, zip(*columns, strict=True)))
 
 
 def pack_with(record: Any, packed: Mapping[str, tuple[int, bytes]]) -> bytes:

@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.codec import pack
+from swarmlet.lineage import differing
 from swarmlet.manager.copies import Lacks, cluster_items, find_keepers, has_part, images_of, kind_of
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
 from swarmlet.manager.editions import Editions
@@ -49,6 +50,7 @@ from swarmlet.model import (
     Desired,
     Network,
     NetworkId,
+    Node,
     NodeId,
     Object,
     PublishMode,
@@ -108,6 +110,16 @@ class Plan:
         return {key: bytes(body) for part in parts for key, body in part.items()}
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class _Nodes:
+    """The *items* of some *rows*, but for those that *failed*; some are told to be *nowhere*."""
+
+    rows: Mapping[NodeId, Node]
+    items: Items
+    nowhere: set[NodeId]
+    failed: tuple[NodeId, ...]
+
+
 NOTHING = Plan({}, {})
 #: Nodes that a node is told of as sources of an image.
 SOURCES_MAX = 5
@@ -163,6 +175,7 @@ class Assignments:
             self._editions.stamp,
         )
         self._post = Post()
+        self._nodes: _Nodes = before._nodes if before is not None else _Nodes({}, {}, set(), ())
         self._endpoints = Endpoints(view, self._editions, self._packer, attempt)
         self._told: dict[NetworkId, Told] = {}
         self._told_before = before._told if before is not None else {}
@@ -307,9 +320,9 @@ class Assignments:
 
     def news(self, told: Plan, plan: Plan) -> News:
         """The same, unpacked."""
-        records = [record for parcel in self.parcels(told, plan) for record in parcel.records]
-        puts = {key: body for key, body in records if body is not None}
-        return puts, [key for key, body in records if body is None]
+        parcels = self.parcels(told, plan)
+        puts = {k: body for one in parcels for k, body in zip(one.keys, one.bodies, strict=False)}
+        return puts, [key for one in parcels if not one.bodies for key in one.keys]
 
     def _part(self, name: str, make: Callable[[], Items]) -> Items:
         """The part *name*: the very object of before if nothing in it has changed."""
@@ -338,16 +351,30 @@ class Assignments:
             heartbeat=cluster.spec.heartbeat,
             trust=trust_view(cluster),
         )
-        nodes = self._made.find_whole(("nodes",), (self._state.nodes,), self._node_items)
-        return {**cluster_items(view, self._images), **nodes}
+        return {**cluster_items(view, self._images), **self._node_items()}
 
-    def _node_items(self, made: Memo) -> tuple[Items, bool]:
-        items: dict[ItemKey, Body] = {}
-        nowhere = displaced(self._state.nodes.values())
-        for node in self._state.nodes.values():
-            view = displaced_view if node.id in nowhere else node_view
-            self._add(made, items, node, Kind.NODE, partial(view, node), view)
-        return items, len(items) == len(self._state.nodes)
+    def _node_items(self) -> Items:
+        nodes, before = self._state.nodes, self._nodes
+        if nodes is before.rows and not before.failed:
+            return before.items
+        items, nowhere, failed = dict(before.items), displaced(nodes.values()), []
+        for id_ in (
+            *differing(before.rows, nodes),
+            *before.failed,
+            *sorted(nowhere ^ before.nowhere),
+        ):
+            key, body = ItemKey(Kind.NODE, id_), None
+            if (node := nodes.get(id_)) is not None:
+                view = partial(displaced_view if id_ in nowhere else node_view, node)
+                body = self._item(node, Kind.NODE, id_, view)[0].get(key)
+                if body is None:
+                    failed.append(id_)
+            if body is None:
+                items.pop(key, None)
+            else:
+                items[key] = body
+        self._nodes = _Nodes(nodes, items, nowhere, tuple(dict.fromkeys(failed)))
+        return items
 
     def _of_network(self, id_: NetworkId) -> Items:
         """The network with all that is on it."""

@@ -6,39 +6,40 @@ deployment. So what has changed in a part is found and packed once for all nodes
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import chain, compress, repeat
-from operator import ne
+from operator import attrgetter, is_not, ne
 from typing import TypeAlias
 
-from swarmlet.codec import pack
-from swarmlet.manager.packing import Body
+from swarmlet.codec import pack_columns
+from swarmlet.manager.packing import Body, Split
 from swarmlet.quickclass import dataclass
-from swarmlet.session import Item, ItemKey, Kind, in_pieces
+from swarmlet.session import RECORDS_BYTES_MAX, RECORDS_MAX, ItemKey, Kind
 
 Items: TypeAlias = Mapping[ItemKey, Body]
 #: What to put and what to remove.
 News: TypeAlias = tuple[dict[ItemKey, Body], list[ItemKey]]
-#: An item to put, or without a body one to remove.
-Record: TypeAlias = tuple[ItemKey, Body | None]
 EMPTY: Items = {}
+#: Bytes of an item in a message beside its id and its body, at most.
+ITEM_OVERHEAD = 64
+_kind, _id = attrgetter("kind"), attrgetter("id")
 
 
 class Parcel:
-    """*records* that fit into a message: all are to be put, or all to be removed."""
+    """Items that fit into a message: to be put with their *bodies*, or without any to be removed.
 
-    def __init__(self, records: tuple[Record, ...]) -> None:
-        self.records = records
-        self.removes = records[0][1] is None
-        self.bytes_max = sum(map(_bytes_max, records))
+    A network may have thousands, so no Python runs for each.
+    """
+
+    def __init__(self, keys: Sequence[ItemKey], bodies: Sequence[Body] = ()) -> None:
+        self.keys, self.bodies = keys, bodies
+        self.bytes_max = ITEM_OVERHEAD * len(keys) + sum(map(len, chain(map(_id, keys), bodies)))
 
     def pack(self) -> bytes:
-        """Return them one behind the other, as an Assign has them."""
-        return b"".join(
-            pack(key if body is None else Item(key.kind, key.id, bytes(body)))
-            for key, body in self.records
-        )
+        """Return them one behind the other, each as an Item or an ItemKey."""
+        bodies = [map(bytes, self.bodies)] if self.bodies else []
+        return pack_columns(map(_kind, self.keys), map(_id, self.keys), *bodies)
 
 
 class _SharedParcel(Parcel):
@@ -75,9 +76,12 @@ class Post:
     ) -> list[Parcel]:
         """Lead from the first of *own* to the second, and from the parts *before* to *now*."""
         puts, removes = difference(*own)
-        pairs = zip(map(before.get, now, repeat(EMPTY)), now.values(), strict=True)
-        changed = [(old, new) for old, new in pairs if old is not new]
-        changed += [(part, EMPTY) for name, part in before.items() if name not in now]
+        olds = list(map(before.get, now, repeat(EMPTY)))
+        changed = list(
+            compress(zip(olds, now.values(), strict=True), map(is_not, olds, now.values()))
+        )
+        if before.keys() != now.keys():
+            changed += [(part, EMPTY) for name, part in before.items() if name not in now]
         parcels: list[Parcel] = []
         left: list[ItemKey] = []
         for old, new in changed:
@@ -85,38 +89,50 @@ class Post:
             parcels += news.parcels
             puts.update(news.large)
             left += news.services
-        removes += (key for key in dict.fromkeys(left) if all(key not in p for p in now.values()))
+        if left:
+            removes += (
+                key for key in dict.fromkeys(left) if all(key not in p for p in now.values())
+            )
         if puts or removes:
-            parcels += _cut(Parcel, puts.items(), removes)
+            parcels += _cut(Parcel, puts, removes)
         return parcels
 
     def _find(self, old: Items, new: Items) -> _PartNews:
         puts, removes = difference(old, new)
-        small = ((key, body) for key, body in puts.items() if isinstance(body, bytes))
-        large = {key: body for key, body in puts.items() if not isinstance(body, bytes)}
+        large = dict(compress(puts.items(), map(isinstance, puts.values(), repeat(Split))))
+        for key in large:
+            del puts[key]
         services = [key for key in removes if key.kind is Kind.SERVICE]
-        others = (key for key in removes if key.kind is not Kind.SERVICE)
-        news = _PartNews(old, list(_cut(_SharedParcel, small, others)), large, services)
+        if services:
+            removes = [key for key in removes if key.kind is not Kind.SERVICE]
+        news = _PartNews(old, list(_cut(_SharedParcel, puts, removes)), large, services)
         self._known[id(old), id(new)] = news
         return news
 
 
-def _cut(
-    make: type[Parcel], puts: Iterable[Record], removes: Iterable[ItemKey]
-) -> Iterator[Parcel]:
-    for records in puts, zip(removes, repeat(None)):
-        yield from map(make, filter(None, in_pieces(records, _bytes_max)))
+def _cut(make: type[Parcel], puts: Items, removes: list[ItemKey]) -> Iterator[Parcel]:
+    for keys, bodies in (list(puts), list(puts.values())), (removes, []):
+        for start in range(0, len(keys), RECORDS_MAX):
+            part = slice(start, start + RECORDS_MAX)
+            yield from _fitting(make(keys[part], bodies[part]))
 
 
-def _bytes_max(record: Record) -> int:
-    key, body = record
-    return 64 + len(key.id) + len(body or b"")
+def _fitting(parcel: Parcel) -> Iterator[Parcel]:
+    """Halve *parcel* until each part fits into a message, or is one item."""
+    if parcel.bytes_max <= RECORDS_BYTES_MAX or len(parcel.keys) == 1:
+        yield parcel
+        return
+    half = len(parcel.keys) // 2
+    for part in slice(half), slice(half, None):
+        yield from _fitting(type(parcel)(parcel.keys[part], parcel.bodies[part]))
 
 
 def difference(old: Items, new: Items) -> News:
     """What to put and what to remove to come from *old* to *new*."""
     if old is new:
         return {}, []
+    if not old or not new:
+        return dict(new), list(old)
     # A look-up runs Python code to hash its key. A merge uses the hashes that are stored, and has
     # the keys of the first in their order, then those that only the second has.
     both = {**old, **new}

@@ -57,7 +57,7 @@ class Session:
         if not parcels and not full:
             self.position.told = index
             return
-        pieces = list(in_pieces(parcels, attrgetter("bytes_max"), lambda one: len(one.records)))
+        pieces = list(in_pieces(parcels, attrgetter("bytes_max"), lambda one: len(one.keys)))
         for number, piece in enumerate(pieces, 1):
             self._sequence += 1
             assign = Assign(
@@ -68,13 +68,13 @@ class Session:
                 done=number == len(pieces),
                 past_epochs=cluster.past_epochs if cluster is not None else (),
             )
-            puts = _joined([parcel for parcel in piece if not parcel.removes])
-            removes = _joined([parcel for parcel in piece if parcel.removes])
+            puts = _joined([parcel for parcel in piece if parcel.bodies])
+            removes = _joined([parcel for parcel in piece if not parcel.bodies])
             record = pack_with(assign, {"puts": puts, "removes": removes})
             await self.stream.send_bodies([wire.enclose(Assign, record)])
         self.position.told = self.position.changed = index
 
 
 def _joined(parcels: list[Parcel]) -> tuple[int, bytes]:
-    count = sum([len(parcel.records) for parcel in parcels])
+    count = sum([len(parcel.keys) for parcel in parcels])
     return count, b"".join([parcel.pack() for parcel in parcels])

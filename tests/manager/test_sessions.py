@@ -9,7 +9,7 @@ from trio.testing import memory_stream_pair
 
 from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
-from swarmlet.codec import pack
+from swarmlet.codec import pack_columns
 from swarmlet.manager import parcels
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.parcels import Post
@@ -76,16 +76,16 @@ async def heard(session: Session, assignments: Assignments) -> list[Assign]:
 
 
 async def test_what_nodes_share_is_packed_once_for_all(monkeypatch) -> None:
-    world, tasks = on_one_network(20, 1200), 1200
-    assignments, packing = Assignments(world.view, {}), Mock(wraps=pack)
-    monkeypatch.setattr(parcels, "pack", packing)
+    world = on_one_network(20, 1200)
+    assignments, packing = Assignments(world.view, {}), Mock(wraps=pack_columns)
+    monkeypatch.setattr(parcels, "pack_columns", packing)
     for node in world.state.nodes:
         receiver, pieces = Receiver(Assignment()), await heard(Session(node, Mock()), assignments)
         assert all(len(piece.puts) <= RECORDS_MAX for piece in pieces)
         for piece in pieces:
             receiver.receive(piece)
         assert receiver.current.items == assignments.of(node).items()
-    assert packing.call_count < 2 * tasks + 100, "each task, and its endpoint"
+    assert packing.call_count < 20 + 10, "each node's own, and a few that all share"
 
 
 @pytest.mark.parametrize("seed", [0, *fresh("sessions")])
