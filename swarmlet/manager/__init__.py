@@ -13,7 +13,7 @@ The life of a task
     3. changes.py makes a guarded change of each decision; allocator.py gives the task its addresses
        in the same change. Raft agrees on it.
     4. assignments.py works out what that means for each node, and dispatcher.py tells the nodes
-       whose share is another one now.
+       whose share is another one now. What many are told is packed once (parcels.py).
     5. The agent's reports are observations (observations.py): memory, never the log.
     6. It ends. reaper.py puts how it ended into the log, once, and the orchestrator sees an empty
        slot. When the history is long enough, the reaper forgets the oldest.

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 
 from swarmlet.lineage import differing
 from swarmlet.manager.crews import Crew, Tasks, drop
-from swarmlet.manager.decisions import Steps, paced
+from swarmlet.manager.decisions import Attempt, Steps, paced, straight
 from swarmlet.manager.fitting import Load
 from swarmlet.manager.holdings import Holdings
 from swarmlet.manager.loads import Loads
@@ -85,9 +85,9 @@ class Census:
     def crew_of(self, service: ServiceId) -> Crew:
         return self.crews.get(service) or _NOBODY
 
-    def loads(self, view: View) -> Steps[dict[NodeId, Load]]:
+    def loads(self, view: View, attempt: Attempt = straight) -> Steps[dict[NodeId, Load]]:
         """What each node has, in the order of their ids. *view* is the one that was followed."""
-        return self._loads.follow(view, self.on_node)
+        return self._loads.follow(view, self.on_node, attempt)
 
     def holdings_in(self, state: ClusterState) -> Holdings | None:
         """The addresses of the tasks, if it is *state* that they were counted in."""

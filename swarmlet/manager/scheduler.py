@@ -134,7 +134,8 @@ def schedule_in_steps(
     misfits = misfits or Misfits()
     explanations = misfits.recall(view)
     census = yield from census_of(view, census)
-    loads = yield from census.loads(view)  # also if none waits: a later task shall not wait for it
+    # Also if no task waits: the next one is not to pay for all that has changed until then.
+    loads = yield from census.loads(view, attempt)
     waiting = [task for task in census.waiting.values() if task.id not in explanations]
     if not waiting:
         return decisions, explanations

@@ -8,13 +8,16 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.manager import orchestrator, reaper, scheduler
+from swarmlet.manager import loads, orchestrator, reaper, scheduler
+from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.census import Census, census_of
 from swarmlet.manager.crews import Crew
 from swarmlet.manager.decisions import at_once
+from swarmlet.manager.fitting import read_version
 from swarmlet.manager.view import View
 from swarmlet.model import ReplicatedJob, Resources
 from swarmlet.session import HostView
+from tests.manager.leading import NO_FILES
 from tests.manager.test_simulation import act
 from tests.manager.world import World, on_network, service_spec, with_task
 from tests.seeds import fresh
@@ -23,8 +26,8 @@ from tests.seeds import fresh
 def contents(census: Census, view: View):
     found = {name: value for name, value in vars(census).items() if not name.startswith("_")}
     found["crews"] = {id_: vars(crew) for id_, crew in census.crews.items()}
-    loads = list(at_once(census.loads(view)).items())
-    return found, loads, vars(census._holdings)
+    counted = list(at_once(census.loads(view)).items())
+    return found, counted, vars(census._holdings)
 
 
 def assert_as_new(world: World) -> None:
@@ -85,6 +88,27 @@ def test_one_that_failed_half_way_begins_again(monkeypatch) -> None:
         with pytest.raises(MemoryError):
             world.look()
     assert world.census.holdings_in(world.state) is None
+    assert_as_new(world)
+
+
+def test_a_spec_that_cannot_be_read_stops_no_other_service(monkeypatch) -> None:
+    def read(state, task):
+        if task.service == bad:
+            raise RecursionError
+        return read_version(state, task)
+
+    world = World(1)
+    bad = world.add_service(service_spec("bad", 1))
+    world.tick(4)
+    world.change_leader()
+    world.add_service(service_spec("good", 1))
+    world._enact(world.reconcile(world.view))
+    with monkeypatch.context() as patch:
+        patch.setattr(loads, "read_version", read)
+        attempts = Attempts(NO_FILES)
+        places, _ = at_once(scheduler.schedule_in_steps(world.view, attempts, world.census))
+    assert len(places) == 1
+    assert [id_ for _, id_ in attempts.failed] == [task.id for task in world.tasks(bad)]
     assert_as_new(world)
 
 
