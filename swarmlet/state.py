@@ -389,7 +389,9 @@ def _read(table: Table, id_: str, body: bytes, index: int) -> Any:
     row = unpack_untrusted(CLASSES[table], body)
     if row.id != id_:
         raise BadMessage(f"{table} {id_} holds {row.id}")
-    return dataclasses.replace(row, version=index)
+    # Nobody else has it yet, and a copy would be a third of what a task costs apply().
+    object.__setattr__(row, "version", index)
+    return row
 
 
 @dataclass(frozen=True, slots=True)
