@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import gc
 import sys
 from unittest.mock import Mock
 
@@ -53,8 +54,9 @@ def test_it_is_as_a_new_one_whatever_has_happened(seed: int) -> None:
         world.tick(rng.randint(0, 3))
         assert_as_new(world)
         view = world.view
-        assert sorted(map(repr, world.reap(view))) == sorted(map(repr, reaper.reap(view)))
-        assert world.reconcile(view) == orchestrator.reconcile(view)
+        for followed, new in (world.reap, reaper.reap), (world.reconcile, orchestrator.reconcile):
+            # Places come in the order in which they were first seen.
+            assert sorted(map(repr, followed(view))) == sorted(map(repr, new(view)))
         assert world.schedule(view) == scheduler.schedule(view)
 
 
@@ -135,11 +137,13 @@ def lines_in(work) -> int:
         return trace
 
     before = sys.gettrace()
+    gc.disable()  # else what earlier tests have left may be finalized here
     sys.settrace(trace)
     try:
         work()
     finally:
         sys.settrace(before)
+        gc.enable()
     return count
 
 
