@@ -214,7 +214,7 @@ class Allocator:
             for endpoint in task.endpoints
             if endpoint.network == network
         )
-        holders = Counter(self._holdings.taken.get(network, ()))
+        holders = Counter(self._holdings_on(network).taken.get(network, ()))
         holders.update(_stored(endpoint for _, endpoint in self._others.get(network, ())))
         holders.subtract(_stored(away))
         for address, count in holders.items():
@@ -279,9 +279,17 @@ class Allocator:
             },
         )
 
+    def _holdings_on(self, network: NetworkId) -> Holdings:
+        """Where they must be counted, it is for that network alone: `network inspect` asks so."""
+        return self._counted or Holdings(self._tasks_on.get(network, ()))
+
     @cached_property
-    def _holdings(self) -> Holdings:
-        return self._counted or Holdings(self._state.tasks.values())
+    def _tasks_on(self) -> dict[NetworkId, list[Task]]:
+        found: dict[NetworkId, list[Task]] = {}
+        for task in self._state.tasks.values():
+            for endpoint in task.endpoints:
+                found.setdefault(endpoint.network, []).append(task)
+        return found
 
     @cached_property
     def _others(self) -> dict[NetworkId, list[tuple[float, Endpoint]]]:
@@ -321,12 +329,13 @@ class Allocator:
             if one.network == network.id
         ]
         others: list[tuple[float, Holder]] = [*self._others.get(network.id, ()), *virtual]
+        holdings = self._holdings_on(network.id)
         taken = _set_aside(network).union(
-            self._holdings.taken.get(network.id, ()), _stored([one for _, one in others])
+            holdings.taken.get(network.id, ()), _stored([one for _, one in others])
         )
         if network.spec.is_lan:
             taken.update(node.facts.address for node in self._state.nodes.values())
-        given = self._holdings.given.get(network.id, ())
+        given = holdings.given.get(network.id, ())
         newest_at = max([0.0, *map(itemgetter(0), [*given, *others])])
         newest = [address for at, address in given if at == newest_at]
         newest += map(packed, _stored([one for at, one in others if at == newest_at]))
@@ -338,14 +347,17 @@ class Allocator:
 
     @cached_property
     def _macs(self) -> set[str]:
-        """Those that are not of the state's tasks."""
-        return {endpoint.mac for given in self._others.values() for _, endpoint in given}
+        """Those that are taken, and not among the holdings."""
+        tasks = () if self._counted else self._state.tasks.values()
+        others = {endpoint.mac for given in self._others.values() for _, endpoint in given}
+        return others | {endpoint.mac for task in tasks for endpoint in task.endpoints}
 
     def _mac(self) -> str:
+        counted = self._counted.macs if self._counted else ()
         while True:
             # Locally administered, unicast: x2, x6, xA or xE in the first octet.
             mac = "02:" + self._rng.randbytes(5).hex(":")
-            if mac not in self._macs and mac not in self._holdings.macs:
+            if mac not in self._macs and mac not in counted:
                 self._macs.add(mac)
                 return mac
 

@@ -154,6 +154,15 @@ def test_a_virtual_ip_costs_no_call_for_each_that_is_taken() -> None:
     assert calls_of(Allocator(world.state, world.rng).address, network.id) < 200
 
 
+def test_what_a_network_uses_costs_no_call_for_the_tasks_of_others() -> None:
+    world = World(1, start_ticks=0)
+    small, large = world.add_network("small"), world.add_network("large")
+    world.add_service(on_network(service_spec("small", 1), small))
+    world.add_service(on_network(service_spec("large", 200), large))
+    world.tick()
+    assert calls_of(Allocator(world.state, world.rng).in_use, small) < 200
+
+
 def test_a_new_subnet_parses_no_other_again(monkeypatch) -> None:
     world = World(1)
     for number in range(20):
