@@ -159,13 +159,12 @@ def _same(value: Any) -> Any:
     return value
 
 
-def _record_encoder(cls: type[Any]) -> Encoder:
+def _record_encoder(cls: type) -> Encoder:
     fields = dataclasses.fields(cls)
-    hints = get_type_hints(cls)
     names = [field.name for field in fields]
     if not names:
         return lambda record: []
-    encoders = [encoder_of(hints[name]) for name in names]
+    encoders = [encode for _, encode in _fields_of(cls)]
     getter = operator.attrgetter(*names) if len(names) > 1 else None
     defaults = [_default_of(field) for field in fields]
     required = sum(default is _NOTHING for default in defaults)

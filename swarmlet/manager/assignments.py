@@ -258,7 +258,10 @@ class Assignments:
 
     def _own(self, placed: Tasks, node: NodeId, made: Memo) -> tuple[_Own, bool]:
         """The tasks of *node* with what is theirs, and whether none of them failed."""
-        editions = self._editions_of(placed, made, ("versions",))
+        versions = made.find(
+            ("versions",), (placed,), lambda: (set(map(version_id, placed.values())), True)
+        )
+        editions = map(self._editions.__getitem__, versions)
         source = placed, self._log_driver, *editions, *self._leaving_on.get(node, ())
         items, networks, images, is_whole = made.find_whole(
             ("tasks",), source, partial(self._placed, placed)
@@ -272,10 +275,6 @@ class Assignments:
                 lacking.update(found or {})
                 is_whole &= found is not None
         return ({**items, **lacking} if lacking else items, networks), is_whole
-
-    def _editions_of(self, tasks: Tasks, made: Memo, key: object) -> Iterator[object]:
-        versions = made.find(key, (tasks,), lambda: (set(map(version_id, tasks.values())), True))
-        return map(self._editions.__getitem__, versions)
 
     def _placed(self, placed: Tasks, made: Memo) -> tuple[_Placed, bool]:
         tasks = [task for task in placed.values() if task.outcome is None]

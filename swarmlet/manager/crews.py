@@ -99,7 +99,7 @@ class Crew:
         for task in tasks.values():
             is_kept = task.desired < Desired.REMOVE
             is_used |= is_kept
-            if task.outcome is None and task.desired <= Desired.RUNNING:
+            if is_wanted(task):
                 wanted.append(task)
                 if task.desired is Desired.READY:
                     self.held.add(place)

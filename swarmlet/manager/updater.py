@@ -332,9 +332,8 @@ def _passed_over(
     """
     version, now, since = service.spec_version, view.now, service.spec_version_at
     ended = crew.over.get(version, {}).values()
-    unclear = absent | {
-        place_key(t) for t in ended if t.created_at >= since
-    }  # they may have failed
+    may_have_failed = {place_key(task) for task in ended if task.created_at >= since}
+    unclear = absent | may_have_failed
     is_unsteady = cache(lambda node: not _is_steady(view, node))
     uneasy = {place_key(task) for task in crew.uneasy.values() if is_wanted(task)}
     uneasy = uneasy.union(*(crew.sole_where(each, is_unsteady) for each in crew.sole))
