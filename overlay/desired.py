@@ -14,7 +14,7 @@ On one host, with one network 'shop' and one task on it:
 and, for published ports, `swl-ingress` in the host's namespace, on the bridge of the ingress
 network. The bridges have namespaces of their own, so that in the host's there are two interfaces
 of ours, however many tasks, and no bridge-nf-call-iptables, firewall or udev rule of the host
-applies to our frames. Only an internal network of this host adds one (internal.py).
+applies to our frames. Only an internal or named network of this host adds one (hostlinks.py).
 
 Nothing learns and nothing floods. A frame for a local MAC leaves through the port that the
 bridge's static table names. Any other unicast frame goes to vx0 only (no other port floods),
@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 
-from overlay import contacts, crossing, internal, lans, naming, shutin, wiring
+from overlay import contacts, crossing, hostlinks, internal, lans, naming, shutin, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.mesh import entry_chains, return_paths
@@ -67,10 +67,12 @@ from overlay.rulesets import (
 from overlay.shortcuts import shortcuts_for
 from overlay.tables import Chain
 from overlay.topology import (
+    ETHERNET_MTU_BYTES,
     IPV6_MTU_BYTES_MIN,
     VXLAN_OVERHEAD_BYTES,
     WIREGUARD_OVERHEAD_BYTES,
     Attachment,
+    GatewayPort,
     IPAddress,
     IPNetwork,
     Network,
@@ -91,8 +93,6 @@ MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32
 MULTICAST_6 = ip_network("ff00::/9"), ip_network("ff80::/9")
 #: The host's switch for forwarding IPv6; kernel.py sees to what else it changes.
 FORWARDING_6 = "ipv6/conf/all/forwarding"
-#: What every wire takes, whatever the underlay does.
-ETHERNET_MTU_BYTES = 1500
 
 
 def desired(topology: Topology, names: Naming, underlay_mtu_bytes: int) -> frozenset[Resource]:
@@ -227,7 +227,7 @@ class _Builder:
         mtu_bytes = self._ingress_mtu_bytes
         yield Sysctl(HOST, "ipv4/ip_forward", "1")
         yield from wiring.tracking(HOST)
-        yield Passage(HOST, names.links)
+        yield Passage(HOST, names.links, topology.named_links)
         tracks = self._tracks_vxlan
         chains = host_ruleset(topology, names, mtu_bytes, tracks_vxlan=tracks, drafts=self._drafts)
         yield Ruleset(HOST, names.table, chains)
@@ -294,7 +294,7 @@ class _Builder:
             if (gateway := sandbox.gateway) is None:
                 continue
             for attachment in sandbox.attachments:
-                if not any(_host_addresses(self._networks[attachment.network])):
+                if not _host_addresses(self._networks[attachment.network]):
                     continue
                 by = {4: gateway.address, 6: gateway.address_ipv6}
                 for address in filter(None, (attachment.address, attachment.address_ipv6)):
@@ -315,7 +315,8 @@ class _Builder:
         taken = {host_mac, *(sandbox.gateway.mac for sandbox in sandboxes if sandbox.gateway)}
         members: dict[NetworkId, list[str]] = {}
         for a in (a for s in sandboxes if s.manages_itself for a in s.attachments):
-            is_local = self._networks[a.network].host_address and a.network not in shut
+            on = self._networks[a.network]
+            is_local = on.host_address and not on.link and a.network not in shut
             if is_local and a.mac not in taken:
                 taken.add(a.mac)
                 members.setdefault(a.network, []).append(a.mac)
@@ -330,7 +331,7 @@ class _Builder:
         mtu_bytes = overlay_mtu_bytes(self._underlay_mtu_bytes, network)
         underlay = self._topology.underlay
         yield from wiring.bridge_in(namespace, mtu_bytes)
-        yield from internal.host_link(self._topology, network, self._names, MAIN_TABLE, mtu_bytes)
+        yield from hostlinks.host_link(self._topology, network, self._names, MAIN_TABLE, mtu_bytes)
         if not network.vni:
             return  # a network of this host alone: a bridge, and nothing that leaves it
         device, local = naming.VXLAN, underlay.card or underlay.address
@@ -424,41 +425,48 @@ class _Builder:
             if way_in := self._only_way_in(sandbox, version):
                 yield shutin.route_to_clients(namespace, MAIN_TABLE, *way_in)
         if lans.has_host_ports(topology, sandbox, self._networks):
-            yield from lans.way_back(topology, sandbox)
+            yield from lans.way_back(topology, sandbox, self._networks)
         if gateway := sandbox.gateway:
             yield from wiring.way_out(sandbox, gateway, self._gateway_mtu_bytes)
-            # A host route only: other tasks on the bridge are not on the link for it, since the
-            # bridge isolates its ports; whatever it may reach there goes through the host.
-            networks = [self._networks[a.network] for a in sandbox.attachments]
-            host = [address for network in networks for address in _host_addresses(network)]
-            pairs = (
-                (gateway.address, topology.gateway),
-                (gateway.address_ipv6, topology.gateway_ipv6),
-            )
-            for address, subnet in pairs:
-                if address is None or subnet is None:
-                    continue
-                yield InterfaceAddress(namespace, gateway.interface, address, address.max_prefixlen)
-                yield Neighbour(HOST, self._names.gateway_link, address, gateway.mac)
-                by, everything = subnet[1], subnet.supernet(new_prefix=0)
-                outer = topology.outer_address(sandbox, address.version)
-                # Else the kernel takes the interface's first address, which may be link-local.
-                own = address if gateway.link_local else None
-                source = outer if outer != address else own
-                of_host = (ip_network(a) for a in host if a.version == address.version)
-                by_lan = lans.way_out(sandbox, self._networks, address.version)
-                most = wiring.outer_mtu_bytes(networks, source, self._gateway_mtu_bytes)
-                for to in of_host if by_lan else (everything, *of_host):
-                    yield Route(namespace, MAIN_TABLE, to, by, gateway.interface, source, most)
-                if by_lan or (source != own and gateway.meets):
-                    # The host is there, and the default bridge, which takes no other source.
-                    yield Route(namespace, MAIN_TABLE, subnet, by, gateway.interface, own)
-                if sandbox.manages_itself:
-                    # Else the kernel refuses `ip route add … via` the gateway of the default route.
-                    direct = type(by)(0)
-                    yield Route(
-                        namespace, MAIN_TABLE, ip_network(by), direct, gateway.interface, source
-                    )
+            for version, address in ((4, gateway.address), (6, gateway.address_ipv6)):
+                subnet = topology.gateway if version == 4 else topology.gateway_ipv6
+                if address and subnet:
+                    yield from self._ways_to_host(sandbox, gateway, address, subnet)
+
+    def _ways_to_host(
+        self, sandbox: Sandbox, gateway: GatewayPort, address: IPAddress, subnet: IPNetwork
+    ) -> Iterator[Resource]:
+        """The *address* that *sandbox* has on the gateway's link, and its routes by the host."""
+        namespace, version = str(sandbox.id), address.version
+        # A host route only: other tasks on the bridge are not on the link for it, since the
+        # bridge isolates its ports; whatever it may reach there goes through the host.
+        yield InterfaceAddress(namespace, gateway.interface, address, address.max_prefixlen)
+        yield Neighbour(HOST, self._names.gateway_link, address, gateway.mac)
+        networks = [self._networks[a.network] for a in sandbox.attachments]
+        route = partial(Route, namespace, MAIN_TABLE)
+        shared = hostlinks.Way(subnet[1], gateway.interface)
+        out = hostlinks.way_out(self._topology, sandbox, networks, version)
+        outer = self._topology.outer_address(sandbox, version)
+        # Else the kernel takes the interface's first address, which may be link-local.
+        own = address if gateway.link_local else None
+        source = outer if outer != address else own
+        most = wiring.outer_mtu_bytes(networks, source, self._gateway_mtu_bytes)
+        by_lan = lans.way_out(sandbox, self._networks, version)
+        if not by_lan:
+            yield route(subnet.supernet(new_prefix=0), *out, source, most)
+        for attachment, network in zip(sandbox.attachments, networks, strict=True):
+            # An address on a network with a link of its own is good there only.
+            by = (source, most) if out == shared else (attachment.addresses.get(version), 0)
+            of_host = (one for one in _host_addresses(network) if one.version == version)
+            yield from (route(ip_network(one), *shared, *by) for one in of_host)
+        if by_lan and out != shared and not gateway.meets:
+            yield route(subnet, *out, source)
+        elif by_lan or (source != own and gateway.meets):
+            # The host is there, and the default bridge, which takes no other source.
+            yield route(subnet, *shared, own)
+        if sandbox.manages_itself and out == shared:
+            # Else the kernel refuses `ip route add … via` the gateway of the default route.
+            yield route(ip_network(shared.router), type(address)(0), shared.interface, source)
 
     def _only_way_in(self, sandbox: Sandbox, version: int) -> tuple[str, IPNetwork] | None:
         """Its interface on the ingress network and the subnet there, if it has no way out."""
@@ -482,7 +490,7 @@ class _Builder:
         yield Sublink(
             namespace, interface, network.parent, network.wire, network.mode, network.flag
         )
-        mac = attachment.mac if network.wire == "macvlan" else ""
+        mac = attachment.mac if network.wire != "ipvlan" else ""
         yield LinkSettings(namespace=namespace, name=interface, mac=mac, mtu_bytes=mtu_bytes)
         yield from wiring.ipv6_of(namespace, interface, attachment.has_ipv6)
         yield from wiring.own_settings(namespace, attachment, mtu_bytes)
@@ -541,13 +549,12 @@ class _Builder:
         yield from wiring.pair(
             bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=has_ipv6
         )
-        # Published ports answer 127.0.0.1 too, and the answers come back by this link.
-        yield wiring.sysctl_of(HOST, link, "ipv4", "route_localnet", "1")
+        yield wiring.answers_loopback(HOST, link)
 
 
-def _host_addresses(network: Network) -> Iterator[IPAddress]:
-    """By which the members of *network* reach the host, and the host them."""
-    yield from filter(None, (network.host_address, network.host_address_ipv6))
+def _host_addresses(network: Network) -> tuple[IPAddress, ...]:
+    """By which the members of *network* reach the host on the gateway's link, and the host them."""
+    return () if network.link else network.host_addresses
 
 
 def _tunnel() -> Iterator[Resource]:

@@ -54,7 +54,7 @@ from overlay.retirement import Survivors
 from overlay.rtnetlink import Message
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
 from overlay.shortcuts import port_request
-from overlay.sublinks import alias_of, create_sublink, read_sublink
+from overlay.sublinks import VETH, alias_of, create_sublink, plug_in, read_sublink
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Topology
 from overlay.visits import Visits
@@ -191,7 +191,7 @@ class Pass:
             for link in table.links.values():
                 if veth := netlink.pair(namespace, link, self._naming, tables):
                     found.add(veth)
-                elif sublink := read_sublink(namespace, link, self._naming):
+                elif sublink := read_sublink(namespace, link, self._naming, tables.get(HOST)):
                     found.add(sublink)
         return frozenset(found | self._lost(desired))
 
@@ -267,10 +267,13 @@ class Pass:
 
     def _read_passage(self, desired: Collection[Resource]) -> Iterator[Passage]:
         self._visits.enter(HOST)
-        ours = Passage(HOST, self._naming.links)
-        is_open = passage.is_open(nftables.open_nft(), ours.links)
-        if is_open or (is_open is None and ours in desired):
-            yield ours
+        nft, links = nftables.open_nft(), self._naming.links
+        wanted = next((one for one in desired if type(one) is Passage), None)
+        if wanted is None:
+            if passage.has_rules(nft, links):
+                yield Passage(HOST, links)
+        elif passage.is_open(nft, links, wanted.named) is not False:
+            yield wanted
 
     # Applying.
 
@@ -351,9 +354,12 @@ class Pass:
                 self._visits.remove(namespace)
             case Sysctl() as sysctl:
                 self._set_sysctl(sysctl)
-            case Passage(namespace, links):
+            case Passage(namespace, links, named):
                 self._visits.enter(namespace)
-                (passage.open_to if create else passage.close_to)(nftables.open_nft(), links)
+                if create:
+                    passage.open_to(nftables.open_nft(), links, named)
+                else:
+                    passage.close_to(nftables.open_nft(), links)
             case Ruleset(namespace, table, chains):
                 self._change_ruleset(namespace, table, chains if create else None)
             case ShortcutProgram(namespace):
@@ -406,9 +412,13 @@ class Pass:
                         self._visits.socket(link.namespace).request(
                             netlinkwrites.delete_link(link.name)
                         )
-                parent = netlink.find_link(self._visits.socket(HOST), HOST, link.parent).index
+                parent = netlink.find_link(self._visits.socket(HOST), HOST, link.parent)
                 descriptor = self._visits.descriptor(link.namespace)
-                self._do(HOST, [create_sublink(link, index, parent, descriptor)])
+                if link.kind == VETH:
+                    port = new_index()
+                    self._do(HOST, plug_in(link, index, port, parent, descriptor, self._naming))
+                else:
+                    self._do(HOST, [create_sublink(link, index, parent.index, descriptor)])
                 alias = alias_of(link, self._naming)
                 self._do(link.namespace, [netlinkwrites.set_alias(index, alias)])
             case _:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 
+from overlay import hostlinks
 from overlay.naming import HOST_MARK, MARK_BASE, MARK_MASK
 from overlay.resources import Resource, Route, Rule
 from overlay.tables import Chain
@@ -68,12 +69,20 @@ def has_host_ports(
     return sandbox.id in topology.port_addresses and bool(addresses(sandbox, networks))
 
 
-def way_back(topology: Topology, sandbox: Sandbox) -> Iterator[Resource]:
+def way_back(
+    topology: Topology, sandbox: Sandbox, networks: Mapping[NetworkId, Network]
+) -> Iterator[Resource]:
     """For the answers that chains() mark, in a sandbox that has_host_ports()."""
-    assert sandbox.gateway
-    everything, link = IPv4Network("0.0.0.0/0"), sandbox.gateway.interface
     yield Rule(sandbox.id, HOST_MARK, HOST_MARK)
-    yield Route(sandbox.id, HOST_MARK, everything, topology.gateway_address, link)
+    way = _way_to_host(topology, sandbox, networks)
+    yield Route(sandbox.id, HOST_MARK, IPv4Network("0.0.0.0/0"), *way)
+
+
+def _way_to_host(
+    topology: Topology, sandbox: Sandbox, networks: Mapping[NetworkId, Network]
+) -> hostlinks.Way:
+    own = (networks[attachment.network] for attachment in sandbox.attachments)
+    return hostlinks.way_out(topology, sandbox, own, 4)
 
 
 def chains(
@@ -84,7 +93,8 @@ def chains(
     ingress = topology.ingress and networks[topology.ingress.network]
     rules = []
     if sandbox.gateway and has_host_ports(topology, sandbox, networks):
-        by_host = f'iifname "{sandbox.gateway.interface}" fib daddr type local'
+        link = _way_to_host(topology, sandbox, networks).interface
+        by_host = f'iifname "{link}" fib daddr type local'
         rules += [f"ip saddr {lan} {by_host} ct mark set {HOST_MARK:#x}" for lan in own]
         answers = f"ct mark {HOST_MARK:#x} meta mark set ct mark"
         yield Chain("lan_answers", (answers,), "type route hook output priority mangle")

@@ -7,6 +7,7 @@ name alone, an interface is known to be ours.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
@@ -71,10 +72,13 @@ class Naming:
         """The host's own interface on the ingress network."""
         return f"{self.prefix}-ingress"
 
-    @property
-    def inner_links(self) -> str:
-        """Both of those, as a set of nft."""
-        return f'{{ "{self.gateway_link}", "{self.ingress_link}" }}'
+    def gateway_links(self, named: Iterable[str]) -> str:
+        """The first of those and the ones that users have *named*, as nft matches them."""
+        return _any_of(self.gateway_link, *named)
+
+    def inner_links(self, named: Iterable[str]) -> str:
+        """The same with the one on the ingress network."""
+        return _any_of(self.gateway_link, self.ingress_link, *named)
 
     def internal_link(self, network: str) -> str:
         """The host's own interface on an internal network."""
@@ -84,6 +88,10 @@ class Naming:
     def internal_links(self) -> str:
         """All of those, as nft matches them."""
         return f"{self.prefix}-n*"
+
+    def plug(self, owner: str) -> str:
+        """The port that a sandbox has on a bridge of the host."""
+        return f"{self.prefix}-v{short_digest(owner)[1:]}"
 
     @property
     def tunnel_link(self) -> str:
@@ -119,6 +127,16 @@ class Naming:
     def second_end(self) -> str:
         """The alias of a veth's second end; that of the first names the second."""
         return f"{self.alias}veth"
+
+    @property
+    def lasting(self) -> str:
+        """What the alias of a bridge begins with that stays without sandboxes (hostbridges.py)."""
+        return f"{self.alias}network "
+
+
+def _any_of(*links: str) -> str:
+    quoted = ", ".join(f'"{link}"' for link in links)
+    return f"{{ {quoted} }}" if len(links) > 1 else quoted
 
 
 def sandbox_port(sandbox: SandboxId) -> str:

@@ -249,7 +249,9 @@ def read_neighbours(sock: NetlinkSocket) -> Iterator[tuple[int, IPAddress, str, 
 
 
 def is_ours(link: Link, namespace: str, naming: Naming) -> bool:
-    return holds_bridge(namespace) or link.alias.startswith(naming.alias)
+    """For the reconciler to keep or remove: a bridge that is to last is not."""
+    is_marked = link.alias.startswith(naming.alias) and not link.alias.startswith(naming.lasting)
+    return holds_bridge(namespace) or is_marked
 
 
 def pair(namespace: str, link: Link, naming: Naming, tables: Mapping[str, Table]) -> Veth | None:

@@ -29,6 +29,7 @@ from overlay.netlink import (
     IFADDR,
     IFINFO,
     IFLA_ADDRESS,
+    IFLA_IFALIAS,
     IFLA_MTU,
     NDA_DST,
     NDMSG,
@@ -108,6 +109,7 @@ class _Link(NamedTuple):
     name: str
     mtu_bytes: int
     mac: str
+    alias: str
 
 
 class Notices:
@@ -129,7 +131,7 @@ class Notices:
             with NetlinkSocket() as sock:
                 links = read_links(sock, HOST)
             self._links = {
-                link.index: _Link(name, link.settings.mtu_bytes, link.settings.mac)
+                link.index: _Link(name, link.settings.mtu_bytes, link.settings.mac, link.alias)
                 for name, link in links.items()
             }
             self._stack = stack.pop_all()
@@ -201,7 +203,9 @@ class Notices:
     def _may_be_ours(self, index: int) -> bool:
         """The notice of a link that is not known was lost."""
         link = self._links.get(index)
-        return link is None or link.name.startswith(f"{self._naming.prefix}-")
+        if link is None or link.name.startswith(f"{self._naming.prefix}-"):
+            return True
+        return link.alias == self._naming.second_end  # its user has named it
 
     def _concerns_link(self, kind: int, body: bytes) -> bool:
         family, _, index, flags, _ = IFINFO.unpack_from(body)
@@ -209,7 +213,8 @@ class Notices:
             return False  # of its being a port: the link itself stays
         found = attributes(body[IFINFO.size :])
         mac = found.get(IFLA_ADDRESS, b"").hex(":")
-        now = _Link(string(found.get(IFLA_IFNAME)), number(found.get(IFLA_MTU)), mac)
+        name, alias = string(found.get(IFLA_IFNAME)), string(found.get(IFLA_IFALIAS))
+        now = _Link(name, number(found.get(IFLA_MTU)), mac, alias)
         before = self._links.setdefault(index, now)
         is_ours = self._may_be_ours(index)
         if kind == RTM_DELLINK:

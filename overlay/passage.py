@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import errno
 import re
-from collections.abc import Container
+from collections.abc import Container, Sequence
 
 from overlay.nftables import Nft, NftError
 
@@ -34,24 +34,39 @@ BRIDGE_CHAINS = (
 _STOPS = re.compile(
     r'^\s*(counter |log (prefix "[^"]*" )?)*(drop|reject|xt target "?REJECT)\b', re.MULTILINE
 )
+#: The rule with which Docker ends the chain, up to version 28.
+_ENDS = re.compile(r"^\s*(?:counter )?return # handle (\d+)$", re.MULTILINE)
 
 
-def is_open(nft: Nft, links: str) -> bool | None:
-    """Whether interfaces that are called *links* may pass; None where there is no such chain."""
+def is_open(nft: Nft, links: str, named: Sequence[str] = ()) -> bool | None:
+    """Whether interfaces that are called *links*, and of others just the *named*, may pass.
+
+    None where there is no such chain.
+    """
     verdicts = [
-        list(found.values()) == _rules(links, _bridges(nft, table))
+        list(found.values()) == _rules(links, _bridges(nft, table), named)
         for table in TABLES
         if (found := _ours(nft, table, links)) is not None
     ]
     return all(verdicts) if verdicts else None
 
 
-def open_to(nft: Nft, links: str) -> None:
+def has_rules(nft: Nft, links: str) -> bool:
+    return any(_ours(nft, table, links) for table in TABLES)
+
+
+def open_to(nft: Nft, links: str, named: Sequence[str] = ()) -> None:
     for table in TABLES:
         if (found := _ours(nft, table, links)) is not None:
-            rules = reversed(_rules(links, _bridges(nft, table)))
-            insertion = "".join(f"insert rule {table} {CHAIN} {rule}\n" for rule in rules)
-            nft(insertion + _removal(table, found))
+            bridges = _bridges(nft, table)
+            first = _rules(links, bridges)
+            commands = [f"insert rule {table} {CHAIN} {rule}\n" for rule in reversed(first)]
+            # People name an interface to have rules of their own for it, which must come first.
+            end = _ENDS.search(_listing(nft, table, CHAIN) or "") if named else None
+            place = f"rule {table} {CHAIN}"
+            last = f"insert {place} handle {end[1]}" if end else f"add {place}"
+            commands += [f"{last} {rule}\n" for rule in _rules(links, bridges, named)[len(first) :]]
+            nft("".join(commands) + _removal(table, found))
 
 
 def close_to(nft: Nft, links: str) -> bool:
@@ -101,13 +116,16 @@ def dropping(
     return [f"{t} {c}" for t, c, hook in found if hook == "input" or t not in passable]
 
 
-def _rules(links: str, bridges: list[str]) -> list[str]:
+def _rules(links: str, bridges: list[str], named: Sequence[str] = ()) -> list[str]:
     """With a counter, so that iptables takes them for its own."""
-    pairs = (pair for bridge in bridges for pair in ((links, bridge), (bridge, links)))
-    return [
-        *(f'iifname "{a}" oifname "{b}" counter return comment "{links}"' for a, b in pairs),
-        *(f'{side} "{links}" counter accept' for side in ("oifname", "iifname")),
-    ]
+    mark = f' comment "{links}"'
+    rules = []
+    for ours in (links, *named):
+        pairs = (pair for bridge in bridges for pair in ((ours, bridge), (bridge, ours)))
+        rules += [f'iifname "{a}" oifname "{b}" counter return{mark}' for a, b in pairs]
+        accept = "counter accept" if ours == links else f"counter accept{mark}"
+        rules += [f'{side} "{ours}" {accept}' for side in ("oifname", "iifname")]
+    return rules
 
 
 def _ours(nft: Nft, table: str, links: str) -> dict[int, str] | None:

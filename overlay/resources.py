@@ -107,7 +107,8 @@ class Sublink:
     """An interface on the wire of the host's interface *parent*.
 
     By *kind* macvlan it has a MAC of its own, by ipvlan that of the parent. *mode* is one of
-    sublinks.MODES[kind]. An ipvlan has a *flag*, one of sublinks.FLAGS.
+    sublinks.MODES[kind]. An ipvlan has a *flag*, one of sublinks.FLAGS. The other end of a veth is
+    a port of *parent*, which is a bridge.
     """
 
     namespace: str
@@ -315,11 +316,13 @@ class Neighbour:
 class Passage:
     """Interfaces that are called *links* may forward, although Docker drops all other forwarding.
 
-    On a host without Docker it is always there: nothing is dropped.
+    So may those that users have *named*. On a host without Docker it is always there: nothing is
+    dropped.
     """
 
     namespace: str
     links: str
+    named: tuple[str, ...] = ()
 
     @property
     def key(self) -> Key:

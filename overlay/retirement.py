@@ -313,7 +313,7 @@ def _staying(topology: Topology) -> frozenset[IPAddress]:
     """The host's own, where a redirect takes its sandboxes; and where their ports lead by IPv6."""
     found: list[IPAddress | None] = [subnet[1] for subnet in _gateway_subnets(topology)]
     for network in topology.networks:
-        found += network.host_address, network.host_address_ipv6
+        found += network.host_addresses
     if topology.gateway_ipv6:
         found += (topology.outer_address(sandbox, 6) for sandbox in topology.sandboxes)
     return frozenset(filter(None, found))

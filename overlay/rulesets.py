@@ -87,8 +87,8 @@ def host_ruleset(
 ) -> tuple[Chain, ...]:
     """Return the table in the host's own namespace."""
     ports, drafts = port_ranges(topology, drafts), drafts or Drafts()
-    ours = naming.inner_links
-    gateway, ingress = f'"{naming.gateway_link}"', f'"{naming.ingress_link}"'
+    ours = naming.inner_links(topology.named_links)
+    gateway, ingress = naming.gateway_links(topology.named_links), f'"{naming.ingress_link}"'
     detour = detour_rules(topology, f'"{naming.detour_link}"')
     vxlan = vxlan_rules(topology, naming, 4, tracks=tracks_vxlan)
     mesh = host_rules(ports, naming, overlay_mtu_bytes, 4, other_nodes(topology, 4))
@@ -224,11 +224,12 @@ def host_ruleset_6(
     rules, answering = redirect_rules(topology.redirects)
     kept = [f"{match} return" for match in kept_by_programs(topology, 6)]
     ports = mesh_ports_6(topology)
-    onward = onward_rules(topology.redirects, f'"{naming.gateway_link}"', ports)
+    gateway = naming.gateway_links(topology.named_links)
+    onward = onward_rules(topology.redirects, gateway, ports)
     nat = "type nat hook {} priority {}"
     vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
     if topology.gateway_ipv6:
-        checked = f'iifname "{naming.gateway_link}" ct state new jump {senders.CHAIN}'
+        checked = f"iifname {gateway} ct state new jump {senders.CHAIN}"
         answering = (checked, *answering)
     way_in: Iterable[Chain] = ()
     if topology.enters_by_ipv6:
@@ -265,7 +266,7 @@ def _way_in_6(mesh: HostRules, naming: Naming, guard: tuple[str, ...]) -> Iterat
 
 
 def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> Iterator[Chain]:
-    gateway, inside = f'"{naming.gateway_link}"', _inside(topology, 6)
+    gateway, inside = naming.gateway_links(topology.named_links), _inside(topology, 6)
     hidden = _inside(topology, 6, hidden=True)
     yield Chain(
         "spoofed",

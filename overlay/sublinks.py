@@ -1,4 +1,4 @@
-"""Interfaces on one of the host's, macvlan, ipvlan and VLANs, as netlink messages and back.
+"""Interfaces on one of the host's (macvlan, ipvlan, VLAN, a bridge's port), to netlink and back.
 
 Pure but for knows().
 """
@@ -6,11 +6,14 @@ Pure but for knows().
 from __future__ import annotations
 
 import errno
+import socket
 import sys
 from collections.abc import Mapping
+from dataclasses import replace
 
-from overlay.naming import Naming
+from overlay.naming import Naming, derived_mac
 from overlay.netlink import (
+    IFINFO,
     IFLA_IFNAME,
     IFLA_INFO_DATA,
     IFLA_INFO_KIND,
@@ -19,11 +22,13 @@ from overlay.netlink import (
     IFLA_LINKINFO,
     IFLA_NET_NS_FD,
     IFLA_SUBLINK_MODE,
+    VETH_INFO_PEER,
     Link,
+    Table,
     is_ours,
 )
-from overlay.netlinkwrites import new_link
-from overlay.resources import Sublink
+from overlay.netlinkwrites import apply_port, apply_settings, new_link
+from overlay.resources import HOST, PortSettings, Sublink
 from overlay.rtnetlink import Message, NetlinkSocket, attribute, nested, text, u32
 
 #: linux/if_link.h: what each kind can be, as Docker's options name it, and the kernel's number for
@@ -37,6 +42,8 @@ MODES: Mapping[str, Mapping[str, int]] = {
 FLAGS = {"": 0, "private": 1, "vepa": 2}
 #: A VLAN of the parent's wire (802.1Q): its mode is its number.
 VLAN = "vlan"
+#: A pair whose other end is a port of the parent. Private ones do not reach each other.
+VETH = "veth"
 _SIZES = {"macvlan": 4, "ipvlan": 2, VLAN: 2}
 
 
@@ -61,13 +68,52 @@ def create_sublink(
     )
 
 
+def plug_in(
+    resource: Sublink, index: int, port_index: int, bridge: Link, descriptor: int, naming: Naming
+) -> list[Message]:
+    """Make the veth *resource* in the namespace of *descriptor*, with a port on *bridge*.
+
+    The port has no alias of ours: it goes with the other end.
+    """
+    words = resource.namespace, resource.name, resource.parent
+    name = naming.plug("/".join(words))
+    inner = (
+        IFINFO.pack(socket.AF_UNSPEC, 0, index, 0, 0),
+        text(IFLA_IFNAME, resource.name),
+        u32(IFLA_NET_NS_FD, descriptor),
+    )
+    data = nested(IFLA_INFO_DATA, nested(VETH_INFO_PEER, *inner))
+    kind = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, VETH), data)
+    # A bridge takes the lowest MAC and the least MTU of its ports, and must keep what it has.
+    mac = f"fe{derived_mac(*words)[2:]}"
+    settings = replace(bridge.settings, name=name, mac=mac, up=True)
+    port = PortSettings(
+        namespace=HOST, name=name, learning=True, flood=True, isolated=True, locked=None
+    )
+    return [
+        new_link(port_index, text(IFLA_IFNAME, name), kind),
+        apply_settings(settings, port_index, bridge.index),
+        *([apply_port(port, port_index)] if resource.mode == "private" else ()),
+    ]
+
+
 def alias_of(resource: Sublink, naming: Naming) -> str:
     """It names the parent, which the kernel gives as a number of another namespace."""
+    if resource.kind == VETH:  # with an @ it would be read as the first end of a Veth
+        return f"{naming.alias}{VETH} {resource.mode} {resource.parent}"
     return f"{naming.alias}{resource.kind}@{resource.parent}"
 
 
-def read_sublink(namespace: str, link: Link, naming: Naming) -> Sublink | None:
-    """Return what *link* is if it is one of ours."""
+def read_sublink(
+    namespace: str, link: Link, naming: Naming, host: Table | None = None
+) -> Sublink | None:
+    """Return what *link* is if it is one of ours. *host* has its links, if they were read."""
+    if link.kind == VETH and link.alias.startswith(f"{naming.alias}{VETH} "):
+        mode, _, parent = link.alias.partition(" ")[2].partition(" ")
+        # A bridge that was made again has lost its ports.
+        ends = (one for one in host.links.values() if one.index == link.peer_index) if host else ()
+        bridge = next((end.settings.master for end in ends), parent)
+        return Sublink(namespace, link.name, bridge, VETH, mode)
     if link.kind not in _SIZES or not is_ours(link, namespace, naming):
         return None
     modes = {number: name for name, number in MODES.get(link.kind, {}).items()}

@@ -46,6 +46,8 @@ IPV6_EXTRA_BYTES = 20
 WIREGUARD_OVERHEAD_BYTES = 80
 #: What the internet carries whole, less that.
 DETOUR_MTU_BYTES = 1420
+#: What every wire takes, whatever the underlay does.
+ETHERNET_MTU_BYTES = 1500
 #: The least MTU that every IPv4 host must accept (RFC 791).
 MTU_BYTES_MIN = 576
 #: Linux takes IPv4 off an interface with less.
@@ -83,7 +85,8 @@ class Network:
     one of *more_subnets* instead; all of them are on one link. By *host_address* they reach the
     host, as the host reaches them: for networks of this host alone; so they do by
     *host_address_ipv6*. Where it keeps them *apart*, its members do not reach each other. An
-    *internal* one gives them no way out; the host may be on it at *internal_addresses*.
+    *internal* one gives them no way out; the host may be on it at *internal_addresses*. With a
+    *link*, the host is on it by an interface of that name (hostlinks.py).
 
     What an *encrypted* one sends to other hosts goes through the tunnel (tunnel.py), or nowhere.
     Multicast and broadcast stay on each host unless it is for *multicast*. To the outside its
@@ -95,7 +98,8 @@ class Network:
     own on the link, and go out by their one of *more_routers*. They have a MAC each with *wire*
     macvlan, and the host's with ipvlan; *mode* is one of sublinks.MODES, and *flag* one of
     sublinks.FLAGS. Where the parent routes for them (l3 and l3s) everything is on the link. With a
-    *vlan* the parent is made for it, on the interface that its name begins with.
+    *vlan* the parent is made for it, on the interface that its name begins with. With *wire* veth
+    the parent is a bridge, and each member has a port there.
     """
 
     id: NetworkId
@@ -122,11 +126,12 @@ class Network:
     internal: bool = False
     internal_addresses: tuple[IPAddress, ...] = ()
     sources: tuple[IPAddress, ...] = ()
+    link: str = ""
 
     def __post_init__(self) -> None:
         check_id(self.id)
-        if self.parent:
-            check_interface(self.parent)
+        for name in filter(None, (self.parent, self.link)):
+            check_interface(name)
         check_name(self.name)
         if not 0 <= self.vni <= VNI_MAX:
             raise ValueError(
@@ -139,6 +144,11 @@ class Network:
     def subnets(self) -> tuple[IPNetwork, ...]:
         ipv6 = (self.subnet_ipv6,) if self.subnet_ipv6 else ()
         return self.subnet, *self.more_subnets, *ipv6
+
+    @property
+    def host_addresses(self) -> tuple[IPAddress, ...]:
+        """By which its members reach the host, and the host forwards for them."""
+        return tuple(filter(None, (self.host_address, self.host_address_ipv6)))
 
     def subnet_of(self, address: IPAddress) -> IPNetwork:
         """The one that a member with that *address* is in."""
@@ -499,14 +509,18 @@ class Topology:
         found: set[IPAddress] = set()
         bridges = {n.id for n in self.networks if n.id in self._with_host or n.internal_addresses}
         for one in self.networks:
-            found.update(filter(None, (one.host_address, one.host_address_ipv6)))
-            found.update(one.internal_addresses)
+            found.update(one.host_addresses, one.internal_addresses)
         there = (a for s in self.sandboxes for a in s.attachments if a.network in bridges)
         return frozenset(found.union(*(a.addresses.values() for a in there)))
 
     @cached_property
     def _with_host(self) -> Mapping[NetworkId, Network]:
-        return {n.id: n for n in self.networks if n.host_address or n.host_address_ipv6}
+        return {n.id: n for n in self.networks if n.host_addresses}
+
+    @cached_property
+    def named_links(self) -> tuple[str, ...]:
+        """The host's interfaces on single networks, for whose members it forwards."""
+        return tuple(sorted(n.link for n in self._with_host.values() if n.link))
 
     def outer_address(self, sandbox: Sandbox, version: int = 4) -> IPAddress | None:
         """Return the address that *sandbox* goes out with, and that its published ports lead to.

@@ -36,7 +36,7 @@ def vxlan_rules(topology: Topology, naming: Naming, version: int, *, tracks: boo
     if topology.ingress:
         vteps |= {gateway.vtep for gateway in topology.ingress.gateways}
     known = ", ".join(map(str, sorted(vteps | {topology.underlay.address}, key=int)))
-    frames, inside = f"udp dport {topology.underlay.port}", naming.inner_links
+    frames, inside = f"udp dport {topology.underlay.port}", naming.inner_links(topology.named_links)
     rules["input"] = (
         f"{frames} iifname {inside} drop",
         f"{frames} {family} saddr != {{ {known} }} @th,96,24 {{ {vnis} }} drop",

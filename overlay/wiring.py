@@ -102,6 +102,11 @@ def answers_all(namespace: str, link: str) -> Sysctl:
     return sysctl_of(namespace, link, "ipv4", "arp_ignore", "3")
 
 
+def answers_loopback(namespace: str, link: str) -> Sysctl:
+    """Published ports answer 127.0.0.1 too, and the answers come back by this link."""
+    return sysctl_of(namespace, link, "ipv4", "route_localnet", "1")
+
+
 def uplink(
     network: NetworkId, macs: Iterable[str], host_mac: str, mtus_bytes: tuple[int, int]
 ) -> Iterator[Resource]:

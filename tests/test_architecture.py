@@ -175,6 +175,7 @@ PURE = {
     "overlay/publishing.py",
     "overlay/shutin.py",
     "overlay/internal.py",
+    "overlay/hostlinks.py",
     "overlay/clashes.py",
     "overlay/mesh.py",
     "overlay/contacts.py",

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import IPv6Address, ip_address
 
-from overlay.sublinks import VLAN
+from overlay.sublinks import VETH, VLAN
 from overlay.topology import Network, Sandbox, Topology, is_interface
 from swarmlet.fields.reader import Fields
 from swarmlet.model.lans import PARENT_OPTION, card_of, wire_with
@@ -104,7 +104,7 @@ def _clashes(lans: Iterable[Network]) -> dict[str, str]:
     """
     first: dict[str, Network] = {}
     found: dict[str, str] = {}
-    for lan in lans:
+    for lan in (one for one in lans if one.wire != VETH):  # a bridge's ports leave it as it is
         holder = first.setdefault(lan.parent, lan)
         theirs, own = (wire_with(one.wire, one.mode, one.flag) for one in (holder, lan))
         if own != theirs:

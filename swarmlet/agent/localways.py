@@ -61,8 +61,8 @@ def default_bridge(topology: Topology) -> Segment:
 
 def segments(topology: Topology, network: Network, away: Collection[str]) -> Iterator[Segment]:
     """Without the members on hosts that are *away*."""
-    of_host = network.host_address, network.host_address_ipv6, *network.internal_addresses
-    gateways = {address.version: address for address in of_host if address}
+    of_host = *network.host_addresses, *network.internal_addresses
+    gateways = {address.version: address for address in of_host}
     members = [
         Member(sandbox.id, address, gateways.get(address.version))
         for sandbox in topology.sandboxes
@@ -85,8 +85,7 @@ def addresses_of_host(topology: Topology) -> set[IPAddress]:
     """Those from which it sends to its containers."""
     found = {subnet[1] for subnet in (topology.gateway, topology.gateway_ipv6) if subnet}
     for network in topology.networks:
-        found.update(filter(None, (network.host_address, network.host_address_ipv6)))
-        found.update(network.internal_addresses)
+        found.update(network.host_addresses, network.internal_addresses)
     return found
 
 

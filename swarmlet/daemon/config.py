@@ -15,6 +15,8 @@ from contextlib import suppress
 from dataclasses import asdict, field, replace
 from pathlib import Path
 
+from overlay.hostbridges import named_links
+from overlay.naming import Naming
 from swarmlet.agent.cards import is_own
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.trees import remove_all
@@ -431,11 +433,11 @@ def _own_addresses() -> list[str]:
         request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])
         answer = fcntl.ioctl(probe.fileno(), 0x8912, request)
         length = struct.unpack("iL", answer)[0]
-    return [
-        socket.inet_ntoa(buffer[start + 20 : start + 24].tobytes())
-        for start in range(0, length, 40)
-        if not buffer[start : start + 16].tobytes().startswith(OWN_BRIDGES)
-    ] + [a for name, a in _ipv6_addresses() if not name.encode().startswith(OWN_BRIDGES)]
+    rows = (buffer[start : start + 40].tobytes() for start in range(0, length, 40))
+    found = [(row[:16].partition(b"\0")[0], socket.inet_ntoa(row[20:24])) for row in rows]
+    found += [(name.encode(), address) for name, address in _ipv6_addresses()]
+    named = {name.encode() for name in named_links(Naming())}
+    return [a for name, a in found if not (name.startswith(OWN_BRIDGES) or name in named)]
 
 
 def _ipv6_addresses() -> Iterator[tuple[str, str]]:

@@ -13,7 +13,7 @@ import pytest
 from overlay import topology as overlay
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.lans import Wires, needed_kinds, put_on_lans
-from swarmlet.agent.standalone import nettable, networks
+from swarmlet.agent.standalone import interfaces, nettable, networks
 from swarmlet.agent.standalone.records import Attachment
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.standalone_network import read_local_network, warning_for
@@ -153,7 +153,7 @@ async def test_ipvlan_of_one_host_has_the_mode_that_was_asked_for(
     tmp_path, monkeypatch, body, mode
 ):
     monkeypatch.setattr(nettable, "knows", lambda _: True)
-    monkeypatch.setattr(nettable, "_vlan_of", lambda _: 0)
+    monkeypatch.setattr(interfaces, "vlan_of", lambda _: 0)
     host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
     table = nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
     asked = read_local_network(body)
@@ -170,7 +170,7 @@ async def test_ipvlan_of_one_host_has_the_mode_that_was_asked_for(
 
 async def test_a_vlan_that_was_made_for_one_network_stays_for_the_next(tmp_path, monkeypatch):
     monkeypatch.setattr(nettable, "knows", lambda _: True)
-    monkeypatch.setattr(nettable, "_vlan_of", Mock(side_effect=[50, 0]))  # it is there by then
+    monkeypatch.setattr(interfaces, "vlan_of", Mock(side_effect=[50, 0]))  # it is there by then
     host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
     table = nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
     for name, subnet in (("a", "192.168.5.0/24"), ("b", "192.168.6.0/24")):

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.standalone import nettable
+from swarmlet.agent.standalone import interfaces, nettable
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.agent.surroundings import Surroundings
@@ -31,7 +31,7 @@ from tests.standalone.test_networks import record
 @pytest.fixture
 def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> nettable.NetworkTable:
     monkeypatch.setattr(nettable, "knows", lambda _: True)
-    monkeypatch.setattr(nettable, "_vlan_of", lambda _: 0)
+    monkeypatch.setattr(interfaces, "vlan_of", lambda _: 0)
     host = Mock(gateway=TOPOLOGY.gateway, assignment=Assignment(), surroundings=AsyncMock())
     return nettable.NetworkTable(tmp_path / "networks", host, tuple, Mock(), random.Random(0), ())
 

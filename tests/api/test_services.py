@@ -356,11 +356,10 @@ async def test_a_name_is_one_network_whatever_its_driver(api: Api) -> None:
 
 async def test_options_that_mean_nothing_here_are_kept(api: Api) -> None:
     for driver in ("bridge", "overlay"):
-        options = {"com.docker.network.bridge.name": "br0"}
+        options = {"com.example.colour": "blue"}
         body = {"Name": driver[:2], "Driver": driver, "Options": options}
         reply = await api.call("POST", "/networks/create", body)
         assert reply.status == 201
-        assert ("name the interface swl-gw" in reply.json["Warning"]) is (driver == "bridge")
         shown = (await api.call("GET", f"/networks/{driver[:2]}")).json["Options"]
         assert options.items() <= shown.items()
 

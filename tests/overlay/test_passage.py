@@ -11,7 +11,7 @@ import pytest
 from overlay import Reconciler
 from overlay.netns import run_in_netns
 from overlay.nftables import open_nft
-from overlay.passage import shut_to_ipv6
+from overlay.passage import is_open, open_to, shut_to_ipv6
 from overlay.topology import Protocol, PublishedPort
 from swarmlet.setup.doctor.firewalls import firewall
 from tests.lab import eventually
@@ -74,6 +74,27 @@ async def test_ports_and_the_way_out_work_beside_docker(tmp_path: Path) -> None:
                 assert await host.reconciler.heal() == 0
         await host.reconciler.remove_all()
         assert run_in(host.namespace, "sh", "-c", TABLES) == before
+
+
+@pytest.mark.parametrize("end", ["counter return", ""])
+def test_a_named_interface_passes_after_the_administrators_rules_for_it(tmp_path, end):
+    admins = 'iifname "br-shop" ip daddr 192.0.2.0/24 drop'
+    with laboratory(tmp_path, hosts=1) as lab:
+        host = lab.hosts[0].namespace
+        run_in(host, "nft", DOCKER.replace("counter return;", f"{end};" if end else ""))
+        run_in(host, "nft", f"insert rule ip filter DOCKER-USER {admins}")
+
+        def rules_for(*named):
+            assert not run_in_netns(host, lambda: is_open(open_nft(), "swl-*", named))
+            run_in_netns(host, lambda: open_to(open_nft(), "swl-*", named))
+            assert run_in_netns(host, lambda: is_open(open_nft(), "swl-*", named))
+            listing = run_in(host, "nft", "-s", "list chain ip filter DOCKER-USER")
+            return [line.strip() for line in listing.splitlines()[4:-2]]
+
+        own = [f'{side}ifname "br-shop" counter accept comment "swl-*"' for side in "oi"]
+        assert rules_for("br-shop") == [admins, *own, *filter(None, [end])]
+        assert "-i br-shop" in run_in(host, "iptables-nft", "-S", "DOCKER-USER")
+        assert rules_for() == [admins, *filter(None, [end])]
 
 
 def test_a_last_rule_that_stops_all_counts_as_a_policy(tmp_path: Path) -> None:

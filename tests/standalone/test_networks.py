@@ -305,10 +305,7 @@ async def test_who_reaches_whom_on_a_host() -> None:
     async with box() as b:
         await b.docker("network", "create", "-o", "com.docker.network.driver.mtu=1300", "yard")
         apart = ("-o", "com.docker.network.bridge.enable_icc=false")
-        named = ("-o", "com.docker.network.bridge.name=br-cells")
-        made = await b.swarmlet("network", "create", *apart, *named, "cells")
-        assert "WARNING: com.docker.network.bridge.name has no effect" in made.stderr
-        assert "interface swl-gw and the subnet" in (await b.inspect("cells"))["Warnings"][0]
+        await b.docker("network", "create", *apart, "cells")
         mtu = await b.out("run", "--rm", "busybox", "cat", "/sys/class/net/eth0/mtu")
         assert (await b.inspect("bridge"))["Options"]["com.docker.network.driver.mtu"] == mtu
         addresses = {}

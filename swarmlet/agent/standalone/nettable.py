@@ -9,7 +9,6 @@ from __future__ import annotations
 import ipaddress
 import logging
 import random
-import socket
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -20,10 +19,11 @@ from typing import Protocol
 
 import trio
 
-from overlay.sublinks import VLAN, knows
+from overlay.sublinks import knows
 from overlay.surroundings import Surrounding
 from overlay.topology import IPNetwork
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone import interfaces
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.errors import (
     Conflict,
@@ -58,7 +58,7 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.standalone.unstored import Store
 from swarmlet.files.durable import is_disk_full
-from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION, card_of
+from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION
 from swarmlet.model.subnets import hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
 
@@ -111,10 +111,11 @@ class NetworkTable:
         self.table = {network.id: network for network in found.networks} if found else {}
         self.configs = {config.name: config for config in found.configs} if found else {}
         self._show()
+        interfaces.restore(self.table.values())
 
     def _show(self) -> None:
         self._host.set_configs({name: config.document for name, config in self.configs.items()})
-        bridges = [one for one in self.table.values() if one.driver not in LAN_MODES]
+        bridges = [one for one in self.table.values() if one.is_routed_here]
         self._host.surroundings.bridges = frozenset(taken_by(bridges, ()))
 
     async def _keep(
@@ -217,14 +218,16 @@ class NetworkTable:
         if is_lan and not options.get(PARENT_OPTION):
             internal = True  # as with Docker: its containers reach each other, and nothing else
         elif is_lan:
-            vlan = await trio.to_thread.run_sync(_vlan_of, options.get(PARENT_OPTION, ""))
+            vlan = await trio.to_thread.run_sync(interfaces.vlan_of, options.get(PARENT_OPTION, ""))
             if not await trio.to_thread.run_sync(knows, driver):
                 raise Invalid(f"Driver: the kernel of this host has no {driver}")
         async with self._changing:
             self._check_name(name)
             id_ = new_network_id(self._rng)
+            named = interfaces.Named() if is_lan else await self._named(options, id_, subnet)
+            is_lan |= bool(named.host_bridge)
             asked = Pool(subnet, gateway, ip_range)
-            on_wire = is_lan and options.get(PARENT_OPTION)
+            on_wire = driver in LAN_MODES and options.get(PARENT_OPTION)
             ranges = [pool.ip_range for pool in (asked, ipv6, *more) if pool and on_wire]
             taken = taken_by(self.table.values(), ranges) | self._of_swarm()
             if ipv4:
@@ -260,15 +263,31 @@ class NetworkTable:
                 mtu=mtu,
                 driver=driver,
                 config_from=config_from,
-                vlan=vlan or self._vlan_made_for(options.get(PARENT_OPTION, "") if is_lan else ""),
+                vlan=vlan or self._vlan_made_for(options.get(PARENT_OPTION, "") if on_wire else ""),
                 attachable=attachable,
                 ipam_options=dict(ipam_options or {}),
                 more=tuple(map(filled, every[2 if beside else 1 :], more)),
+                **named._asdict(),
             )
             self._check_wire(network)
-            await self._keep({**self.table, network.id: network})
+            await self._add(network)
         self._publish("network", "create", network.id, {"name": name, "type": driver})
         return network
+
+    async def _named(self, options: Mapping[str, str], id_: str, subnet: str) -> interfaces.Named:
+        if interfaces.NAME_OPTION in options:
+            await self._host.surroundings.look_at_networks()
+        of_host = self._host.surroundings.networks
+        return interfaces.named_by(options, id_, subnet, self.table.values(), of_host)
+
+    async def _add(self, network: LocalNetwork) -> None:
+        if network.makes_bridge:
+            interfaces.prepare(network)
+        try:
+            await self._keep({**self.table, network.id: network})
+        except BaseException:
+            interfaces.release(network)
+            raise
 
     def _vlan_made_for(self, parent: str) -> int:
         """The VLAN of a *parent* that is there for another network, and would go with that."""
@@ -277,7 +296,8 @@ class NetworkTable:
     def _check_wire(self, network: LocalNetwork) -> None:
         """Raises Forbidden: the kernel has the interface of a LAN in one way at a time."""
         for other in self.table.values():
-            if network.parent and other.parent == network.parent and other.wire != network.wire:
+            is_shared = other.parent == network.parent and other.wire != network.wire
+            if network.parent and is_shared and not (network.host_bridge or other.host_bridge):
                 raise Forbidden(
                     f"network {other.name} is already using parent interface {other.parent}, as "
                     f"{other.wire}: {network.wire} cannot be there at the same time"
@@ -325,7 +345,7 @@ class NetworkTable:
         if reference == DEFAULT_NETWORK:
             subnets = {self._host.gateway: reference}
             way_out = "give the daemon another --gateway-subnet"
-        elif reference in self.table and self.table[reference].driver not in LAN_MODES:
+        elif reference in self.table and self.table[reference].is_routed_here:
             subnets = taken_by([self.table[reference]], ())
             way_out = "make the network again with other addresses"
         else:
@@ -372,6 +392,7 @@ class NetworkTable:
                 # `system prune` must go on to what takes the room.
                 logger.warning("removal of a network not stored id=%s reason=%s", network.id, exc)
                 self._store_later(self._store)
+            await trio.to_thread.run_sync(interfaces.release, network)
         attributes = {"name": network.name, "type": network.driver}
         self._publish("network", "destroy", network.id, attributes)
 
@@ -469,11 +490,10 @@ class NetworkTable:
         return replace(asked, network=network.id, name=network.name)
 
     def check_parents(self, record: ContainerRecord) -> None:
-        """Raises Invalid if this host has lost the interface of a LAN that *record* is on."""
+        """Raises Invalid unless this host has the interfaces for the networks of *record*."""
         for attachment in record.config.attachments:
-            network = self.table.get(attachment.network)
-            if network is not None and network.parent:
-                _check_parent(card_of(network.parent)[0] if network.vlan else network.parent)
+            if (network := self.table.get(attachment.network)) is not None:
+                interfaces.prepare(network)
 
     def connected(
         self,
@@ -559,31 +579,6 @@ class NetworkTable:
             "container": record.id,
         }
         self._publish("network", action, BUILT_IN_IDS.get(id_, id_), attributes)
-
-
-def _vlan_of(parent: str) -> int:
-    """Return the VLAN for which *parent* is to be made; 0 if it is there. Raises Invalid."""
-    card, vlan = card_of(parent)
-    names = {name for _, name in socket.if_nameindex()}
-    if not vlan or parent in names or card not in names:
-        _check_parent(parent)
-        return 0
-    if not knows(VLAN):
-        raise Invalid(f"Options.{PARENT_OPTION}: the kernel of this host has no VLANs")
-    return vlan
-
-
-def _check_parent(name: str) -> None:
-    """Raises Invalid."""
-    example = "name the host's interface on the LAN, as in -o parent=eth0"
-    if name == "lo":
-        raise Invalid(f"Options.{PARENT_OPTION}: lo is not on a LAN: {example}")
-    try:
-        socket.if_nametoindex(name)
-    except OSError:
-        raise Invalid(
-            f"Options.{PARENT_OPTION}: this host has no interface {name[:40]!r}; {example}"
-        ) from None
 
 
 def _has_address(record: ContainerRecord, network: str) -> bool:

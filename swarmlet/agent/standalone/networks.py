@@ -17,6 +17,7 @@ from typing import Any, TypeAlias
 
 from overlay.drafts import Drafts
 from overlay.naming import derived_mac
+from overlay.sublinks import VETH
 from overlay.topology import (
     NAME_LENGTH_MAX,
     WAY_OUT,
@@ -50,7 +51,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.docker.switches import NO
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, needs_ipv6, takes_ipv6
-from swarmlet.model.lans import LAN_MODES, flag_of
+from swarmlet.model.lans import flag_of
 from swarmlet.model.subnets import ends_of, free_subnet
 from swarmlet.numerals import SHORT_ID
 
@@ -159,7 +160,7 @@ def _network(network: LocalNetwork) -> Network:
         mtu_bytes=network.mtu or None,
         subnet_ipv6=ipaddress.IPv6Network(network.ipv6.subnet) if network.ipv6 else None,
         more_subnets=tuple(ipaddress.ip_network(pool.subnet) for pool in network.more),
-        apart=network.options.get(TOGETHER_OPTION, "true") in NO,
+        apart=_is_apart(network),
         host_address=gateway_of(network) if not network.parent else None,
         host_address_ipv6=ipaddress.IPv6Address(network.ipv6.gateway)
         if network.ipv6 and not (network.internal or network.parent)
@@ -170,7 +171,12 @@ def _network(network: LocalNetwork) -> Network:
         internal=network.internal,
         internal_addresses=tuple(_internal_addresses(network)),
         sources=() if network.parent else tuple(routing.sources_of(network.options).values()),
+        link=network.link,
     )
+
+
+def _is_apart(network: LocalNetwork) -> bool:
+    return network.options.get(TOGETHER_OPTION, "true") in NO
 
 
 def _is_open(network: LocalNetwork, version: int) -> bool:
@@ -180,15 +186,18 @@ def _is_open(network: LocalNetwork, version: int) -> bool:
 
 def _lan_of(network: LocalNetwork) -> dict[str, Any]:
     goes_out = network.ipv6 is not None and not network.internal
+    wire, mode = network.driver, network.mode
+    if network.host_bridge:
+        wire, mode = VETH, "private" if _is_apart(network) else "bridge"
     return {
         "parent": network.parent,
-        "wire": network.driver,
-        "mode": network.mode,
+        "wire": wire,
+        "mode": mode,
         "flag": flag_of(network.driver, network.options),
         "vlan": network.vlan,
         "router": gateway_of(network),
         "more_routers": tuple(ipaddress.ip_address(pool.gateway) for pool in network.more),
-        "router_ipv6": ipaddress.IPv6Address(network.ipv6.gateway)
+        "router_ipv6": ipaddress.IPv6Address(_router_in(network, network.ipv6))
         if network.ipv6 and goes_out
         else None,
     }
@@ -196,12 +205,19 @@ def _lan_of(network: LocalNetwork) -> dict[str, Any]:
 
 def gateway_of(network: LocalNetwork) -> IPAddress | None:
     """Where containers on *network* go out; None: nowhere."""
-    return None if network.internal else ipaddress.ip_address(network.gateway)
+    return None if network.internal else ipaddress.ip_address(_router_in(network, network.pool))
+
+
+def _router_in(network: LocalNetwork, pool: Pool) -> str:
+    """On a bridge of the host the gateway may be the host's address, and the router another one."""
+    key = f"DefaultGatewayIPv{6 if ':' in pool.subnet else 4}"  # Docker's names
+    other = network.reserved.get(key, "") if network.host_bridge else ""
+    return other if other and (":" in other) == (":" in pool.subnet) else pool.gateway
 
 
 def _internal_addresses(network: LocalNetwork) -> Iterator[IPAddress]:
     """Those of the host on *network*, if that is an internal bridge."""
-    if network.internal and network.driver not in LAN_MODES:
+    if network.internal and network.is_routed_here:
         for pool in filter(None, (network.pool, network.ipv6)):
             address = ipaddress.ip_address(pool.gateway)
             if network.options.get(routing.MODE_OPTIONS[address.version]) != routing.ISOLATED:

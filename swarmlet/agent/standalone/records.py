@@ -401,11 +401,19 @@ class LocalNetwork:
     attachable: bool = False  # as asked, and shown: every network of a host takes containers
     more: tuple[Pool, ...] = ()  # of a LAN: further subnets, of both families
     ipam_options: Mapping[str, str] = field(default_factory=dict)  # without effect, and shown
+    link: str = ""  # the name that its user gave the host's interface on it
+    host_bridge: str = ""  # a bridge of the host that its containers are ports of, as on a LAN
+    makes_bridge: bool = False  # that one is made for it, and goes with it
 
     @property
     def parent(self) -> str:
-        """The interface of the host whose LAN it is a part of; "" for a bridge."""
-        return self.options.get(PARENT_OPTION, "") if self.driver in LAN_MODES else ""
+        """The interface of the host whose LAN it is a part of; "" if the host is its router."""
+        return self.options.get(PARENT_OPTION, "") if self.driver in LAN_MODES else self.host_bridge
+
+    @property
+    def is_routed_here(self) -> bool:
+        """Whether it is a bridge whose subnets are this host's to give and to route."""
+        return self.driver not in LAN_MODES and not self.host_bridge
 
     @property
     def mode(self) -> str:

@@ -9,6 +9,7 @@ from dataclasses import field
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
+from swarmlet.agent.standalone.interfaces import INHIBIT_OPTION, NAME_OPTION, name_fault
 from swarmlet.agent.standalone.networks import (
     MASQUERADE_OPTION,
     PREFIX_OPTION,
@@ -56,11 +57,11 @@ NAME_CHARACTERS_MAX = 255
 #: What `--config-only` keeps for networks to come.
 SETTINGS = ("IPAM", "Options", "Labels", "Internal", "EnableIPv6")
 _PREFIX = "com.docker.network.bridge."
-BRIDGE_NAME = f"{_PREFIX}name"
+_SWITCHES = TOGETHER_OPTION, MASQUERADE_OPTION, INHIBIT_OPTION
 #: With a number behind it, the kernel takes it.
 INTERFACE_PREFIX = re.compile(r"[A-Za-z][\w-]{0,10}(?<!gw)", re.ASCII)
-#: Options that change who reaches whom, with the values that each can have. Others, such as a
-#: bridge's name, are kept and shown: there is nothing that they could mean.
+#: Options that change who reaches whom, with the values that each can have. Others are kept
+#: and shown: there is nothing that they could mean.
 _AS_IT_IS: Mapping[str, tuple[str, ...]] = {
     **dict.fromkeys(MODE_OPTIONS.values(), MODES),
     **{option: ("", *modes) for option, modes in LAN_MODES.values()},
@@ -198,7 +199,12 @@ def _read_options(options: Mapping[str, str], *, is_bridge: bool) -> int:
             _check_binding(value)
         elif key == TRUSTED_OPTION:
             _check_trusted(value)
-        elif key in (TOGETHER_OPTION, MASQUERADE_OPTION) and value not in (*YES, *NO):
+        elif key == NAME_OPTION and is_bridge and (fault := name_fault(value)):
+            raise SpecError(f"Options.{key}", f"{value[:40]!r} is not a valid name: {fault}")
+        elif key in _SWITCHES and value not in (
+            *YES,
+            *NO,
+        ):
             raise SpecError(f"Options.{key}", f"{value[:40]!r} is not true or false")
         elif key == PREFIX_OPTION and not INTERFACE_PREFIX.fullmatch(value):
             reason = f"{value[:40]!r} is not the beginning of an interface's name, such as lan"
@@ -242,15 +248,17 @@ def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
 
 
 def name_warnings(network: LocalNetwork) -> list[str]:
-    """What to use in the place of a bridge's name: the bridge is not in the host's namespace."""
-    if not (name := network.options.get(BRIDGE_NAME)):
+    """Where a bridge's name does less than its user may think."""
+    name = network.options.get(NAME_OPTION, "")
+    if network.host_bridge:
+        return [
+            f"the containers are ports of the bridge {network.host_bridge}, as on a LAN: this host "
+            "publishes no ports for them, and does not translate their addresses"
+        ]
+    if not name or network.link:
         return []
-    text = f"{BRIDGE_NAME} has no effect: firewall rules for {name[:40]} do not match this network"
-    if network.driver in LAN_MODES:
-        return [text]
-    link = NAMING.internal_link(network.id) if network.internal else NAMING.gateway_link
-    subnets = " or ".join(pool.subnet for pool in (*network.pools(4), *network.pools(6)))
-    return [f"{text}. In rules and for tcpdump, name the interface {link} and the subnet {subnets}"]
+    text = f"{NAME_OPTION} has no effect: firewall rules for {name[:40]} do not match this network"
+    return [f"{text}; make the network again" if network.driver == BRIDGE else text]
 
 
 def _check_trusted(text: str) -> None:
@@ -311,7 +319,7 @@ def write_built_in(name: str, gateway: IPv4Network | IPv6Network, mtu_bytes: int
         TOGETHER_OPTION: "true",
         MASQUERADE_OPTION: "true",
         BINDING_OPTION: ANY_IPV4,
-        BRIDGE_NAME: NAMING.gateway_link,
+        NAME_OPTION: NAMING.gateway_link,
         **({MTU_OPTION: str(mtu_bytes)} if mtu_bytes else {}),
     }
     return {**_write(name, id_, driver, timestamp(0), [config]), "Options": options}

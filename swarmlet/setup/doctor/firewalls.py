@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Sequence
 
+from overlay.hostbridges import named_links
+from overlay.naming import Naming
 from overlay.nftables import Nft, open_nft
 from overlay.passage import dropping
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
@@ -24,17 +27,19 @@ def firewall(group: str, port: int, data_path_port: int) -> Finding:
     """Find chains that drop what no rule allows; of ufw and firewalld, read the rules, too."""
     error: str | None = NOT_TRIED
     name, detail, optional = "", "drops nothing by default", False
+    named: list[str] = []
     if os.geteuid() == 0:
         try:
-            name, error = _look(open_nft(), port, data_path_port)
+            named = named_links(Naming())
+            name, error = _look(open_nft(), port, data_path_port, named=named)
             detail, optional = f"{name} lets the swarm pass" if name else detail, True
         except OSError as failure:
             error = f"cannot be read: {failure}"
-    fix = opening(name, port, data_path_port)
+    fix = opening(name, port, data_path_port, named)
     return feature(group, "firewall", error, why=WHY, fix=fix, optional=optional, detail=detail)
 
 
-def _look(nft: Nft, *ports: int) -> tuple[str, str | None]:
+def _look(nft: Nft, *ports: int, named: Sequence[str] = ()) -> tuple[str, str | None]:
     """Return the firewall's name, "" for an unknown one, and how it is in the way."""
     listing = nft("list chains\n")
     chains = dropping(listing)
@@ -47,8 +52,10 @@ def _look(nft: Nft, *ports: int) -> tuple[str, str | None]:
         return "", f"drops by default in {', '.join(chains)}" if chains else None
     rules = nft(f"list table {table}\n")
     lacking = [f"port {port}" for port in ports if not names_port(rules, port)]
-    if not all(re.search(f'{way}ifname .*"swl-', rules) for way in "io"):
-        lacking.append("the interfaces of containers")
+    links = {"swl-": "the interfaces of containers", **{f'{one}"': one for one in named}}
+    for link, words in links.items():
+        if not all(re.search(f'{way}ifname .*"{re.escape(link)}', rules) for way in "io"):
+            lacking.append(words)
     if name == "ufw" and "ip6 filter INPUT" in chains and "chain ufw6-user-input " in listing:
         # Some builds of nft cannot put a match of iptables into words: it may be the one.
         accepted = r'(\bdnat\b|xt match "?conntrack).* accept'
@@ -64,12 +71,16 @@ def names_port(rules: str, port: int) -> bool:
     return any(int(first) <= port <= int(last or first) for first, last in spans)
 
 
-def opening(name: str, port: int, data_path_port: int) -> str:
-    """Return what opens the firewall *name* for the swarm: its commands, or else words. Pure."""
+def opening(name: str, port: int, data_path_port: int, named: Sequence[str] = ()) -> str:
+    """Return what opens the firewall *name* for the swarm: its commands, or else words. Pure.
+
+    *named* are the interfaces of networks that have a bridge name.
+    """
+    links = "swl-+", *named
     first, last = port + 1, port + WIREGUARD_PORTS
     if name == "ufw":
         rules = [f"allow {port}", f"allow {data_path_port}/udp", f"allow {first}:{last}/udp"]
-        rules += [f"route allow {way} on swl-+" for way in ("in", "out")]
+        rules += [f"route allow {way} on {link}" for link in links for way in ("in", "out")]
         edit = f"sed -i '/^# End required lines/a {UFW_REDIRECTED}' /etc/ufw/before6.rules"
         return " && ".join((*(f"ufw {rule}" for rule in rules), edit, "ufw reload"))
     if name == "firewalld":
@@ -77,11 +88,12 @@ def opening(name: str, port: int, data_path_port: int) -> str:
         added = " ".join(f"--add-port={one}" for one in ports)
         steps = (
             f"--permanent {added}",
-            "--permanent --zone=trusted --add-interface=swl-+",
+            "--permanent --zone=trusted" + "".join(f" --add-interface={link}" for link in links),
             "--reload",
         )
         return " && ".join(f"firewall-cmd {step}" for step in steps)
     return (
         f"allow {port}/tcp, {port}-{last}/udp and {data_path_port}/udp between nodes, and "
-        "forwarding from and to the interfaces whose names begin with swl-"
+        f"forwarding from and to {''.join(f'{one}, ' for one in named)}the interfaces whose names "
+        "begin with swl-"
     )

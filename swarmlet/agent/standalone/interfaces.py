@@ -1,0 +1,157 @@
+"""The interfaces of this host that its networks name: a LAN's parent, a bridge's name. Sync.
+
+A name that is free becomes that of the host's interface on the network (overlay/hostlinks.py). With
+INHIBIT_OPTION, or where the host has that bridge with an address in the subnet, the containers are
+ports of a bridge of the host instead. It then does for them no more than for a LAN.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+import socket
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from overlay import hostbridges
+from overlay.sublinks import VLAN, knows
+from overlay.surroundings import Surrounding
+from overlay.topology import is_interface
+from swarmlet.agent.standalone.errors import Forbidden, Invalid
+from swarmlet.agent.standalone.records import LocalNetwork
+from swarmlet.agent.surroundings import NAMING
+from swarmlet.docker.switches import YES
+from swarmlet.model.lans import PARENT_OPTION, card_of
+from swarmlet.numerals import SHORT_ID
+
+logger = logging.getLogger(__name__)
+
+NAME_OPTION = "com.docker.network.bridge.name"
+INHIBIT_OPTION = "com.docker.network.bridge.inhibit_ipv4"
+
+
+class Named(NamedTuple):
+    """The fields of a LocalNetwork that its options give."""
+
+    link: str = ""
+    host_bridge: str = ""
+    makes_bridge: bool = False
+
+
+def name_fault(name: str) -> str:
+    """Why NAME_OPTION cannot be *name*; "" if it can. Pure."""
+    if name and (not is_interface(name) or name in ("all", "default")):  # the kernel's own words
+        return "give up to 15 letters, digits, '.', '_' or '-', such as br-shop"
+    if name.startswith(own := NAMING.links.rstrip("*")):
+        return f"those that begin with {own} are for swarmlet's own interfaces"
+    return ""
+
+
+def named_by(
+    options: Mapping[str, str],
+    id_: str,
+    subnet: str,
+    others: Iterable[LocalNetwork],
+    of_host: Collection[Surrounding],
+) -> Named:
+    """Return what the *options* of the new bridge network *id_* come to. Raises Forbidden."""
+    is_inhibited = options.get(INHIBIT_OPTION) in YES
+    name = options.get(NAME_OPTION) or (f"br-{id_[:SHORT_ID]}" if is_inhibited else "")
+    if not name:
+        return Named()
+    for other in others:
+        if name in (other.link, other.host_bridge):
+            raise Forbidden(
+                f"cannot create network ({name}): conflicts with network {other.name} ({name}): "
+                "networks have same bridge name"
+            )
+    link = hostbridges.find(name)
+    # Ours may linger after its network was removed.
+    if link is None or link.alias == NAMING.second_end:
+        return Named(host_bridge=name, makes_bridge=True) if is_inhibited else Named(link=name)
+    if link.kind != "bridge":
+        raise Forbidden(f"this host's interface {name} is not a bridge: choose another name")
+    own = sorted(str(one.subnet) for one in of_host if one.interface == name and one.is_link)
+    if is_inhibited or _is_among(subnet, own):
+        return Named(host_bridge=name)
+    raise Forbidden(
+        f"this host has a bridge {name} already: to put containers on it, give "
+        f"{f'--subnet {own[0]}' if own else f'-o {INHIBIT_OPTION}=true'}; else choose another name"
+    )
+
+
+def _is_among(subnet: str, others: Collection[str]) -> bool:
+    try:
+        return str(ipaddress.ip_network(subnet)) in others
+    except ValueError:
+        return False
+
+
+def prepare(network: LocalNetwork) -> None:
+    """Have what the containers of *network* need of the host's interfaces. Raises Invalid."""
+    if network.link:
+        there = hostbridges.find(network.link)
+        if there is not None and there.alias != NAMING.second_end:
+            raise Invalid(
+                f"network {network.name} needs the name {network.link}, which another interface "
+                "of this host has now: remove one of the two"
+            )
+    elif network.host_bridge:
+        _have_bridge(network)
+    elif network.parent:
+        check_parent(card_of(network.parent)[0] if network.vlan else network.parent)
+
+
+def _have_bridge(network: LocalNetwork) -> None:
+    name, there = network.host_bridge, hostbridges.find(network.host_bridge)
+    if there is not None and there.kind == "bridge":
+        return
+    if there is not None or not network.makes_bridge:
+        raise Invalid(f"network {network.name} is on the bridge {name}, which this host has not")
+    try:
+        hostbridges.make(name, network.id, NAMING, network.mtu)
+    except OSError as exc:
+        raise Invalid(f"bridge {name} of network {network.name} cannot be made: {exc}") from exc
+
+
+def restore(networks: Iterable[LocalNetwork]) -> None:
+    """Make the bridges again that a reboot took: other programs may wait to add their ports."""
+    for network in (one for one in networks if one.makes_bridge):
+        try:
+            _have_bridge(network)
+        except (Invalid, OSError) as exc:
+            logger.warning("bridge not made network=%s reason=%s", network.name, exc)
+
+
+def release(network: LocalNetwork) -> None:
+    """Remove the bridge that was made for *network*, if one was."""
+    try:
+        if network.makes_bridge:
+            hostbridges.remove(network.host_bridge, network.id, NAMING)
+    except OSError as exc:
+        logger.warning("bridge not removed network=%s reason=%s", network.name, exc)
+
+
+def vlan_of(parent: str) -> int:
+    """Return the VLAN for which *parent* is to be made; 0 if it is there. Raises Invalid."""
+    card, vlan = card_of(parent)
+    names = {name for _, name in socket.if_nameindex()}
+    if not vlan or parent in names or card not in names:
+        check_parent(parent)
+        return 0
+    if not knows(VLAN):
+        raise Invalid(f"Options.{PARENT_OPTION}: the kernel of this host has no VLANs")
+    return vlan
+
+
+def check_parent(name: str) -> None:
+    """Raises Invalid."""
+    example = "name the host's interface on the LAN, as in -o parent=eth0"
+    if name == "lo":
+        raise Invalid(f"Options.{PARENT_OPTION}: lo is not on a LAN: {example}")
+    try:
+        socket.if_nametoindex(name)
+    except OSError:
+        raise Invalid(
+            f"Options.{PARENT_OPTION}: this host has no interface {name[:40]!r}; {example}"
+        ) from None
