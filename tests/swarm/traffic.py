@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
+from itertools import cycle
 
 import trio
 
@@ -78,7 +79,10 @@ async def traffic(s: Swarm) -> AsyncIterator[Excuses]:
                 nursery.start_soon(partial(s.create, name, *options, command=("sh", "-c", command)))
     before = await _tasks(s)
     excuses = Excuses()
-    clients = [Client(s.lab.door(), s.hosts, port, every=0.01) for port in (ANYWHERE, ONE_PLACE)]
+    # The first release mixes up two connections that come from one port by two hosts, and the
+    # kernel may well choose one port for both. These are below those that it chooses.
+    own = cycle(range(1024, 32768))
+    clients = [Client(s.lab.door(), s.hosts, port, 0.01, own) for port in (ANYWHERE, ONE_PLACE)]
     async with trio.open_nursery() as nursery:
         for client in clients:
             nursery.start_soon(client.run)
