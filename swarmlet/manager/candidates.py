@@ -140,10 +140,11 @@ class Candidates:
         self.has_able_nodes = bool(pool.able)
         self._all: _GroupChoice | _NodeChoice | None = None  # None: all are full
         self._refused: Counter[str] = pool.refused
+        self._explanation = ""  # once it was asked for
         if not pool.able:
             return
         if like is not None and like._all is None:
-            self._refused = like._refused
+            self._refused, self._explanation = like._refused, like._explanation
             return
         self._refused = pool.refused.copy()
         loads = [load for load in used if load.node.id in pool.able or _is_paused(load)]
@@ -158,6 +159,11 @@ class Candidates:
 
     @property
     def explanation(self) -> str:
+        """Why no node can take a task; ask when take() has said so."""
+        self._explanation = self._explanation or self._explain()
+        return self._explanation
+
+    def _explain(self) -> str:
         if not self._refused:
             return "no suitable node: the cluster has none"
         reasons = ", ".join(

@@ -8,7 +8,7 @@ user reads in `service ps`.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cache, cached_property, partial
 from itertools import chain
@@ -266,13 +266,13 @@ class _Places:
         self._pools: dict[Needs, Pool] = {}
         #: Since a task was last placed: by the pool and the size.
         self._tried: dict[tuple[Pool, Hashable], Candidates] = {}
-        #: The nodes that have tasks of a service, which are to stay.
-        self._used: defaultdict[ServiceId, set[NodeId]] = defaultdict(set)
+        self._crews: Mapping[ServiceId, Crew] = {}
+        #: The nodes that have got tasks of a service in this look.
+        self._given: defaultdict[ServiceId, set[NodeId]] = defaultdict(set)
 
     def recall(self, crews: Mapping[ServiceId, Crew]) -> Steps[None]:
         """Note where the services that have tasks to place are, and where they have failed."""
-        for service, crew in crews.items():
-            self._used[service] = crew.nodes() & self._loads.keys()
+        self._crews = crews
         over = (tasks.values() for crew in crews.values() for tasks in crew.over.values())
         for task, pause in paced(chain.from_iterable(over)):
             yield from pause
@@ -300,10 +300,14 @@ class _Places:
         if known is None or known.version is not version:
             pool = self._pool_for(version.needs)
             key = pool, size_of(version)
-            used = (self._loads[node] for node in self._used[task.service])
-            known = Candidates(pool, version, used, self._tried.get(key))
+            known = Candidates(pool, version, self._used_by(task.service), self._tried.get(key))
             self._candidates[task.service] = self._tried[key] = known
         return known
+
+    def _used_by(self, service: ServiceId) -> Iterator[Load]:
+        """The nodes with tasks of *service* that are to stay. Not looked up if all are full."""
+        for node in (self._crews[service].nodes() & self._loads.keys()) | self._given[service]:
+            yield self._loads[node]
 
     def _pool_for(self, needs: Needs) -> Pool:
         if needs.free_ports:  # each service has others, but most are free on all nodes
@@ -401,7 +405,7 @@ class _Places:
 
     def settle(self, task: Task, load: Load, version: Version) -> Place:
         """The placement of *task* on the node that has taken it."""
-        self._used[task.service].add(load.node.id)
+        self._given[task.service].add(load.node.id)
         self._tried.clear()
         return Place(task, load.node.id, self._choose_ports(load, version))
 

@@ -84,7 +84,7 @@ NETWORKS = [
 class PlainCandidates:
     """Sorts all nodes again for each task, and shares nothing."""
 
-    explanation = Candidates.explanation
+    explanation = property(Candidates._explain)
 
     def __init__(self, view: View, loads: list[Load], version: Version) -> None:
         self.version = version
