@@ -60,12 +60,14 @@ FREEZE_TIMEOUT = 10.0
 V1_UNLIMITED = 1 << 62
 
 
-#: Java reads no limit at all unless it finds these, and then sizes its heap by the host's memory.
-SIZING = ("cpu", "cpuacct", "cpuset")
+#: What a container has without limits, too. Programs size themselves by these files, and Java
+#: reads no limit at all unless it finds the first three. With `cpu`, a container of a hundred busy
+#: threads gets no more time than its neighbour of one.
+USUAL = ("cpu", "cpuacct", "cpuset", "pids")
 #: Controllers of cgroup v1 that engines read their figures from, and those that an engine needs
 #: which runs in a container. A systemd in there takes the group that it finds itself in for its
 #: own, and would move the other processes of its caller's unit.
-COUNTED = (*SIZING, "pids", "blkio", SYSTEMD)
+COUNTED = (*USUAL, "blkio", SYSTEMD)
 ALL = (*COUNTED, "devices", "freezer", "hugetlb", "net_cls", "net_prio", "perf_event")
 
 

@@ -20,7 +20,7 @@ import posixpath
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults, rootfs
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.cgroups import ALL, SIZING, Driver
+from swarmlet.runtime.cgroups import ALL, USUAL, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.light import cache
@@ -206,18 +206,14 @@ def controllers(spec: ContainerSpec) -> tuple[str, ...]:
     """Those of cgroup v1 that the container has beside those of its limits."""
     if spec.writable_system or spec.writable_cgroups:
         return ALL
-    # A kubelet limits the processes of a pod in the parent alone.
-    above = ("pids",) if spec.cgroup_parent else ()
-    limits, process = spec.resources, spec.process
-    sizes = limits.memory_bytes, limits.cpu_quota_us, limits.cpu_shares, limits.cpuset_cpus
-    if all(size is None for size in sizes):
-        return above
     # In a group of `cpu` a kernel may refuse real-time priorities, which this one may ask for.
-    may_hurry = "CAP_SYS_NICE" in process.capabilities.bounding or any(
-        limit.type == "RLIMIT_RTPRIO" and limit.hard for limit in process.rlimits
+    may_hurry = "CAP_SYS_NICE" in spec.process.capabilities.bounding or any(
+        limit.type == "RLIMIT_RTPRIO" and limit.hard for limit in spec.process.rlimits
     )
-    has_cpu = limits.cpu_quota_us is not None or limits.cpu_shares is not None
-    return above if may_hurry and not has_cpu else (*SIZING, *above)
+    limits = spec.resources
+    if may_hurry and limits.cpu_quota_us is None and limits.cpu_shares is None:
+        return "cpuset", "pids"  # most hosts have `cpuacct` in one hierarchy with `cpu`
+    return USUAL
 
 
 def clone_into(namespaces: Namespaces, **more: Any) -> Clone:

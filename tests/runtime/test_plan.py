@@ -15,6 +15,7 @@ from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.defaults import CAPABILITY_NUMBERS
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.launcher import ACCOUNTS_BYTES_MAX, LaunchError
+from swarmlet.runtime.parts import Rlimit
 from swarmlet.runtime.plan import exec_plan, removal
 from swarmlet.runtime.spec import ContainerSpec, File, Mount, Namespaces, Process, Resources, Root
 from swarmlet.runtime.steps import wire, wire_name
@@ -101,25 +102,18 @@ def test_the_right_to_load_a_filter_is_kept_until_the_last_step() -> None:
     assert launch[-1].seccomp
 
 
-def test_only_hierarchies_with_a_limit_are_joined() -> None:
-    def joined(resources: Resources) -> list[str]:
-        made = make(spec_of(resources=resources), HYBRID)
-        return [step.path for step in made.birth if isinstance(step, steps.JoinCgroup)]
+def test_the_hierarchies_that_programs_look_for_are_joined_without_a_limit() -> None:
+    def joined(spec: ContainerSpec) -> list[str]:
+        birth = make(spec, HYBRID).birth
+        return [step.path.split("/")[2] for step in birth if isinstance(step, steps.JoinCgroup)]
 
-    assert joined(Resources()) == ["/cg/memory/swarmlet/c"]
-    assert joined(Resources(pids_max=5)) == ["/cg/memory/swarmlet/c", "/cg/pids/swarmlet/c"]
-    # Java goes by a limit only if it finds all of these.
-    for sized in (Resources(memory_bytes=1 << 30), Resources(cpu_quota_us=50_000)):
-        assert joined(sized) == [
-            f"/cg/{name}/swarmlet/c" for name in ("memory", "cpu,cpuacct", "cpuset")
-        ]
+    usual = ["memory", "cpu,cpuacct", "cpuset", "pids"]
+    assert joined(spec_of()) == joined(spec_of(resources=Resources(pids_max=5))) == usual
+    process = Process(args=("true",), rlimits=(Rlimit(type="RLIMIT_RTPRIO", soft=5, hard=5),))
+    hurried = ContainerSpec(process=process, root=Root(layers=("/a",)))
+    assert joined(hurried) == ["memory", "cpuset", "pids"]
+    assert joined(hurried.with_resources(Resources(cpu_shares=2))) == usual
     assert not [s for s in make(spec_of()).birth if isinstance(s, steps.JoinCgroup)]
-
-
-@pytest.mark.parametrize("resources", [Resources(), Resources(cpu_shares=2)])
-def test_processes_count_in_a_parent_that_was_named(resources: Resources) -> None:
-    birth = make(spec_of(resources=resources, cgroup_parent="/pod"), HYBRID).birth
-    assert any(isinstance(step, steps.JoinCgroup) and "/pids/" in step.path for step in birth)
 
 
 def test_a_hierarchy_of_two_controllers_is_found_by_the_name_of_each() -> None:
@@ -249,8 +243,7 @@ def test_exec_enters_everything_and_is_as_confined() -> None:
     driver = cgroups.driver(HYBRID, "swarmlet")
     birth, launch = exec_plan(spec.process, spec, HYBRID, driver, PLACE.id, FILTER)
     assert [step.path for step in birth if isinstance(step, steps.JoinCgroup)] == [
-        "/cg/memory/swarmlet/c",
-        "/cg/pids/swarmlet/c",
+        f"/cg/{name}/swarmlet/c" for name in ("memory", "cpu,cpuacct", "cpuset", "pids")
     ]
     (enter,) = [step for step in birth if isinstance(step, steps.EnterContainer)]
     for flag in ("NEWNS", "NEWNET", "NEWIPC", "NEWUTS", "NEWCGROUP"):

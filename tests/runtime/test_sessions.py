@@ -453,7 +453,7 @@ async def test_limits_change_while_it_runs(lab: Lab) -> None:
     assert host_picture(lab) == before
 
 
-async def test_a_container_that_began_with_fewer_groups_is_entered_and_changed(lab: Lab) -> None:
+async def test_a_container_that_began_with_fewer_groups_is_entered_and_changed(lab, monkeypatch):
     async with lab.supervisor() as supervisor:
         if not supervisor.host.hybrid:
             pytest.skip("this host has cgroup v2, and one group for all")
@@ -464,7 +464,9 @@ async def test_a_container_that_began_with_fewer_groups_is_entered_and_changed(l
             ) as session:
                 return await read_all(session.stdout)
 
-        await running(supervisor, lab)
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr("swarmlet.runtime.plan.USUAL", ())
+            await running(supervisor, lab)
         await supervisor.update("c", Resources(memory_bytes=64 << 20))
         assert "cpuset" not in await shown()
         await supervisor.update("c", Resources(memory_bytes=64 << 20, cpuset_cpus="0"))

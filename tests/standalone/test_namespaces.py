@@ -111,6 +111,15 @@ async def test_a_privileged_container_makes_groups_of_its_own() -> None:
         await b.refused("run", "--rm", "busybox", "sh", "-c", script, code=1)
 
 
+async def test_a_container_without_limits_can_read_that_it_has_none() -> None:
+    """Scripts that choose a number of workers read these, and many do not expect an error."""
+    v1 = "cat cpu/cpu.cfs_quota_us pids/pids.max; grep -q . cpuset/cpuset.cpus"
+    script = f"cd /sys/fs/cgroup; if test -d memory; then {v1}; else cat cpu.max pids.max; fi"
+    async with box() as b:
+        said = await b.out("run", "--rm", "busybox", "sh", "-ec", script)
+        assert said.split() in (["-1", "max"], ["max", "100000", "max"])
+
+
 async def test_a_limit_of_memory_takes_no_real_time_priority_away() -> None:
     """On cgroup v1 a group of `cpu` may have none, though Java looks for one."""
     async with box() as b:
