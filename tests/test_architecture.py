@@ -140,7 +140,7 @@ MAY_IMPORT |= {
 MAY_IMPORT["swarmlet.api.convert"] = MAY_IMPORT["swarmlet.api"] | {"swarmlet.api"}
 MAY_IMPORT["swarmlet.api"] |= {"swarmlet.api.convert"}
 MAY_IMPORT["swarmlet.daemon"] = set(MAY_IMPORT)  # composition sees everything
-FOR_ALL = {"swarmlet.numerals", "swarmlet.quickclass", "swarmlet.texts"}
+FOR_ALL = {"swarmlet.numerals", "swarmlet.prefixes", "swarmlet.quickclass", "swarmlet.texts"}
 MAY_IMPORT |= {module: set() for module in FOR_ALL}
 for module in MAY_IMPORT:
     if module.startswith("swarmlet"):
@@ -176,6 +176,7 @@ PURE = {
     "overlay/shutin.py",
     "overlay/internal.py",
     "overlay/hostlinks.py",
+    "swarmlet/prefixes.py",
     "overlay/clashes.py",
     "overlay/mesh.py",
     "overlay/contacts.py",

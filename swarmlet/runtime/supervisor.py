@@ -116,6 +116,11 @@ class Supervisor(TableMembers):
         """A picture of every container, by id."""
         return self.table.containers
 
+    def beginning_with(self, prefix: str) -> list[ContainerState]:
+        """Those whose ids begin so."""
+        records = self.table.records
+        return [records[id_].state for id_ in records.beginning_with(prefix)]
+
     def state_of(self, container_id: str) -> ContainerState | None:
         """The container as it is now; None if there is none."""
         return self.table.state_of(container_id)

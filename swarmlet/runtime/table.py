@@ -28,6 +28,7 @@ from typing import Any, NoReturn
 import trio
 
 from swarmlet.files.boots import boot_id
+from swarmlet.prefixes import ByPrefix
 from swarmlet.runtime import adoption, cgroups, hostside, journal
 from swarmlet.runtime.client import Answer, Client, connect, greet
 from swarmlet.runtime.deposit import Deposit
@@ -171,7 +172,7 @@ class ContainerTable:
         self.host = host
         self.driver = driver
         self.zygote_pid = 0
-        self.records: dict[str, Record] = {}
+        self.records = ByPrefix[Record]()
         self.added = 0  # how many records there ever were
         self.execs: dict[tuple[str, str], ExecEnd] = {}
         self._subscriptions: list[Subscription] = []

@@ -109,7 +109,7 @@ def on_shop(host: Host, *, up: bool) -> tuple[Overlays, Table]:
     record = ContainerRecord(id=DB, name="db", created_at=0.0, config=config, image="", image_id="")
     container = Container(record, lambda _: None, Stage.RUNNING if up else Stage.RESTING)
     container.is_up = up
-    table = Table({DB: container})
+    table = Table([container])
     network: Any = host
     return Overlays(network, table, host), table
 

@@ -105,6 +105,9 @@ class FakeSupervisor:
         self.ended: dict[str, trio.Event] = {}
         self._subscriptions: list[Subscription] = []
 
+    def beginning_with(self, prefix):
+        return [state for id_, state in self.containers.items() if id_.startswith(prefix)]
+
     def users_refused(self, runtime: str) -> str:
         return ""
 

@@ -62,7 +62,9 @@ async def test_ps_and_info_describe_no_stopped_container(tmp_path, monkeypatch):
 async def test_finding_one_container_describes_no_other(tmp_path, monkeypatch):
     async with open_engine(tmp_path) as (engine, _images, _nursery):
         one, _ = [await engine.create(CONFIG, name=name) for name in ("one", "two")]
-        node = Mock(standalone=engine, supervisor=Mock(containers={}, state_of=lambda _: None))
+        # Its `containers` cannot be gone through.
+        supervisor = Mock(state_of=lambda _: None, beginning_with=lambda _: [])
+        node = Mock(standalone=engine, supervisor=supervisor)
         described = count(monkeypatch, found, "_by_hand")
         for reference in (one.id, one.id[:12], "one"):
             assert found.find_container(node, reference).standalone is one

@@ -450,7 +450,7 @@ class Engine(Holdings):
         async with self.loops.hold(container):
             before = container.name
             self.check_name(name, before=before)
-            container.record = container.record.changed(name=name)
+            self.table.rename(container, name)
             await self.starter.store(container.record)
             if container.is_up:
                 await self.overlays.rename(container.record)

@@ -278,8 +278,14 @@ class Holdings:
                 f"Invalid container name ({name}), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed, "
                 "two to 255 characters"
             )
-        if other := self.names_taken().get(name):
+        if other := self.holder_of(name):
             raise name_in_use(name, other)
+
+    def holder_of(self, name: str) -> str:
+        """The id of the container that has *name*, as in names_taken(); "" if none has."""
+        if (container := self.table.named(name)) is not None:
+            return container.id
+        return next((id_ for id_, given in self.amendments.names().items() if given == name), "")
 
     def names_taken(self) -> dict[str, str]:
         """The ids of containers by their names: those run by hand, and renamed ones of tasks."""

@@ -177,7 +177,7 @@ class Loops:
             with suppress(RuntimeFailure, OSError):
                 await self._own.supervisor.kill(id_, "SIGKILL")
         name = state.spec.annotations.get(MARK, "") if state is not None else ""
-        if not name or name in self._own.names_taken():
+        if not name or self._own.holder_of(name):
             name = f"damaged-{id_[:SHORT_ID]}"
         now = time.time()
         record = ContainerRecord(

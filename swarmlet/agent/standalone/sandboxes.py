@@ -113,7 +113,7 @@ class Sandboxes:
         """The containers whose networks are shared by any but *container*."""
         return [
             self._table.owner_of(other)
-            for other in self._table.values()
+            for other in self._table.sharing()
             if other.record.config.network_of
             and other is not container
             and other.stage in (Stage.STARTING, Stage.RUNNING)
@@ -257,11 +257,12 @@ class Sandboxes:
 
     def tell_partners(self, container: Container) -> None:
         """Have the containers that share its namespaces, or may wait for it, check their ties."""
+        for other in self._table.sharing():
+            if other.record.config.is_partner_of(container.id):
+                other.bell.ring()
+        waiting = Stage.WAITING
         for other in self._table.values():
-            config = other.record.config
-            if config.is_partner_of(container.id) or (
-                config.links and other.stage is Stage.WAITING
-            ):
+            if other.stage is waiting and other.record.config.links:
                 other.bell.ring()
 
 

@@ -10,34 +10,60 @@ from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid, NoSuch
 from swarmlet.agent.standalone.records import ContainerRecord, MountKind
 from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.prefixes import ByPrefix
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 
 
-class Table(dict[str, Container]):
-    added = 0  # how many containers were ever put in
+class Table(ByPrefix[Container]):
+    """A call about one container looks at no other: clients make one for each of hundreds."""
+
+    def __init__(self, containers: Iterable[Container] = ()) -> None:
+        super().__init__()
+        self.added = 0  # how many containers were ever put in
+        # Both may have ids that are gone, until they are made again.
+        self._ids: dict[str, str] = {}  # by name
+        self._sharing: list[str] = []
+        for container in containers:
+            self[container.id] = container
 
     def __setitem__(self, id_: str, container: Container) -> None:
+        is_stale = len(self._ids) + len(self._sharing) > 4 * len(self)
         super().__setitem__(id_, container)
         self.added += 1
+        if is_stale:
+            self._ids, self._sharing = {}, []
+        for key, one in self.items() if is_stale else [(id_, container)]:
+            self._ids[one.name] = key
+            if one.record.config.partners:
+                self._sharing.append(key)
+
+    def rename(self, container: Container, name: str) -> None:
+        self._ids.pop(container.name, None)
+        container.record = container.record.changed(name=name)
+        self._ids[name] = container.id
 
     def records(self) -> list[ContainerRecord]:
         return [container.record for container in self.values()]
 
+    def named(self, name: str) -> Container | None:
+        return self.get(self._ids.get(name, ""))
+
+    def sharing(self) -> list[Container]:
+        """Those that are to be in a namespace of another one."""
+        return [self[id_] for id_ in self._sharing if id_ in self]
+
     def find(self, reference: str) -> Container:
         """By id, by name, by the beginning of the id. Raises NoSuch, Invalid."""
-        if (container := self.get(reference)) is not None:
+        container = self.get(reference) or self.named(reference.removeprefix("/"))
+        if container is not None:
             return container
-        name = reference.removeprefix("/")
-        for container in self.values():
-            if container.name == name:
-                return container
-        found = [c for id_, c in self.items() if reference and id_.startswith(reference)]
+        found = self.beginning_with(reference) if reference else []
         if len(found) > 1:
             raise Invalid(f"container {reference} is ambiguous: {len(found)} ids begin so")
         if not found:
             raise NoSuch("container", reference)
-        return found[0]
+        return self[found[0]]
 
     def leads_to(self, first: str, last: str) -> bool:
         """Whether the container *first* is *last*, or shares a namespace of it, also indirectly."""

@@ -187,7 +187,7 @@ def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
     All of a task have one short id, which means the latest. Listed by that,
     `rm -f $(ps -qf status=exited)` would end the one that runs. With *task*, only for that one.
     """
-    states = (s for id_, s in node.supervisor.containers.items() if id_.startswith(task))
+    states = node.supervisor.beginning_with(task)
     own = sorted(
         (s.id for s in states if _is_of_task(node, s) and not companion_of(s.id)), key=attempt_of
     )
@@ -214,9 +214,8 @@ def find_container(node: LocalNode, reference: str) -> Found:
     name = reference.removeprefix("/")
     if not name:
         raise NoSuch("container", reference)
-    # Only names and ids are compared: to describe each container takes a hundred times as long.
-    local = node.standalone.containers
-    named = [_by_hand(node, c) for c in local.values() if c.record.name == name]
+    local = node.standalone.table
+    named = [_by_hand(node, container)] if (container := local.named(name)) else []
     for id_, given in node.standalone.amendments.names().items():
         if given == name and (state := node.supervisor.state_of(id_)) is not None:
             return _task_of(node, state)
@@ -226,8 +225,8 @@ def find_container(node: LocalNode, reference: str) -> Found:
     if "." in name:  # the names that services give have dots
         matches = named + _tasks_named(node, name) or _tasks_in_place(node, name)
     if not matches:
-        matches = [_by_hand(node, c) for id_, c in local.items() if id_.startswith(reference)]
-        matches += _tasks_where(node, lambda s: s.id.startswith(reference))
+        matches = [_by_hand(node, local[id_]) for id_ in local.beginning_with(reference)]
+        matches += _tasks_among(node, node.supervisor.beginning_with(reference))
     if not matches:  # see keyed_ids()
         matches = _tasks_where(
             node, lambda s: not s.status.running and with_key(s.id).startswith(reference)
@@ -242,7 +241,11 @@ def find_container(node: LocalNode, reference: str) -> Found:
 
 
 def _tasks_where(node: LocalNode, fits: Callable[[ContainerState], bool]) -> list[Found]:
-    states = filter(fits, node.supervisor.containers.values())
+    """Only names and ids are compared: to describe a container takes a hundred times as long."""
+    return _tasks_among(node, filter(fits, node.supervisor.containers.values()))
+
+
+def _tasks_among(node: LocalNode, states: Iterable[ContainerState]) -> list[Found]:
     return [_task_of(node, state) for state in states if _is_of_task(node, state)]
 
 
