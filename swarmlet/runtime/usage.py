@@ -20,9 +20,14 @@ def read_stats(
     for container_id, pid, own_network in running:
         try:
             group = driver.read_stats(container_id)
-            text = Path(f"/proc/{pid}/net/dev").read_text(errors="replace") if own_network else ""
+            text = _interfaces_of(pid) if own_network else ""
         except OSError:
             continue  # it ended meanwhile
         interfaces = parse_interfaces(text)
         readings[container_id] = ContainerStats(container_id, time.time(), group, interfaces, host)
     return readings
+
+
+def _interfaces_of(pid: int) -> str:
+    with open(f"/proc/{pid}/net/dev", "rb", buffering=0) as file:
+        return file.read().decode(errors="replace")  # a container may name one as it likes

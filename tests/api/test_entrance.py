@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import trio
 
 from swarmlet.api.calls import entrance
-from swarmlet.api.calls.exchange import Response
+from swarmlet.api.calls.exchange import Response, Streamed
 from swarmlet.api.calls.listening import serve_unix
 
 CROWD, OTHER = 1, 2
@@ -46,7 +46,7 @@ async def test_another_program_does_not_wait_behind_the_crowd(mock_clock):
 async def test_long_turns_of_the_loop_do_not_starve_the_crowd(mock_clock, nursery):
     line = Line()
     await line.fill(nursery)
-    mock_clock.jump(1)
+    mock_clock.jump(200 * entrance.SECONDS_EACH)
     await pass_turns(3)
     assert len(line.begun) == 200
 
@@ -76,3 +76,33 @@ async def test_connections_at_the_socket_begin_a_few_at_a_time(mock_clock, nurse
             await pass_turns(1)
             assert len(requests) - before < 10
     assert len(requests) == 40
+
+
+async def test_the_streams_of_a_program_that_ends_are_taken_down_a_few_at_a_time(
+    mock_clock, nursery, tmp_path
+):
+    streaming = set()
+
+    async def produce(_send):
+        streaming.add(task := trio.lowlevel.current_task())
+        try:
+            await trio.sleep_forever()
+        finally:
+            streaming.remove(task)
+
+    async def respond(_request):
+        return Streamed(200, produce)
+
+    path = await nursery.start(serve_unix, tmp_path / "s", respond)
+    with ExitStack() as stack:
+        for _ in range(40):
+            client = stack.enter_context(socket.socket(socket.AF_UNIX))
+            client.connect(str(path))
+            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        await pass_turns(100)
+        assert len(streaming) == 40
+    for _ in range(100):
+        before = len(streaming)
+        await pass_turns(1)
+        assert before - len(streaming) < 10
+    assert not streaming

@@ -1,7 +1,8 @@
 """New connections begin a few at a time, and the programs that made them take turns.
 
 `docker stats` opens one for each container. If hundreds begin together, each turn of the loop does
-a step for all of them, and a short request of another program takes as long as they all do.
+a step for all of them, and a short request of another program takes as long as they all do. So it
+is when the program ends, and all its streams with it.
 """
 
 from __future__ import annotations
@@ -15,8 +16,13 @@ from swarmlet.waiting import FairTurns
 
 #: Connections that begin in one turn of the loop.
 AT_ONCE: Final = 2
-#: The longest wait for each connection ahead: a busy daemon has long turns, and few of them.
-SECONDS_EACH: Final = 0.003
+#: The longest wait for each connection ahead: a busy daemon has long turns, and few of them. It
+#: is several times what one costs on a slow machine, or the crowd would make the turns long itself.
+SECONDS_EACH: Final = 0.012
+#: Streams that end in one turn, and how long one waits for that at most.
+LEAVING_AT_ONCE, LEAVING_SECONDS = 4, 1.0
+
+_leaving = trio.lowlevel.RunVar[trio.CapacityLimiter | None]("leaving", None)
 
 
 class Entrance:
@@ -35,3 +41,12 @@ class Entrance:
                     pass
         finally:
             self._waiting -= 1
+
+
+async def wait_to_leave() -> None:
+    """Return when a stream whose client has gone may be taken down."""
+    if (turns := _leaving.get()) is None:
+        _leaving.set(turns := trio.CapacityLimiter(LEAVING_AT_ONCE))
+    with trio.move_on_after(LEAVING_SECONDS):
+        async with turns:
+            pass

@@ -26,6 +26,7 @@ import h11
 import trio
 
 from swarmlet.api.calls.chunks import send_chunks
+from swarmlet.api.calls.entrance import wait_to_leave
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -416,6 +417,7 @@ class _Connection:
                 data = b""
             self._wire.receive_data(bytes(data))
             if not data:
+                await wait_to_leave()
                 scope.cancel()
                 return
             size += len(data)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any
 
 import trio
@@ -96,11 +97,17 @@ async def _read(call: Call, found: Found) -> Reading:
     return (await _read_all(call, [found]))[found.id]
 
 
+@lru_cache(1)
+def _size_of_host(_second: int) -> tuple[int, int]:
+    """Its processors and its memory: read once a second, not for each of hundreds of streams."""
+    # Clients multiply by it a share of the time of all processors, wherever the daemon may run.
+    return os.cpu_count() or 1, memory_bytes()
+
+
 async def _read_all(call: Call, containers: Sequence[Found]) -> dict[str, Reading]:
     running = [found.id for found in containers if found.runs]
     stats = {s.id: s for s in await call.node.supervisor.stats(running)} if running else {}
-    # Clients multiply by it a share of the time of all processors, wherever the daemon may run.
-    cpus, memory = os.cpu_count() or 1, memory_bytes()
+    cpus, memory = _size_of_host(int(time.monotonic()))
     return {
         found.id: Reading(
             at=time.time(),
