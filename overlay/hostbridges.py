@@ -7,14 +7,16 @@ makes nor removes them. Sync; works in the namespace of the calling thread.
 from __future__ import annotations
 
 import errno
+from collections.abc import Mapping
+from dataclasses import replace
 
 from overlay import netlink, netlinkwrites
 from overlay.indexes import new_index
 from overlay.naming import Naming, derived_mac
-from overlay.resources import HOST, Bridge, LinkSettings
+from overlay.resources import HOST, Bridge, InterfaceAddress, LinkSettings
 from overlay.rtnetlink import NetlinkSocket
 from overlay.savedsettings import PROC_SYS_NET
-from overlay.topology import ETHERNET_MTU_BYTES
+from overlay.topology import ETHERNET_MTU_BYTES, IPAddress
 
 
 def find(name: str) -> netlink.Link | None:
@@ -54,6 +56,19 @@ def make(name: str, owner: str, naming: Naming, mtu_bytes: int = 0) -> None:
         if (switch := PROC_SYS_NET / "ipv6/conf" / name / "disable_ipv6").exists():
             switch.write_text("1")
         sock.request(netlinkwrites.apply_settings(settings, index, 0))
+
+
+def set_addresses(bridge: netlink.Link, lengths: Mapping[IPAddress, int], *, present: bool) -> None:
+    """Give *bridge* those addresses, and bring it up; or take them away. Raises OSError."""
+    addresses = (InterfaceAddress(HOST, bridge.name, *one) for one in lengths.items())
+    requests = [netlinkwrites.address_request(a, bridge.index, create=present) for a in addresses]
+    if present and not bridge.settings.up:
+        settings = replace(bridge.settings, mac="", up=True)
+        requests.append(netlinkwrites.apply_settings(settings, bridge.index, 0))
+    with NetlinkSocket() as sock:
+        for error in sock.execute(requests):
+            if error and error.errno not in (errno.EEXIST, errno.EADDRNOTAVAIL):
+                raise error
 
 
 def remove(name: str, owner: str, naming: Naming) -> None:

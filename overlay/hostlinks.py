@@ -33,7 +33,8 @@ def host_link(
 ) -> Iterator[Resource]:
     """The host's interface on *network*, if it has one there.
 
-    Routes lead to single members, so that the subnet hides no more of a LAN than it must.
+    Routes lead to single members, so that the subnet hides no more of a LAN than it must. One with
+    a name has the whole subnet: scripts that write firewall rules read it there.
     """
     forwarding = network.host_addresses if network.link else ()
     own = {address.version: address for address in (*forwarding, *network.internal_addresses)}
@@ -46,7 +47,8 @@ def host_link(
     if forwarding:
         yield wiring.answers_loopback(HOST, link)
     for address in own.values():
-        yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
+        length = network.subnet_of(address).prefixlen if network.link else address.max_prefixlen
+        yield InterfaceAddress(HOST, link, address, length)
     there = (a for s in topology.sandboxes for a in s.attachments if a.network == network.id)
     macs = {address: a.mac for a in there for address in (a.address, a.address_ipv6) if address}
     for address, mac in macs.items():

@@ -68,8 +68,8 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
         await serve(b, "other", "--network", "yard")
         await serve(b, "safe", "--network", "vault")
         await serve(b, "both", "--network", "shop", "--network", "yard", "-p", "8081:80")
-        own = (await links(b))["br-shop"]["addr_info"]
-        assert {"10.88.0.1", "fd00:88::1"} <= {one["local"] for one in own}
+        own = {(a["local"], a["prefixlen"]) for a in (await links(b))["br-shop"]["addr_info"]}
+        assert {("10.88.0.1", 24), ("fd00:88::1", 64)} <= own
 
         for place in ("10.88.0.2", "[fd00:88::2]", "127.0.0.1:8080", "[::1]:8080"):
             await check_serves(b, place, "web")
@@ -92,6 +92,20 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
         await b.lab.client("ip", "route", "add", "10.90.0.0/24", "via", b.host.address)
         for address in ("10.88.0.2", "10.90.0.2"):
             assert (await b.lab.client("ping", "-c1", "-W1", address, check=False)).code
+
+        # And nobody passes there for a member of another one; a router may send for others.
+        await b.host.run(
+            "nft",
+            "table ip seen { set from { type ipv4_addr; flags dynamic; };"
+            "chain in { type filter hook input priority 100; add @from { ip saddr }; }; }",
+        )
+        for address in ("10.89.0.2", outside):
+            await b.docker("exec", "db", "ip", "address", "add", f"{address}/32", "dev", "eth0")
+            await reaches(b, "db", "10.88.0.1", "-I", address)
+            await b.docker("exec", "db", "ip", "address", "del", f"{address}/32", "dev", "eth0")
+        seen = await sh(b, "nft list set ip seen from; nft delete table ip seen")
+        assert outside in seen
+        assert "10.89.0.2" not in seen
 
         rules = (
             "add table inet mine; add chain inet mine out { type filter hook forward priority 0; };"
@@ -140,6 +154,7 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
         await eventually(lambda: links(b), until=lambda found: "br-shop" not in found)
         await sh(b, "ip link add br-shop type bridge")
         assert "another interface of this host has now" in await b.refused("start", "web")
+        assert "has now" in await b.refused("network", "connect", "shop", "other")
         await check_reaches(b, "other", outside)
 
 
@@ -186,6 +201,23 @@ async def test_containers_are_ports_of_a_bridge_of_the_host():
         await eventually(
             lambda: sh(b, "ip -o link show master br0"), until=lambda out: out.count("\n") == 1
         )
+
+        # Where the host is the gateway, they have its way out and its ports.
+        await sh(b, "ip link add br1 type bridge")
+        for flags in ((*lan[:6], *named("br0")), named("br1")):
+            await sh(b, "ip address replace 192.168.7.2/24 dev br0")
+            await b.docker("network", "create", *flags, "routed")
+            await serve(b, "web", "--network", "routed", "-p", "8080:80")
+            own = (await b.inspect("web"))["NetworkSettings"]["Networks"]["routed"]
+            for place in (own["IPAddress"], f"{own['Gateway']}:8080"):
+                await check_serves(b, place, "web")
+            await check_serves(b, f"{b.host.address}:8080", "web", from_afar=True)
+            await check_reaches(b, "web", b.lab.client_address, own["Gateway"])
+            await b.docker("rm", "-f", "web")
+            await b.docker("network", "rm", "routed")
+        left = await links(b)
+        assert [one["family"] for one in left["br0"]["addr_info"]].count("inet") == 1
+        assert "inet" not in [one["family"] for one in left["br1"]["addr_info"]]
 
         # A bridge that is made for the network, on which the host has no address.
         bare = ("-o", f"{OPTION}inhibit_ipv4=true", "-o", f"{OPTION}enable_icc=false")

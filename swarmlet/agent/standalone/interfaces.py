@@ -1,8 +1,9 @@
 """The interfaces of this host that its networks name: a LAN's parent, a bridge's name. Sync.
 
 A name that is free becomes that of the host's interface on the network (overlay/hostlinks.py). With
-INHIBIT_OPTION, or where the host has that bridge with an address in the subnet, the containers are
-ports of a bridge of the host instead. It then does for them no more than for a LAN.
+INHIBIT_OPTION, or where the host has that bridge already, the containers are ports of a bridge of
+the host instead, as on a LAN. If the host is the gateway there, they have the usual way out, too:
+no rule of ours is about a bridge that others use, too.
 """
 
 from __future__ import annotations
@@ -11,16 +12,19 @@ import ipaddress
 import logging
 import socket
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from overlay import hostbridges
 from overlay.sublinks import VLAN, knows
 from overlay.surroundings import Surrounding
-from overlay.topology import is_interface
+from overlay.topology import IPAddress, is_interface
+from swarmlet.agent.cards import is_own
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
+from swarmlet.agent.standalone.networks import MASQUERADE_OPTION, gateway_of
 from swarmlet.agent.standalone.records import LocalNetwork
 from swarmlet.agent.surroundings import NAMING
-from swarmlet.docker.switches import YES
+from swarmlet.docker.switches import NO, YES
 from swarmlet.model.lans import PARENT_OPTION, card_of
 from swarmlet.numerals import SHORT_ID
 
@@ -36,6 +40,7 @@ class Named(NamedTuple):
     link: str = ""
     host_bridge: str = ""
     makes_bridge: bool = False
+    gives_address: bool = False
 
 
 def name_fault(name: str) -> str:
@@ -74,10 +79,23 @@ def named_by(
     own = sorted(str(one.subnet) for one in of_host if one.interface == name and one.is_link)
     if is_inhibited or _is_among(subnet, own):
         return Named(host_bridge=name)
+    if not own:
+        return Named(host_bridge=name, gives_address=True)
     raise Forbidden(
-        f"this host has a bridge {name} already: to put containers on it, give "
-        f"{f'--subnet {own[0]}' if own else f'-o {INHIBIT_OPTION}=true'}; else choose another name"
+        f"this host has a bridge {name} with addresses already: to put containers on it, give "
+        f"--subnet {own[0]}; else choose another name"
     )
+
+
+def with_way_out(network: LocalNetwork) -> LocalNetwork:
+    """Return the new *network* with `goes_by_host`, if its containers' router would be the host."""
+    options = network.options
+    is_plain = options.get(INHIBIT_OPTION) in YES or options.get(MASQUERADE_OPTION) in NO
+    if not network.host_bridge or network.internal or is_plain:
+        return network
+    router = str(gateway_of(network))
+    is_given = network.gives_address and router == network.gateway
+    return replace(network, goes_by_host=is_given or is_own(router))
 
 
 def _is_among(subnet: str, others: Collection[str]) -> bool:
@@ -104,30 +122,39 @@ def prepare(network: LocalNetwork) -> None:
 
 def _have_bridge(network: LocalNetwork) -> None:
     name, there = network.host_bridge, hostbridges.find(network.host_bridge)
-    if there is not None and there.kind == "bridge":
-        return
-    if there is not None or not network.makes_bridge:
-        raise Invalid(f"network {network.name} is on the bridge {name}, which this host has not")
+    if not (there.kind == "bridge" if there else network.makes_bridge):
+        raise Invalid(f"network {network.name} needs the bridge {name}, which this host lacks")
     try:
-        hostbridges.make(name, network.id, NAMING, network.mtu)
+        if there is None:
+            hostbridges.make(name, network.id, NAMING, network.mtu)
+        elif network.gives_address:
+            hostbridges.set_addresses(there, _gateways(network), present=True)
     except OSError as exc:
-        raise Invalid(f"bridge {name} of network {network.name} cannot be made: {exc}") from exc
+        raise Invalid(f"bridge {name} of network {network.name} cannot be set up: {exc}") from exc
+
+
+def _gateways(network: LocalNetwork) -> dict[IPAddress, int]:
+    """With the lengths of their subnets."""
+    pools = filter(None, (network.pool, network.ipv6))
+    return {ipaddress.ip_address(p.gateway): int(p.subnet.partition("/")[2]) for p in pools}
 
 
 def restore(networks: Iterable[LocalNetwork]) -> None:
-    """Make the bridges again that a reboot took: other programs may wait to add their ports."""
-    for network in (one for one in networks if one.makes_bridge):
+    """Set up the bridges again after a reboot: other programs may wait to add their ports."""
+    for network in (one for one in networks if one.makes_bridge or one.gives_address):
         try:
             _have_bridge(network)
         except (Invalid, OSError) as exc:
-            logger.warning("bridge not made network=%s reason=%s", network.name, exc)
+            logger.warning("bridge not set up network=%s reason=%s", network.name, exc)
 
 
 def release(network: LocalNetwork) -> None:
-    """Remove the bridge that was made for *network*, if one was."""
+    """Remove the bridge that was made for *network*, or the addresses that one got for it."""
     try:
         if network.makes_bridge:
             hostbridges.remove(network.host_bridge, network.id, NAMING)
+        elif network.gives_address and (there := hostbridges.find(network.host_bridge)):
+            hostbridges.set_addresses(there, _gateways(network), present=False)
     except OSError as exc:
         logger.warning("bridge not removed network=%s reason=%s", network.name, exc)
 

@@ -225,7 +225,7 @@ class NetworkTable:
             self._check_name(name)
             id_ = new_network_id(self._rng)
             named = interfaces.Named() if is_lan else await self._named(options, id_, subnet)
-            is_lan |= bool(named.host_bridge)
+            is_lan |= bool(named.host_bridge) and not named.gives_address
             asked = Pool(subnet, gateway, ip_range)
             on_wire = driver in LAN_MODES and options.get(PARENT_OPTION)
             ranges = [pool.ip_range for pool in (asked, ipv6, *more) if pool and on_wire]
@@ -270,7 +270,7 @@ class NetworkTable:
                 **named._asdict(),
             )
             self._check_wire(network)
-            await self._add(network)
+            await self._add(network := interfaces.with_way_out(network))
         self._publish("network", "create", network.id, {"name": name, "type": driver})
         return network
 
@@ -281,9 +281,9 @@ class NetworkTable:
         return interfaces.named_by(options, id_, subnet, self.table.values(), of_host)
 
     async def _add(self, network: LocalNetwork) -> None:
-        if network.makes_bridge:
-            interfaces.prepare(network)
         try:
+            if network.host_bridge:
+                interfaces.prepare(network)
             await self._keep({**self.table, network.id: network})
         except BaseException:
             interfaces.release(network)
@@ -521,6 +521,8 @@ class NetworkTable:
         found = self._resolved(replace(asked, network=reference), swarm)
         attachments, links = record.config.attachments, record.config.links
         if found.network not in on:
+            if is_up and found.network in self.table:
+                interfaces.prepare(self.table[found.network])
             attachments = (*attachments, found)
         elif is_up:
             text = f"endpoint with name {record.name} already exists in network {reference}"

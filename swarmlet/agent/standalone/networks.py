@@ -195,7 +195,7 @@ def _lan_of(network: LocalNetwork) -> dict[str, Any]:
         "mode": mode,
         "flag": flag_of(network.driver, network.options),
         "vlan": network.vlan,
-        "router": gateway_of(network),
+        "router": None if network.goes_by_host and network.has_ipv4 else gateway_of(network),
         "more_routers": tuple(ipaddress.ip_address(pool.gateway) for pool in network.more),
         "router_ipv6": ipaddress.IPv6Address(_router_in(network, network.ipv6))
         if network.ipv6 and goes_out

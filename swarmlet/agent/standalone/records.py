@@ -404,11 +404,18 @@ class LocalNetwork:
     link: str = ""  # the name that its user gave the host's interface on it
     host_bridge: str = ""  # a bridge of the host that its containers are ports of, as on a LAN
     makes_bridge: bool = False  # that one is made for it, and goes with it
+    gives_address: bool = False  # that one has the gateway's addresses for as long as it is there
+    goes_by_host: bool = False  # though they are on that one, the host is their way out and in
 
     @property
     def parent(self) -> str:
         """The interface of the host whose LAN it is a part of; "" if the host is its router."""
         return self.options.get(PARENT_OPTION, "") if self.driver in LAN_MODES else self.host_bridge
+
+    @property
+    def goes_by_lan(self) -> bool:
+        """Whether its containers go out past the host, if at all."""
+        return bool(self.parent) and not self.goes_by_host
 
     @property
     def is_routed_here(self) -> bool:

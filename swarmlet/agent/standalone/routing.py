@@ -66,7 +66,7 @@ def _leads_out(attachment: Attachment, networks: Mapping[str, LocalNetwork]) -> 
     if attachment.network == NO_NETWORK:
         return False
     network = networks.get(attachment.network)  # the default bridge is in no table
-    return network is None or not (network.internal or network.parent)
+    return network is None or not (network.internal or network.goes_by_lan)
 
 
 def way_out(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Attachment | None:
@@ -79,7 +79,8 @@ def way_out(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> At
     lans = (
         a.priority
         for a in record.config.attachments
-        if (lan := networks.get(a.network)) and lan.parent and lan.has_ipv4 and not lan.internal
+        if (lan := networks.get(a.network)) and lan.goes_by_lan
+        if lan.has_ipv4 and not lan.internal
     )
     if goes_by_lan(lans, (a.priority for a in by_host)):
         return None  # its answers would leave by the LAN

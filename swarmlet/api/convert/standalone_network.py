@@ -250,6 +250,11 @@ def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
 def name_warnings(network: LocalNetwork) -> list[str]:
     """Where a bridge's name does less than its user may think."""
     name = network.options.get(NAME_OPTION, "")
+    if network.goes_by_host:
+        return [
+            f"firewall rules for {name} miss the traffic of these containers with the outside: "
+            f"that bridge was there before, so they go out by {NAMING.gateway_link}"
+        ]
     if network.host_bridge:
         return [
             f"the containers are ports of the bridge {network.host_bridge}, as on a LAN: this host "
