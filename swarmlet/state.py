@@ -184,15 +184,15 @@ class ClusterState:
 
     @property
     def services(self) -> Mapping[ServiceId, Service]:
-        return cast(Mapping[ServiceId, Service], self.rows(Table.SERVICE))
+        return cast("Mapping[ServiceId, Service]", self.rows(Table.SERVICE))
 
     @property
     def tasks(self) -> Mapping[TaskId, Task]:
-        return cast(Mapping[TaskId, Task], self.rows(Table.TASK))
+        return cast("Mapping[TaskId, Task]", self.rows(Table.TASK))
 
     @property
     def networks(self) -> Mapping[NetworkId, Network]:
-        return cast(Mapping[NetworkId, Network], self.rows(Table.NETWORK))
+        return cast("Mapping[NetworkId, Network]", self.rows(Table.NETWORK))
 
     @property
     def revisions(self) -> Mapping[str, Revision]:

@@ -73,9 +73,10 @@ from swarmlet.session import (
 )
 from swarmlet.state import ClusterState
 
-#: The items of a node's tasks, and the networks that those are on.
-_Own: TypeAlias = tuple[Items, set[NetworkId]]
-#: The same without images; a task that needs each of those, by digest; and whether none failed.
+#: The items of a node's tasks, and the networks that those are on; and if it lacks an image, the
+#: holders among which that was looked for.
+_Own: TypeAlias = tuple[Items, set[NetworkId], object]
+#: The first two without images; a task that needs each of those, by digest; whether none failed.
 _Placed: TypeAlias = tuple[Items, set[NetworkId], dict[str, Task], bool]
 
 
@@ -167,13 +168,9 @@ class Assignments:
         cluster = view.state.cluster
         self._log_driver = cluster.spec.log_driver if cluster is not None else None
         #: What the items of tasks are made from, beside the tasks.
-        self._sources = (
-            holders,
-            lacks,
-            self._readers.answers,
-            self._log_driver,
-            self._editions.stamp,
-        )
+        self._sources = lacks, self._readers.answers, self._log_driver, self._editions.stamp
+        #: Of a node: another object whenever it has got or lost an image.
+        self._held: Mapping[NodeId, object] = before._held_with(holders) if before else {}
         self._post = Post()
         self._nodes: _Nodes = before._nodes if before is not None else _Nodes({}, {}, set(), ())
         self._endpoints = Endpoints(view, self._editions, self._packer, attempt)
@@ -190,6 +187,15 @@ class Assignments:
             if (task := self._state.tasks.get(id_)) is not None:
                 self._leaving_on.setdefault(task.node, []).extend((task, is_drained))
 
+    def _held_with(self, holders: Mapping[str, frozenset[NodeId]]) -> Mapping[NodeId, object]:
+        if not (digests := differing(self._holders, holders)):
+            return self._held
+        held = {id_: one for id_, one in self._held.items() if id_ in self._state.nodes}
+        for digest in digests:
+            changed = set(self._holders.get(digest, ())) ^ set(holders.get(digest, ()))
+            held.update(dict.fromkeys(changed, object()))
+        return held
+
     def prepare(self) -> Steps[None]:
         """Work out what nodes share, in steps: else the first node waits for all."""
         self._part("", self._common)
@@ -203,15 +209,19 @@ class Assignments:
     def of(self, node: NodeId) -> Plan:
         """Everything that *node* needs."""
         tasks = self.roster.on_node.get(node)
-        source = *self._sources, tasks, *self._leaving_on.get(node, ())
-        own, of_tasks = self._made.find_whole(node, source, partial(self._own, tasks or {}, node))
+        source = *self._sources, self._held.get(node), tasks, *self._leaving_on.get(node, ())
+        make = partial(self._own, tasks or {}, node)
+        own, of_tasks, asked = self._made.find_whole(node, source, make)
+        if asked is not None and asked is not self._holders:
+            own, of_tasks, _ = self._made.find_whole(node, (*source, self._holders), make)
         networks = self._ingress.union(of_tasks, self._attached.get(node, ()))
         if self._encrypted and not can_encrypt(self._state.nodes.get(node)):
             networks -= self._encrypted
-        shared = {"": self._part("", self._common)}
-        for network in networks:
-            part = self._parts.get(network)
-            shared[network] = part or self._part(network, partial(self._of_network, network))
+        parts = self._parts
+        shared = {"": parts.get("") or self._part("", self._common)}
+        for network in networks.difference(parts):
+            self._part(network, partial(self._of_network, network))
+        shared.update(zip(networks, map(parts.__getitem__, networks), strict=True))
         if copies := self._keepers.get(node):
             name = f"copies of {node}"
             shared[name] = self._part(name, partial(self._copy_items, copies, node))
@@ -267,14 +277,15 @@ class Assignments:
             ("tasks",), source, partial(self._placed, placed)
         )
         lacking: dict[ItemKey, Body] = {}
-        kind = kind_of(self._state, node)
+        kind, asked = kind_of(self._state, node), None
         for digest, task in images.items():
             is_held = node in self._holders.get(digest, ())
             if digest and not (is_held and has_part(self._lacks, node, digest, kind)):
+                asked = self._holders
                 found = self._attempt(task, partial(self._image_items, digest, node))
                 lacking.update(found or {})
                 is_whole &= found is not None
-        return ({**items, **lacking} if lacking else items, networks), is_whole
+        return ({**items, **lacking} if lacking else items, networks, asked), is_whole
 
     def _placed(self, placed: Tasks, made: Memo) -> tuple[_Placed, bool]:
         tasks = [task for task in placed.values() if task.outcome is None]

@@ -227,6 +227,34 @@ def test_what_is_kept_of_earlier_views_is_what_would_be_made_anew(seed: int) -> 
             told[node] = plan
 
 
+def test_an_image_that_moves_concerns_only_who_has_got_it_or_lacks_it(monkeypatch):
+    world = World(8)
+    world.add_service(service_spec(replicas=8, image=f"busybox:1@{DIGEST}"))
+    world.tick(8)
+    nodes, view = sorted(world.state.nodes), world.view
+    worked_out, own = [], Assignments._own
+
+    def counted(assignments, placed, node, made):
+        worked_out.append(node)
+        return own(assignments, placed, node, made)
+
+    monkeypatch.setattr(Assignments, "_own", counted)
+    before, had, sources = None, set(), set()
+    for _ in range(40):
+        has = set(world.rng.sample(nodes, world.rng.randint(0, 8)))
+        holders = {DIGEST: frozenset(has)} if has else {}
+        worked_out.clear()
+        before = Assignments(view, holders, before=before)
+        told = {node: before.of(node).items() for node in nodes}
+        assert (has & had).isdisjoint(worked_out)
+        anew = Assignments(view, holders)
+        if has:  # else a reader is chosen, and stays
+            assert told == {node: anew.of(node).items() for node in nodes}
+        sources |= {items.get(ItemKey(Kind.IMAGE, DIGEST)) for items in told.values()}
+        had = has
+    assert len(sources) > 10
+
+
 def test_the_mesh_sends_to_each_task_where_its_version_listens() -> None:
     world = World(2)
     world.add_network("ingress", ingress=True)
