@@ -2,8 +2,8 @@
 
 A name that is free becomes that of the host's interface on the network (overlay/hostlinks.py). With
 INHIBIT_OPTION, or where the host has that bridge already, the containers are ports of a bridge of
-the host instead, as on a LAN. If the host is the gateway there, they have the usual way out, too:
-no rule of ours is about a bridge that others use, too.
+the host instead, as on a LAN. If the host is the gateway there, they also have the usual way out,
+since we put no rules on a bridge that others use.
 """
 
 from __future__ import annotations
