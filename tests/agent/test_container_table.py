@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.agent.standalone.container import Container, Stage
+from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid, NoSuch
+from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import ContainerConfig, ContainerRecord
 from swarmlet.agent.standalone.table import Table
 

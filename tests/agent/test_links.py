@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 from swarmlet.agent.standalone.links import Linked, find_linked, variables
 from swarmlet.agent.standalone.records import Attachment, ContainerConfig, ContainerRecord
@@ -58,7 +59,8 @@ def test_a_link_on_another_network_is_a_name_alone() -> None:
 def test_a_link_takes_the_default_bridge_where_both_share_another_network_too() -> None:
     on = Attachment(network="yard", address="172.20.0.2"), Attachment(network="bridge")
     both = WEB.changed(config=ContainerConfig(image="web", attachments=on))
-    other = SimpleNamespace(record=both, id=both.id, name="pg", runs=True)
+    other = Mock(record=both, id=both.id, runs=True)
+    other.name = "pg"
     found = find_linked(both, "pg:db", Table([other]), lambda _: "10.0.0.2")
     assert (found.network, found.address) == ("bridge", "10.0.0.2")
 

@@ -29,6 +29,13 @@ class Line:
         await pass_turns(3)
 
 
+def ask_at_once(stack, path, count):
+    for _ in range(count):
+        client = stack.enter_context(socket.socket(socket.AF_UNIX))
+        client.connect(str(path))
+        client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+
+
 async def pass_turns(count):
     for _ in range(count):
         await trio.lowlevel.checkpoint()
@@ -67,10 +74,7 @@ async def test_connections_at_the_socket_begin_a_few_at_a_time(mock_clock, nurse
 
     path = await nursery.start(serve_unix, tmp_path / "s", respond)
     with ExitStack() as stack:
-        for _ in range(40):
-            client = stack.enter_context(socket.socket(socket.AF_UNIX))
-            client.connect(str(path))
-            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        ask_at_once(stack, path, 40)
         for _ in range(100):
             before = len(requests)
             await pass_turns(1)
@@ -95,10 +99,7 @@ async def test_the_streams_of_a_program_that_ends_are_taken_down_a_few_at_a_time
 
     path = await nursery.start(serve_unix, tmp_path / "s", respond)
     with ExitStack() as stack:
-        for _ in range(40):
-            client = stack.enter_context(socket.socket(socket.AF_UNIX))
-            client.connect(str(path))
-            client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
+        ask_at_once(stack, path, 40)
         await pass_turns(100)
         assert len(streaming) == 40
     for _ in range(100):

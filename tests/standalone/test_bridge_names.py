@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import pytest
 
@@ -29,7 +30,7 @@ async def sh(b: Box, line: str) -> str:
     return (await b.host.run("sh", "-ec", line)).stdout
 
 
-async def links(b: Box) -> dict[str, dict]:
+async def links(b: Box) -> dict[str, Any]:
     return {one["ifname"]: one for one in json.loads(await sh(b, "ip -j address"))}
 
 
