@@ -161,23 +161,22 @@ def create_veth(
     resource: Veth, index: int, peer_index: int, peer_descriptor: int, naming: Naming
 ) -> list[Message]:
     """The second end is born in its namespace; its alias is set there by the caller."""
-    peer = [
-        IFINFO.pack(socket.AF_UNSPEC, 0, peer_index, 0, 0),
-        text(IFLA_IFNAME, resource.peer_name),
-        u32(IFLA_NET_NS_FD, peer_descriptor),
-    ]
     return [
-        new_link(
-            index,
-            text(IFLA_IFNAME, resource.name),
-            nested(
-                IFLA_LINKINFO,
-                text(IFLA_INFO_KIND, "veth"),
-                nested(IFLA_INFO_DATA, nested(VETH_INFO_PEER, *peer)),
-            ),
-        ),
+        new_pair(index, resource.name, peer_index, resource.peer_name, peer_descriptor),
         set_alias(index, f"{naming.alias}{resource.peer_name}@{resource.peer_namespace}"),
     ]
+
+
+def new_pair(index: int, name: str, peer_index: int, peer: str, peer_descriptor: int) -> Message:
+    """Make a veth whose end *peer* is in the namespace of *peer_descriptor*."""
+    inner = (
+        IFINFO.pack(socket.AF_UNSPEC, 0, peer_index, 0, 0),
+        text(IFLA_IFNAME, peer),
+        u32(IFLA_NET_NS_FD, peer_descriptor),
+    )
+    data = nested(IFLA_INFO_DATA, nested(VETH_INFO_PEER, *inner))
+    kind = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "veth"), data)
+    return new_link(index, text(IFLA_IFNAME, name), kind)
 
 
 def set_alias(index: int, alias: str) -> Message:

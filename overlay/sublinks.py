@@ -6,14 +6,12 @@ Pure but for knows().
 from __future__ import annotations
 
 import errno
-import socket
 import sys
 from collections.abc import Mapping
 from dataclasses import replace
 
 from overlay.naming import Naming, derived_mac
 from overlay.netlink import (
-    IFINFO,
     IFLA_IFNAME,
     IFLA_INFO_DATA,
     IFLA_INFO_KIND,
@@ -22,12 +20,11 @@ from overlay.netlink import (
     IFLA_LINKINFO,
     IFLA_NET_NS_FD,
     IFLA_SUBLINK_MODE,
-    VETH_INFO_PEER,
     Link,
     Table,
     is_ours,
 )
-from overlay.netlinkwrites import apply_port, apply_settings, new_link
+from overlay.netlinkwrites import apply_port, apply_settings, new_link, new_pair
 from overlay.resources import HOST, PortSettings, Sublink
 from overlay.rtnetlink import Message, NetlinkSocket, attribute, nested, text, u32
 
@@ -77,13 +74,6 @@ def plug_in(
     """
     words = resource.namespace, resource.name, resource.parent
     name = naming.plug("/".join(words))
-    inner = (
-        IFINFO.pack(socket.AF_UNSPEC, 0, index, 0, 0),
-        text(IFLA_IFNAME, resource.name),
-        u32(IFLA_NET_NS_FD, descriptor),
-    )
-    data = nested(IFLA_INFO_DATA, nested(VETH_INFO_PEER, *inner))
-    kind = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, VETH), data)
     # A bridge takes the lowest MAC and the least MTU of its ports, and must keep what it has.
     mac = f"fe{derived_mac(*words)[2:]}"
     settings = replace(bridge.settings, name=name, mac=mac, up=True)
@@ -91,7 +81,7 @@ def plug_in(
         namespace=HOST, name=name, learning=True, flood=True, isolated=True, locked=None
     )
     return [
-        new_link(port_index, text(IFLA_IFNAME, name), kind),
+        new_pair(port_index, name, index, resource.name, descriptor),
         apply_settings(settings, port_index, bridge.index),
         *([apply_port(port, port_index)] if resource.mode == "private" else ()),
     ]

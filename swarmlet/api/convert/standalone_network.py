@@ -201,10 +201,7 @@ def _read_options(options: Mapping[str, str], *, is_bridge: bool) -> int:
             _check_trusted(value)
         elif key == NAME_OPTION and is_bridge and (fault := name_fault(value)):
             raise SpecError(f"Options.{key}", f"{value[:40]!r} is not a valid name: {fault}")
-        elif key in _SWITCHES and value not in (
-            *YES,
-            *NO,
-        ):
+        elif key in _SWITCHES and value not in (*YES, *NO):
             raise SpecError(f"Options.{key}", f"{value[:40]!r} is not true or false")
         elif key == PREFIX_OPTION and not INTERFACE_PREFIX.fullmatch(value):
             reason = f"{value[:40]!r} is not the beginning of an interface's name, such as lan"
