@@ -53,7 +53,7 @@ def engine(tmp_path: Path) -> Engine:
     """One whose host has no ports in use, and does at once whatever its network is told."""
     engine: Any = engine_of(tmp_path, FakeSupervisor(tmp_path), Mock())
     engine.networks.table = {one.id: one for one in NETWORKS}
-    engine.networks.check_parents = Mock()
+    engine.networks.prepare = AsyncMock()
     engine.network.turns = Mock(take=nullcontext)
     engine.network.wait_attached = AsyncMock()
     engine.network.gateway_address_of = lambda _: None

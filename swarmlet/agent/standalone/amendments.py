@@ -158,6 +158,10 @@ class Amendments:
         there = filter(self._supervisor.state_of, self._names)
         return {id_: self._names[id_] for id_ in there if not self.is_removed(id_)}
 
+    def named(self, name: str) -> str:
+        """The id of the container that a user gave *name*; "" if there is none."""
+        return next((id_ for id_, given in self.names().items() if given == name), "")
+
     def records(self) -> Iterator[ContainerRecord]:
         return (one.record for one in self._table.values())
 
@@ -239,7 +243,7 @@ class Amendments:
             whole = _with_networks(before.record, (*own, *self.networks_of(task)))
             whole = whole.changed(config=replace(whole.config, network=mode))
             whole = self._networks.connected(whole, network, asked, swarm)
-            self._networks.check_parents(whole)
+            await self._networks.prepare(whole.config.attachments)
             try:
                 record = _with_networks(before.record, await self._addressed(whole, own))
                 await self._reconnect(replace(before, record=record))

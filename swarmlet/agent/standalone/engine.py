@@ -549,6 +549,8 @@ class Engine(Holdings):
         async with self.loops.hold(container):
             before = container.record
             record = self.networks.connected(before, network, asked, swarm, is_up=container.is_up)
+            if container.is_up:
+                await self.networks.prepare(record.config.attachments[-1:])
             try:
                 await self.reconnect(container, record)
             except NetworkFailed:

@@ -282,15 +282,12 @@ class Holdings:
             raise name_in_use(name, other)
 
     def holder_of(self, name: str) -> str:
-        """The id of the container that has *name*, as in names_taken(); "" if none has."""
-        if (container := self.table.named(name)) is not None:
-            return container.id
-        return next((id_ for id_, given in self.amendments.names().items() if given == name), "")
+        """The id of the container, run by hand or renamed, that has *name*; "" if none has."""
+        container = self.table.named(name)
+        return container.id if container is not None else self.amendments.named(name)
 
-    def names_taken(self) -> dict[str, str]:
-        """The ids of containers by their names: those run by hand, and renamed ones of tasks."""
-        taken = {container.name: id_ for id_, container in self.table.items()}
-        return taken | {name: id_ for id_, name in self.amendments.names().items()}
+    def names_taken(self) -> set[str]:
+        return {*(one.name for one in self.table.values()), *self.amendments.names().values()}
 
     def new(self, record: ContainerRecord, stage: Stage) -> Container:
         return Container(record, self.supervisor.state_of, stage, streak=Streak(record.restarts))

@@ -111,7 +111,7 @@ class NetworkTable:
         self.table = {network.id: network for network in found.networks} if found else {}
         self.configs = {config.name: config for config in found.configs} if found else {}
         self._show()
-        interfaces.restore(self.table.values())
+        await trio.to_thread.run_sync(interfaces.restore, list(self.table.values()))
 
     def _show(self) -> None:
         self._host.set_configs({name: config.document for name, config in self.configs.items()})
@@ -224,6 +224,7 @@ class NetworkTable:
         async with self._changing:
             self._check_name(name)
             id_ = new_network_id(self._rng)
+            await self._host.surroundings.look_at_networks()
             named = interfaces.Named() if is_lan else await self._named(options, id_, subnet)
             is_lan |= bool(named.host_bridge) and not named.gives_address
             asked = Pool(subnet, gateway, ip_range)
@@ -231,7 +232,7 @@ class NetworkTable:
             ranges = [pool.ip_range for pool in (asked, ipv6, *more) if pool and on_wire]
             taken = taken_by(self.table.values(), ranges) | self._of_swarm()
             if ipv4:
-                chosen = await self._subnet(subnet, taken, is_lan=is_lan)
+                chosen = self._subnet(subnet, taken, is_lan=is_lan)
             else:
                 chosen = subnet_of_ipv6(subnet, id_, taken)
             beside = subnet_of_ipv6(ipv6.subnet, id_, taken) if ipv6 is not None else None
@@ -241,7 +242,7 @@ class NetworkTable:
                 if ":" in one.subnet:
                     every.append(subnet_of_ipv6(one.subnet, new_network_id(self._rng), taken))
                 else:
-                    every.append(await self._subnet(one.subnet, taken, is_lan=is_lan))
+                    every.append(self._subnet(one.subnet, taken, is_lan=is_lan))
             kept = {
                 name: address_in_one(every, address, f"auxiliary address {name}")
                 for name, address in (reserved or {}).items()
@@ -275,18 +276,19 @@ class NetworkTable:
         return network
 
     async def _named(self, options: Mapping[str, str], id_: str, subnet: str) -> interfaces.Named:
-        if interfaces.NAME_OPTION in options:
-            await self._host.surroundings.look_at_networks()
-        of_host = self._host.surroundings.networks
-        return interfaces.named_by(options, id_, subnet, self.table.values(), of_host)
+        others, of_host = list(self.table.values()), self._host.surroundings.networks
+        return await trio.to_thread.run_sync(
+            interfaces.named_by, options, id_, subnet, others, of_host
+        )
 
     async def _add(self, network: LocalNetwork) -> None:
         try:
             if network.host_bridge:
-                interfaces.prepare(network)
+                await trio.to_thread.run_sync(interfaces.prepare, network)
             await self._keep({**self.table, network.id: network})
         except BaseException:
-            interfaces.release(network)
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(interfaces.release, network)
             raise
 
     def _vlan_made_for(self, parent: str) -> int:
@@ -311,13 +313,10 @@ class NetworkTable:
             for text in filter(None, (view.subnet, view.subnet_ipv6, *view.more_subnets))
         }
 
-    async def _subnet(
-        self, asked: str, beside: Mapping[IPNetwork, str], *, is_lan: bool
-    ) -> IPNetwork:
+    def _subnet(self, asked: str, beside: Mapping[IPNetwork, str], *, is_lan: bool) -> IPNetwork:
         """Of a LAN they are the addresses that the host and others have there."""
         taken = {**beside, self._host.gateway: DEFAULT_NETWORK}
         surroundings = self._host.surroundings
-        await surroundings.look_at_networks()
         size = size_in(asked) if ":" not in asked else 0
         if not asked or size:
             sized = [(pool, size or n) for pool, n in self.pools if pool.prefixlen <= (size or n)]
@@ -489,11 +488,13 @@ class NetworkTable:
                 raise Invalid(str(exc)) from exc
         return replace(asked, network=network.id, name=network.name)
 
-    def check_parents(self, record: ContainerRecord) -> None:
-        """Raises Invalid unless this host has the interfaces for the networks of *record*."""
-        for attachment in record.config.attachments:
-            if (network := self.table.get(attachment.network)) is not None:
-                interfaces.prepare(network)
+    async def prepare(self, attachments: Iterable[Attachment]) -> None:
+        """Have the host's interfaces that those networks name. Raises Invalid."""
+        for id_ in (attachment.network for attachment in attachments):
+            if (network := self.table.get(id_)) and (network.link or network.parent):
+                async with self._changing:  # else its bridge might be made after its removal
+                    if id_ in self.table:
+                        await trio.to_thread.run_sync(interfaces.prepare, network)
 
     def connected(
         self,
@@ -521,8 +522,6 @@ class NetworkTable:
         found = self._resolved(replace(asked, network=reference), swarm)
         attachments, links = record.config.attachments, record.config.links
         if found.network not in on:
-            if is_up and found.network in self.table:
-                interfaces.prepare(self.table[found.network])
             attachments = (*attachments, found)
         elif is_up:
             text = f"endpoint with name {record.name} already exists in network {reference}"

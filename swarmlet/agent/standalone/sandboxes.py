@@ -76,6 +76,7 @@ class Sandboxes:
         """
         await self._drop_last_sandbox(container)
         if not container.is_up:
+            await self._networks.prepare(container.record.config.attachments)
             container.record = await self._overlays.join(container.record)
         if not nets.has_sandbox(container.record):
             self._give_place(container)
@@ -144,7 +145,6 @@ class Sandboxes:
         """Give the container its addresses and ports, unless it has them. Raises Taken, Invalid."""
         if container.is_up:
             return
-        self._networks.check_parents(container.record)
         others = self._networks.others(container.id)
         record = nets.attach(container.record, self._networks.table, others)
         container.record, container.is_up = self.with_ports(record), True

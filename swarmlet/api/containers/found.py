@@ -216,9 +216,8 @@ def find_container(node: LocalNode, reference: str) -> Found:
         raise NoSuch("container", reference)
     local = node.standalone.table
     named = [_by_hand(node, container)] if (container := local.named(name)) else []
-    for id_, given in node.standalone.amendments.names().items():
-        if given == name and (state := node.supervisor.state_of(id_)) is not None:
-            return _task_of(node, state)
+    if (state := node.supervisor.state_of(node.standalone.amendments.named(name))) is not None:
+        return _task_of(node, state)
     if named and "." not in name:
         return named[0]
     matches = []
