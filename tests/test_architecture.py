@@ -26,7 +26,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet.docker": {"swarmlet.fields", "swarmlet.files"},
     "swarmlet.fields": set(),
     "swarmlet.files": set(),
-    "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"},
+    "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"}
+    | {"swarmlet.agent"},  # uninstall reads which addresses the host's bridges were given
     "swarmlet.waiting": set(),
     "swarmlet.treesizes": {"swarmlet.files", "swarmlet.runtime", "swarmlet.waiting"},
     "swarmlet.streams": {"swarmlet.waiting"},

@@ -29,6 +29,7 @@ from overlay import passage
 from overlay.naming import is_return_mark
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
+from swarmlet.agent.standalone.interfaces import take_addresses_back
 from swarmlet.files.trees import remove_all
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
@@ -81,6 +82,8 @@ def uninstall(places: Places, *, purge: bool, report: Report) -> list[str]:
     running = stop_processes(places, report)
     left = remove_mounts(places, report)
     left += remove_network(places, report)
+    for network in take_addresses_back(places.state_dir):
+        report(f"removed the address {network.gateway} from {network.host_bridge}")
     running += remove_cgroups(places, report)
     if running:  # it may still write there, and only the folders tell a second run its cgroups
         return running + left

@@ -382,6 +382,11 @@ class Host:
         self.daemon = None
         return code
 
+    async def uninstall(self) -> str:
+        """Remove swarmlet with its state; return what the command said."""
+        places = "--state-dir", str(self.state_dir), "--cgroup-parent", self.cgroup_parent
+        return (await self.run("swarmlet", "uninstall", "--purge", "--yes", *places)).stdout
+
     def pause(self) -> None:
         """Stop the daemon's clock, as a laptop's lid or a hypervisor does."""
         self._daemon().send(signal.SIGSTOP)

@@ -239,3 +239,13 @@ async def test_containers_are_ports_of_a_bridge_of_the_host():
         await eventually(lambda: links(b), until=lambda found: "br-bare" in found)
         await b.docker("network", "rm", "bare")
         assert "br-bare" not in await links(b)
+
+        # Uninstalling removes what networks have made or added, and leaves the host's bridges.
+        await sh(b, "ip link add br1 type bridge")
+        await b.docker("network", "create", *named("br1"), "routed")
+        await b.docker("network", "create", *bare, *named("br-bare"), "bare")
+        assert "inet" in [one["family"] for one in (await links(b))["br1"]["addr_info"]]
+        assert "removed the address" in await b.host.uninstall()
+        left = await links(b)
+        assert "br-bare" not in left
+        assert "inet" not in [one["family"] for one in left["br1"]["addr_info"]]

@@ -225,6 +225,5 @@ async def rules_of(host: Host) -> str:
 
 
 async def uninstall(host: Host) -> None:
-    places = "--state-dir", str(host.state_dir), "--cgroup-parent", host.cgroup_parent
-    await host.run("swarmlet", "uninstall", "--purge", "--yes", *places)
+    await host.uninstall()
     assert "swl" not in await rules_of(host)

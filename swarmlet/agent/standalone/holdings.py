@@ -31,6 +31,7 @@ from swarmlet.agent.standalone.networks import POOLS, SubnetPool
 from swarmlet.agent.standalone.overlays import NoSwarm, Overlays, Swarm
 from swarmlet.agent.standalone.records import (
     DEFAULT_NETWORK,
+    NETWORKS_FILE,
     OF_CONTAINER,
     ContainerRecord,
     MountKind,
@@ -86,7 +87,7 @@ class Holdings:
         self.volume_users = VolumeUsers(self.table, supervisor, self.volumes)
         self.volumes.keepers = self.volume_users.keepers
         self.networks = NetworkTable(
-            state_dir / "local" / "networks",
+            state_dir / NETWORKS_FILE,
             network,
             self._records,
             publish,

@@ -13,6 +13,7 @@ import logging
 import socket
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
 from overlay import hostbridges
@@ -22,7 +23,8 @@ from overlay.topology import IPAddress, is_interface
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
 from swarmlet.agent.standalone.networks import MASQUERADE_OPTION, gateway_of
-from swarmlet.agent.standalone.records import LocalNetwork
+from swarmlet.agent.standalone.records import NETWORKS_FILE, LocalNetwork, LocalNetworks
+from swarmlet.agent.standalone.store import DamagedRecord, read_record
 from swarmlet.agent.surroundings import NAMING
 from swarmlet.docker.switches import NO, YES
 from swarmlet.model.lans import PARENT_OPTION, card_of
@@ -157,6 +159,18 @@ def release(network: LocalNetwork) -> None:
             hostbridges.set_addresses(there, _gateways(network), present=False)
     except OSError as exc:
         logger.warning("bridge not removed network=%s reason=%s", network.name, exc)
+
+
+def take_addresses_back(state_dir: Path) -> list[LocalNetwork]:
+    """Without a daemon, release the host's bridges that networks gave addresses; return those."""
+    try:
+        found = read_record(state_dir / NETWORKS_FILE, LocalNetworks) or LocalNetworks()
+    except (DamagedRecord, OSError):
+        return []
+    giving = [one for one in found.networks if one.gives_address and is_own(one.gateway)]
+    for network in giving:
+        release(network)
+    return giving
 
 
 def vlan_of(parent: str) -> int:

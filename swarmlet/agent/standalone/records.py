@@ -24,6 +24,8 @@ from swarmlet.model import Healthcheck, Ulimit
 from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of, wire_of
 from swarmlet.quickclass import dataclass
 
+#: Where LocalNetworks is, in the state folder.
+NETWORKS_FILE = "local/networks"
 DEFAULT_NETWORK = "bridge"
 #: Networks that are always there, and that no user made.
 BUILT_IN = (DEFAULT_NETWORK, HOST_NETWORK, NO_NETWORK)
