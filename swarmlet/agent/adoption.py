@@ -10,7 +10,7 @@ from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
 from swarmlet.agent.doors import NOT_KNOWN
-from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of
+from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, container_id
 from swarmlet.agent.hooks import is_signalled
 from swarmlet.agent.lifecycle import Phase, Progress
 from swarmlet.agent.making import Making
@@ -87,7 +87,8 @@ class Adoption:
         failed = self.companions.failed(entry, task)
         if failed is not None and not entry.exit_of(failed).lost:
             entry.reached = TaskState.STARTING
-            entry.container = f"{entry.id}.{attempt}"  # it is gone, but names the attempt's end
+            # It is gone, but names the attempt's end.
+            entry.container = container_id(entry.id, attempt)
             await self.note_exit(entry, failed.id)
         elif not running:
             await self.companions.clear(entry)  # after a reboot all begin again

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import time
 from dataclasses import dataclass, field
 
@@ -16,6 +17,7 @@ from swarmlet.agent.probes import Gate
 from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.agent.standing import Standing
 from swarmlet.model import End, Observation, TaskId, TaskState
+from swarmlet.model.identifiers import ID_CHARACTERS
 from swarmlet.numerals import SHORT_ID, is_number
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
@@ -171,17 +173,47 @@ def newer() -> Observation:
     return Observation(state=TaskState.REJECTED, at=time.time(), error=error)
 
 
-# The id of a task's container is TASK.ATTEMPT, that of a companion KEY.TASK.ATTEMPT.NAME.LIFE. The
-# key tells them apart where the first 12 characters are shown, or typed.
+# The id of a task's container is the task's, filled up with zeros, and then the attempt: 64
+# hexadecimal digits, as tools expect. Where the task's id has other letters, or an older release
+# made the container, it is TASK.ATTEMPT. That of a companion is KEY.TASK.ATTEMPT.NAME.LIFE: the key
+# tells them apart where the first 12 characters are shown, or typed.
+
+_DIGITS = 64
+_TASK = re.compile(f"[0-9a-f]{{{ID_CHARACTERS}}}")
+#: No random id has so many zeros.
+_ZEROS = "0" * 30
+
+
+def container_id(task: str, attempt: int) -> str:
+    """The id of the own container of *task*."""
+    if _TASK.fullmatch(task):
+        return f"{task}{attempt:0{_DIGITS - ID_CHARACTERS}d}"
+    return f"{task}.{attempt}"
+
+
+def dotted(container: str) -> str:
+    """Return the id of a task's own container as TASK.ATTEMPT, and any other as it is."""
+    if len(container) == _DIGITS and container.startswith(_ZEROS, ID_CHARACTERS):
+        return f"{container[:ID_CHARACTERS]}.{container[ID_CHARACTERS:].lstrip('0') or 0}"
+    return container
+
+
+def undotted(reference: str) -> str:
+    """The other way round: programs of the first release may name a container as TASK.ATTEMPT."""
+    task, _, number = reference.partition(".")
+    return container_id(task, int(number)) if is_number(number) else reference
 
 
 def companion_id(container: str, name: str, life: int) -> str:
     """The id of a companion of *container*, which is started for the *life*-th time."""
-    return with_key(f"{container}.{name}.{life}")
+    return with_key(f"{dotted(container)}.{name}.{life}")
 
 
 def with_key(id_: str) -> str:
-    return f"{hashlib.sha256(id_.encode()).hexdigest()[:SHORT_ID]}.{id_}"
+    key = hashlib.sha256(id_.encode()).hexdigest()[:SHORT_ID]
+    if dotted(id_) != id_:  # in place of some zeros
+        return f"{key}{id_[:ID_CHARACTERS]}{id_[ID_CHARACTERS + SHORT_ID :]}"
+    return f"{key}.{id_}"
 
 
 def task_of(container: str) -> TaskId:
@@ -201,7 +233,7 @@ def companion_of(container: str) -> str:
 
 
 def _parts(container: str) -> tuple[str, str, str]:
-    parts = container.split(".")
+    parts = dotted(container).split(".")
     if len(parts) == 5:
         return parts[1], parts[2], parts[3]
     return parts[0], parts[-1], ""

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import PurePosixPath
 
 from swarmlet.agent.building import volume_path
-from swarmlet.agent.entry import task_of
+from swarmlet.agent.entry import dotted, task_of
 from swarmlet.agent.standalone.records import MountKind, MountPoint
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, Stored, look, open_in, real_path
 from swarmlet.model import ContainerTemplate
@@ -78,7 +78,7 @@ def of_container(state: ContainerState) -> list[MountPoint]:
 def _beginning(container: str) -> str:
     """Of their names. What begins with `TASK-` goes with the task at the latest (filling.py)."""
     task = task_of(container)
-    return f"{task}-{container.partition(f'{task}.')[2]}.image-"
+    return f"{task}-{dotted(container).partition(f'{task}.')[2]}.image-"
 
 
 def _point(name: str, target: str) -> MountPoint:

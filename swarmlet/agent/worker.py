@@ -21,7 +21,7 @@ from swarmlet.agent.adoption import Adoption
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
 from swarmlet.agent.endings import Endings, let_clients_leave
-from swarmlet.agent.entry import Entry, companion_of, newer
+from swarmlet.agent.entry import Entry, companion_of, container_id, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
 from swarmlet.agent.hooks import is_running, is_signalled, run_after_start, stop_politely
@@ -361,7 +361,7 @@ class Worker:
             await self._interruptible(entry, lambda: self._prepare(entry, task))
             if entry.image is None or not entry.netns:
                 return  # interrupted: it is to stop
-        image, container = entry.image, f"{task.id}.{entry.progress.attempt}"
+        image, container = entry.image, container_id(task.id, entry.progress.attempt)
         task = await self._making.fill_in(task)
 
         async def make() -> None:

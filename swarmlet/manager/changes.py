@@ -50,7 +50,6 @@ from swarmlet.model import (
     revision_id,
 )
 from swarmlet.model.identifiers import ID_ALPHABET, ID_CHARACTERS
-from swarmlet.numerals import SHORT_ID
 from swarmlet.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, ClusterState, Draft
 
 #: Decisions in one change, a step of some milliseconds: others have their turn behind it. A task is
@@ -74,12 +73,12 @@ def new_id(rng: random.Random) -> str:
 
 
 def new_task_id(rng: random.Random) -> TaskId:
-    """It begins with the short id of its containers, which many tools take only in hexadecimal.
+    """The ids of its containers begin with it, and many tools take those only in hexadecimal.
 
     A digit and a letter come first, so that it reads neither as a name, like `db`, nor as a number.
     """
-    short = [*rng.choices(digits), *rng.choices("acdf"), *rng.choices(HEX, k=SHORT_ID - 2)]
-    return TaskId("".join(short + rng.choices(ID_ALPHABET, k=ID_CHARACTERS - SHORT_ID)))
+    first = *rng.choices(digits), *rng.choices("acdf")
+    return TaskId("".join((*first, *rng.choices(HEX, k=ID_CHARACTERS - len(first)))))
 
 
 #: A change, and the tasks and nodes in it that got no address, by id, each with the reason.

@@ -473,11 +473,11 @@ def test_the_restart_policy_holds_for_a_task_that_outlived_its_replacement(histo
     assert not world.running(once)
 
 
-def test_the_short_id_of_a_tasks_container_is_hexadecimal():
+def test_the_id_of_a_task_is_hexadecimal():
     world = World(1)
     world.add_service(service_spec(replicas=20))
     world.tick(2)
-    form = re.compile("[0-9][acdf][0-9a-f]{10}[0-9a-z]{13}")
+    form = re.compile("[0-9][acdf][0-9a-f]{23}")
     assert len([*filter(form.fullmatch, world.state.tasks)]) == 20
 
 

@@ -7,6 +7,7 @@ import time
 import pytest
 import trio
 
+from swarmlet.agent.entry import with_key
 from swarmlet.daemon.config import Membership
 from tests.lab import eventually
 from tests.standalone.box import Box, box
@@ -61,7 +62,7 @@ async def test_what_a_swarm_has_left_over_can_be_removed() -> None:
             await b.out("ps", "-q", "--no-trunc"),
             await b.out("ps", "-qf", "exited=137"),
         )
-        assert await b.out("inspect", "-f", "{{.Id}}", ended) == before
+        assert await b.out("inspect", "-f", "{{.Id}}", ended) == with_key(before)
         past = "events", "--since", "5m", "--until", str(time.time())
         assert " die " in await b.out(*past, "-f", f"container={ended}")
         ours = "swarmlet", "ps", "-aqf", f"id={ended}"

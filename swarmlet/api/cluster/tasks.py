@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.agent.entry import task_of
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
@@ -113,7 +114,7 @@ class _Writer:
         spec, fault = self._specs[version], self._faults.get(task.id, "")
         document = write_task(task, row.seen, self._view, spec, fault=fault, masked=self._masked)
         if row.is_past:
-            document["ContainerOf"] = row.source.rpartition(".")[0]  # ours: the task that had it
+            document["ContainerOf"] = task_of(row.source)  # ours: the task that had it
         return document
 
     def _spec_of(self, task: Task) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmlet.agent.entry import dotted
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, json_response
 from swarmlet.api.calls.rights import Right
@@ -59,7 +60,7 @@ def find_place(view: View, reference: str) -> dict[str, str] | None:
         container = _container_of(view, task)
         if not container:
             continue
-        if reference in (container, task.id, task_name(task, service)):
+        if reference in (container, dotted(container), task.id, task_name(task, service)):
             exact.append((task, container))
         elif len(reference) >= PREFIX_MIN and container.startswith(reference):
             begins.append((task, container))

@@ -8,7 +8,7 @@ from dataclasses import field, replace
 
 from swarmlet.agent.building import MARK
 from swarmlet.agent.container import TASK_ID, TASK_NAME, config_in
-from swarmlet.agent.entry import attempt_of, companion_of, task_of, with_key
+from swarmlet.agent.entry import attempt_of, companion_of, task_of, undotted, with_key
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.standalone.container import Container, Phase
 from swarmlet.agent.standalone.errors import NoSuch
@@ -208,7 +208,7 @@ def find_container(node: LocalNode, reference: str) -> Found:
     """Find it by id, name, a task's place, or the beginning of the id. Raises NoSuch, Ambiguous."""
     if (container := node.standalone.containers.get(reference)) is not None:
         return _by_hand(node, container)
-    state = node.supervisor.state_of(reference)
+    state = node.supervisor.state_of(reference) or node.supervisor.state_of(undotted(reference))
     if state is not None and _is_of_task(node, state):
         return _task_of(node, state)
     name = reference.removeprefix("/")
