@@ -12,6 +12,7 @@ import hypothesis
 import pytest
 
 from tests.seeds import IS_LONG, VARIABLE, run_seed
+from tests.turns import out_of_turn
 
 # Where it finds CI in the environment, Hypothesis changes its defaults and takes no seed. With all
 # of them named here, a seed draws the same cases on any machine, however busy it is.
@@ -27,8 +28,6 @@ hypothesis.settings.register_profile(
 hypothesis.settings.load_profile("swarmlet")
 
 LEVELS = ("level3", "level4", "level5", "level6")
-#: With --in-turns, a costly test runs with one seed of so many.
-TURNS = 3
 #: The longest, which begin first: at the end one of them would keep the other processes waiting.
 LONG = (
     "test_twenty_daemons_through_what_happens_in_the_field",
@@ -57,7 +56,8 @@ LONG = (
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write what the golden scripts gave")
-    parser.addoption("--in-turns", action="store_true", help="run a third of the costly tests")
+    parser.addoption("--in-turns", action="store_true", help="skip stories whose turn it is not")
+    parser.addoption("--out-of-turn", action="store_true", help="run only those")
     parser.addoption("--part", choices=("overlay", "others"), help="tests/overlay, or all but it")
 
 
@@ -108,20 +108,16 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     return done
 
 
-def _skip_out_of_turn(items: list[pytest.Item]) -> None:
-    costly = [item for item in items if item.get_closest_marker("costly")]
-    for place, item in enumerate(costly):
-        if (place + run_seed()) % TURNS:
-            item.add_marker(pytest.mark.skip(reason="not its turn: scripts/test -k costly has all"))
-
-
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Levels 4 and 5 change the kernel: without root they are skipped, aloud."""
     if part := config.getoption("--part"):
         overlay = config.rootpath / "tests" / "overlay"
         items[:] = [one for one in items if one.path.is_relative_to(overlay) == (part == "overlay")]
     if config.getoption("--in-turns"):
-        _skip_out_of_turn(items)
+        for item in out_of_turn(items, run_seed()):
+            item.add_marker(pytest.mark.skip(reason="not its turn: .ci/run --rest has these"))
+    elif config.getoption("--out-of-turn"):
+        items[:] = out_of_turn(items, run_seed())
     places = {name: place for place, name in enumerate(LONG)}
     items.sort(key=lambda item: places.get(getattr(item, "originalname", ""), len(LONG)))
     if os.geteuid() == 0:

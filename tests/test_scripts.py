@@ -17,9 +17,8 @@ from scripts.benchmarks.__main__ import NAMES, question
 from scripts.benchmarks.accounts import account, size_of
 from scripts.benchmarks.report import Report, save
 from scripts.lowest import lowest
-from tests.conftest import _skip_out_of_turn
 from tests.lab import Lab, eventually
-from tests.seeds import VARIABLE
+from tests.turns import EVERY_RUN, out_of_turn
 
 ROOT = Path(__file__).parent.parent
 SHELL = [
@@ -110,13 +109,22 @@ def test_a_level_reads_only_its_own_files_and_loses_no_test_by_it(tmp_path: Path
     assert "test_hidden.py::test_it: its file must name the mark level4" in whole.stderr
 
 
-def test_three_seeds_give_each_costly_test_one_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    items = [Mock() for _ in range(8)]
-    items[0].get_closest_marker.return_value = None
-    for seed in "789":
-        monkeypatch.setenv(VARIABLE, seed)
-        _skip_out_of_turn([*items])
-    assert [item.add_marker.call_count for item in items] == [0, *[2] * 7]
+@pytest.mark.parametrize(
+    ("file", "marks", "turns"),
+    [
+        ("swarm/test_jobs.py", {"level5"}, 3),
+        ("swarm/test_jobs.py", {"level5", "costly"}, 2),
+        ("swarm/test_jobs.py", set(), 6),
+        ("swarm/test_upgrade.py", {"level5"}, 6),
+        ("clients/test_clients.py", {"level5"}, 6),
+    ],
+)
+def test_six_seeds_give_each_story_its_turns(file, marks, turns) -> None:
+    path = Path("tests", file)
+    items = [Mock(nodeid=str(path), path=path, get_closest_marker=marks.__contains__) for _ in "ab"]
+    left = [item for seed in range(6) for item in out_of_turn(items, seed)]
+    assert [6 - left.count(item) for item in items] == [turns, turns]
+    assert all((ROOT / "tests" / "swarm" / name).exists() for name in EVERY_RUN)
 
 
 def test_a_report_has_medians_and_the_ratio_of_ours_to_the_peers(

@@ -1,0 +1,43 @@
+"""Which stories a run of CI tells. All of them take 45 minutes on two cores, and it has 30.
+
+The seed decides, so each change of the code meets others, and a second run meets the same.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+import pytest
+
+#: Most of the time goes into starting the daemons of these.
+FOLDERS = ("tests/swarm/", "tests/standalone/")
+#: Files there that every run has: the first release, the manual, and what must never be lost.
+EVERY_RUN = (
+    "test_comings_and_goings.py",
+    "test_docs.py",
+    "test_faults.py",
+    "test_released_client.py",
+    "test_releases.py",
+    "test_upgrade.py",
+)
+
+
+def seeds_a_turn(item: pytest.Item) -> int:
+    """*item* runs with one seed of so many."""
+    if item.get_closest_marker("costly"):
+        return 3
+    takes_turns = item.nodeid.startswith(FOLDERS) and item.path.name not in EVERY_RUN
+    return 2 if takes_turns and item.get_closest_marker("level5") else 1
+
+
+def out_of_turn(items: Iterable[pytest.Item], seed: int) -> list[pytest.Item]:
+    """Those that do not run with *seed*. Neighbours in a file take turns."""
+    places: Counter[int] = Counter()
+    left = []
+    for item in items:
+        seeds = seeds_a_turn(item)
+        if (places[seeds] + seed) % seeds:
+            left.append(item)
+        places[seeds] += 1
+    return left
