@@ -91,3 +91,17 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
         await typed(with_ufw, "ufw reload")
         await typed(with_firewalld, "firewall-cmd --complete-reload")
         await all_arrives()
+
+        # A bridge with a name of its own is not among the interfaces that were let in.
+        for host, other in zip(s.hosts, reversed(s.hosts), strict=True):
+            name = "com.docker.network.bridge.name=br-till"
+            await host.run("docker", "network", "create", "-o", name, "till")
+            await s.load_busybox(host)
+            run = "docker", "run", "-d", "--name=till", "--network=till", "-p", "8090:80"
+            await host.run(*run, "busybox", "sh", "-c", "echo till > index.html; exec httpd -f")
+            found = await finding(host)
+            assert found["detail"].endswith("has no rule for br-till")
+            await typed(host, found["fix"])
+            assert (await finding(host))["detail"].endswith("lets the swarm pass")
+            await s.ask_until(host, {"till"}, port=8090)
+            await host.run("docker", "exec", "till", "wget", "-qO-", f"{other.address}:8080")
