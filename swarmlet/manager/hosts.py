@@ -115,52 +115,69 @@ class PortFault:
         return f"{self}, which keeps it: stop that program, or publish another port"
 
 
-def port_faults(view: View, service: Service, tasks: Iterable[Task]) -> list[PortFault]:
+_Number: TypeAlias = tuple[str, int]
+#: The programs that have a port, by node.
+Holders: TypeAlias = Mapping[_Number, Mapping[NodeId, list[HeldPort]]]
+
+
+def holders_in(view: View) -> Holders:
+    """Of the nodes that are up. With it a service costs no look at each of those."""
+    found: dict[_Number, dict[NodeId, list[HeldPort]]] = {}
+    for id_, host in view.hosts.items():
+        if host.ports and id_ in view.state.nodes and view.is_up(id_):
+            for held in host.ports:
+                found.setdefault((held.protocol, held.port), {}).setdefault(id_, []).append(held)
+    return found
+
+
+def port_faults(
+    view: View, service: Service, tasks: Iterable[Task], holders: Holders | None = None
+) -> list[PortFault]:
     """Return where programs have what *service* publishes; *tasks* are those of its own."""
     if service.spec.task.network_mode:
         return []  # its tasks are such programs themselves
+    holders = holders_in(view) if holders is None else holders
+    asked: dict[tuple[NodeId, _Number], PortConfig] = {}
+    for task in filter(_is_live, tasks) if holders else ():
+        ports = (p for p in view.state.ports_of(task) if p.mode is PublishMode.HOST)
+        asked |= {(task.node, number): port for number, port in _by_number(ports).items()}
     everywhere = _by_number(p for p in service.ports if p.mode is PublishMode.INGRESS)
-    here: dict[NodeId, dict[_Number, PortConfig]] = {}
-    for task in tasks:
-        if _is_live(task):
-            ports = (p for p in view.state.ports_of(task) if p.mode is PublishMode.HOST)
-            here.setdefault(task.node, {}).update(_by_number(ports))
-    faults = []
-    for id_, host in sorted(view.hosts.items()):
-        node = view.state.nodes.get(id_)
-        if node is None or not view.is_up(id_):
-            continue
-        for held in host.ports:
-            number = held.protocol, held.port
-            port = everywhere.get(number) or here.get(id_, {}).get(number)
-            if port is not None and _is_in_the_way(held, port):
-                faults.append(PortFault(node, held))
-    return faults
+    for number, port in everywhere.items():
+        asked |= {(node, number): port for node in holders.get(number, ())}
+    return [
+        PortFault(view.state.nodes[node], held)
+        for node, number in sorted(key for key in asked if key[1] in holders)
+        for held in holders[number].get(node, ())
+        if _is_in_the_way(held, asked[node, number])
+    ]
 
 
-def faults_by_task(view: View, tasks: Iterable[Task]) -> dict[TaskId, str]:
+def faults_by_task(
+    view: View, tasks: Iterable[Task], holders: Holders | None = None
+) -> dict[TaskId, str]:
     """Return what `service ps` says of ports and disks, beside tasks that run.
 
     Each task tells of its own node, the first one also of nodes without a task.
     """
     found: dict[TaskId, str] = {}
-    for id_, group in by_service(task for task in tasks if _is_live(task)).items():
+    holders = holders_in(view) if holders is None else holders
+    for id_, group in by_service(filter(_is_live, tasks)).items():
         service = view.state.services.get(id_)
         if service is None:
             continue
         group.sort(key=lambda task: (task.slot, task.id))
-        nodes = {task.node for task in group}
-        faults = port_faults(view, service, group)
-        elsewhere = [fault for fault in faults if fault.node.id not in nodes]
+        own: dict[NodeId, list[PortFault]] = {task.node: [] for task in group}
+        elsewhere: list[PortFault] = []
+        for fault in port_faults(view, service, group, holders):
+            own.get(fault.node.id, elsewhere).append(fault)
         for task in group:
-            own = [fault for fault in faults if fault.node.id == task.node]
-            texts = [str(fault) for fault in (*own, *elsewhere)]
+            texts: list[object] = [*own[task.node], *elsewhere]
             if (disk := disk_fault(view, task.node)) and view.is_up(task.node):
                 name = name_of(view.state.nodes[task.node])
                 texts.insert(0, f"the disk of node {name} is {disk}")
             if texts:
                 more = f" and {len(texts) - NAMED_MAX} more" if len(texts) > NAMED_MAX else ""
-                found[task.id] = "; ".join(texts[:NAMED_MAX]) + more
+                found[task.id] = "; ".join(map(str, texts[:NAMED_MAX])) + more
             elsewhere = []
     return found
 
@@ -190,9 +207,6 @@ def ports_in_use(view: View, node: NodeId) -> set[tuple[int, str]]:
     """The ports that no task can have on *node*: a program of the host has all addresses there."""
     host = view.hosts.get(node, _UNTOLD)
     return {(held.port, held.protocol) for held in host.ports if not held.address}
-
-
-_Number: TypeAlias = tuple[str, int]
 
 
 def _by_number(ports: Iterable[PortConfig]) -> dict[_Number, PortConfig]:

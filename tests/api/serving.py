@@ -62,13 +62,13 @@ class Api:
 
         try:
             head = await upstream.request(method, target, headers=headers, body=Body(receive))
-            text = b""
+            text = bytearray()
             if method != "HEAD":
                 while chunk := await upstream.receive():
                     text += chunk
         finally:
             await upstream.aclose()
-        return Reply(head.status, {n.lower(): v for n, v in head.headers}, text)
+        return Reply(head.status, {n.lower(): v for n, v in head.headers}, bytes(text))
 
     def connect(self, node: NodeId = H1, peer: Peer | None = None) -> trio.abc.Stream:
         mine, theirs = trio.testing.memory_stream_pair()

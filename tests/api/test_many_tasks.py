@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
+from urllib.parse import quote
 
 import pytest
 import trio
 
-from swarmlet.api.cluster import history
+from swarmlet.api.cluster import history, whereabouts
 from swarmlet.api.cluster import tasks as task_calls
 from swarmlet.api.host import turns
+from swarmlet.manager import hosts
+from swarmlet.model import NetworkSpec
 from swarmlet.model.identifiers import row_id
 from tests.api.fake import H2
 from tests.api.serving import Api
@@ -87,3 +91,44 @@ def test_our_own_client_asks_for_the_brief_list(tmp_path, monkeypatch, line):
         shortened = count(monkeypatch, task_calls, "in_brief")
         assert "busybox:1" in shell.type(f"swarmlet {line}")[1]
         assert shortened.called
+
+
+async def test_a_list_of_one_node_or_stack_makes_no_rows_of_the_others(api, task, monkeypatch):
+    on_node = sum(one.node == H2 for one in api.fake.cluster.state.tasks.values())
+    assert 0 < on_node < TASKS
+    await create(api, Name="other", Labels={"stack": "small"})
+    made = count(monkeypatch, history, "_past")
+    rows = (await api.call("GET", f"/tasks?filters={quote(json.dumps({'node': [H2]}))}")).json
+    assert {row["NodeID"] for row in rows} == {H2}
+    assert made.call_count == ENDS * on_node
+    made.reset_mock()
+    by_label = quote(json.dumps({"label": ["stack=small"]}))
+    assert (await api.call("GET", f"/tasks?filters={by_label}")).json
+    assert not made.called
+
+
+async def test_finding_a_container_names_no_other_task(api, task, monkeypatch):
+    see(api, task, container=f"{task}.0")
+    named = count(monkeypatch, whereabouts, "task_name")
+    for reference in task, task[:12], f"{task}.0", f"web.1.{task}", "web.1":
+        named.reset_mock()
+        found = (await api.call("GET", f"/swarmlet/containers/{reference}")).json
+        assert found["Container"] == f"{task}.0"
+        assert named.call_count == 1
+    named.reset_mock()
+    assert (await api.call("GET", "/swarmlet/containers/nosuch")).status == 404
+    assert not named.called
+
+
+async def test_a_list_looks_at_the_hosts_and_writes_a_network_once(api, monkeypatch):
+    api.fake.cluster.add_network(NetworkSpec(name="shop"))
+    template = {"ContainerSpec": {"Image": "busybox:1"}, "Networks": [{"Target": "shop"}]}
+    for name in "ab":
+        await create(api, Name=name, TaskTemplate=template)
+    looks = count(monkeypatch, hosts, "holders_in")
+    written = count(monkeypatch, task_calls, "write_network_brief")
+    rows = (await api.call("GET", "/tasks")).json
+    names = [one["Network"]["Spec"]["Name"] for row in rows for one in row["NetworksAttachments"]]
+    assert names == ["shop"] * len(rows)
+    assert len(rows) > 1
+    assert (looks.call_count, written.call_count) == (0, 1)  # the list has its own look

@@ -11,7 +11,7 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarmlet.docker.ages import human_age
 from swarmlet.manager.hosts import name_of
@@ -71,17 +71,33 @@ def rows_of(view: View, tasks: Iterable[Task], *, masked: bool = False) -> Itera
             yield Row(listed, _seen(view, task, mine, masked=masked), task.id)
 
 
-def ids_of(view: View, task: Task) -> list[str]:
-    """The ids of the rows of *task*, which cost much less than the rows."""
-    known = view.observations.get(task.id)
-    return [task.id, *(row_id(end.container) for end in (known.ends if known else ()))]
+def ids_beginning(view: View, start: str) -> dict[str, Task]:
+    """The ids of rows that begin so, with their tasks. They cost much less than the rows."""
+    tasks = view.state.tasks
+    found: dict[str, Task] = {id_: tasks[id_] for id_ in tasks if id_.startswith(start)}
+    for id_, known in view.observations.items():
+        if known.ends and id_ in tasks:
+            past = (row_id(end.container) for end in known.ends)
+            found |= {row: tasks[id_] for row in past if row.startswith(start)}
+    return found
+
+
+def in_places_of(tasks: Collection[Task], some: Iterable[Task]) -> list[Task]:
+    """Those of *tasks* that share a place with one of *some*: rows_of() needs all of a place."""
+    places: dict[str, set[object]] = {}
+    for task in some:
+        places.setdefault(task.service, set()).add(task.place)
+    return [t for t in tasks if t.service in places and t.place in places[t.service]]
 
 
 def recent(view: View, rows: Sequence[Row]) -> list[Row]:
     """*rows* without the oldest containers, where more have ended than the history may have."""
-    ended = Counter((row.task.service, row.task.place) for row in rows if row.task.outcome)
+    past = sorted((row for row in rows if row.is_past), key=lambda row: row.task.created_at)
+    services = {row.task.service for row in past}
+    tasks = (row.task for row in rows if row.task.service in services)
+    ended = Counter((task.service, task.place) for task in tasks if task.outcome)
     gone = set()
-    for row in sorted((row for row in rows if row.is_past), key=lambda row: row.task.created_at):
+    for row in past:
         place = row.task.service, row.task.place
         if ended[place] > history_limit(view.state, row.task.service):
             ended[place] -= 1

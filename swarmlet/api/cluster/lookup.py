@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
-from swarmlet.api.cluster.history import Row, ids_of, rows_of
+from swarmlet.api.cluster.history import Row, ids_beginning, in_places_of, rows_of
 from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.payloads import P, listed
@@ -44,14 +44,16 @@ def find_payload(state: ClusterState, cls: type[P], reference: str) -> P:
 
 def find_row(view: View, reference: str, *, masked: bool = False) -> Row:
     """A task, or one of the containers that it had before."""
-    every = view.state.tasks.values()
-    if (exact := view.state.tasks.get(TaskId(reference))) is not None:
-        meant = [exact]
+    start = reference.rpartition(".")[2]  # a name ends with the id
+    if (exact := view.state.tasks.get(TaskId(start))) is not None:
+        meant = {start: exact}
     else:
-        start = reference.rpartition(".")[2]  # a name ends with the id
-        meant = [task for task in every if any(id_.startswith(start) for id_ in ids_of(view, task))]
-    places = {(task.service, task.place) for task in meant}
-    tasks = [task for task in every if (task.service, task.place) in places]
+        meant = ids_beginning(view, start) if start else {}
+    if start != reference or start in meant:
+        meant = {start: meant[start]} if start in meant else {}
+    if len(meant) > 1:
+        raise Ambiguous("task", reference, len(meant))
+    tasks = in_places_of(view.state.tasks.values(), meant.values())
     rows = {row.task.id: row for row in rows_of(view, tasks, masked=masked)}
     services = view.state.services
     return _find(

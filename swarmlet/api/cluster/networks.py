@@ -7,6 +7,8 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
+import trio
+
 from swarmlet.api.calls.call import Call
 from swarmlet.api.calls.exchange import (
     Answer,
@@ -84,10 +86,16 @@ async def inspect_network(call: Call) -> Answer:
     document = _write(network, view) | error_of(network, view)
     if call.request.query.flag("brief"):  # asked for each new container: nothing of the others
         return json_response(document)
+    verbose = call.request.query.flag("verbose")
+    # With thousands of tasks it takes long, and a view does not change.
+    return await trio.to_thread.run_sync(_with_members, document, network, view, verbose)
+
+
+def _with_members(document: dict[str, Any], network: Network, view: View, verbose: bool) -> Answer:
     with suppress(ValueError, IndexError):  # a damaged record is shown, with its error
         held = Allocator(view.state, Random()).in_use(network) if network.subnet else ()
         document |= write_status(document, held)
-    if call.request.query.flag("verbose"):
+    if verbose:
         document["Services"] = _services_on(network, view)
     if peers := _peers_on(network, view):
         document["Peers"] = peers

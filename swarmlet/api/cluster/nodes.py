@@ -34,7 +34,7 @@ async def list_nodes(call: Call) -> Answer:
     peers = _peers(call)
     nodes = [node for node in view.state.nodes.values() if _matches(node, filters)]
     nodes.sort(key=lambda node: (node.facts.hostname, node.id))
-    return await json_list_response([write_node(node, view, leader, peers) for node in nodes])
+    return await json_list_response(write_node(node, view, leader, peers) for node in nodes)
 
 
 async def inspect_node(call: Call) -> Answer:

@@ -22,18 +22,20 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.convergence import as_awaited
-from swarmlet.api.cluster.history import Row, recent, rows_of
+from swarmlet.api.cluster.history import Row, in_places_of, recent, rows_of
 from swarmlet.api.cluster.lookup import find_node, find_row, find_service
 from swarmlet.api.cluster.masking import mask_template
 from swarmlet.api.convert import firstrelease
+from swarmlet.api.convert.network import write_network_brief
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
 from swarmlet.api.host.turns import in_turns
 from swarmlet.manager.errors import NotFound
-from swarmlet.manager.hosts import faults_by_task
+from swarmlet.manager.fitting import version_id
+from swarmlet.manager.hosts import faults_by_task, holders_in
 from swarmlet.manager.view import View
-from swarmlet.model import Replicated, Task, TaskState
-from swarmlet.state import ClusterState
+from swarmlet.model import Network, NetworkId, Replicated, Task, TaskId, TaskState
+from swarmlet.state import ClusterState, by_service
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
 #: As with Docker, also those that are wanted of no task.
@@ -51,15 +53,10 @@ async def list_tasks(call: Call) -> Answer:
     view = call.view
     filters = _resolve(filters, view.state)
     view = await _with_first_task(call, view, filters)
-    services = filters.get("service")
-    candidates = [
-        task
-        for task in (*view.state.tasks.values(), *view.unmade_tasks())
-        if services is None or task.service in services
-    ]
-    made = rows_of(view, candidates, masked=call.masked)
+    is_awaited = wants_true(filters, "_up-to-date") and call.request.is_of_docker_cli
+    made = rows_of(view, _candidates(view, filters, whole=is_awaited), masked=call.masked)
     listed = recent(view, await in_turns(lambda row: row, made))
-    if wants_true(filters, "_up-to-date") and call.request.is_of_docker_cli:
+    if is_awaited:
         listed = await in_turns(lambda row: row, as_awaited(view, listed))
     wanted = await in_turns(lambda row: _matches(row.task, filters, view.state), listed)
     rows = list(compress(listed, wanted))
@@ -67,6 +64,23 @@ async def list_tasks(call: Call) -> Answer:
     documents = map(writer.write, rows)
     is_brief = call.request.query.flag("brief")
     return await json_list_response(map(in_brief, documents) if is_brief else documents)
+
+
+def _candidates(view: View, filters: Filters, *, whole: bool) -> list[Task]:
+    """The tasks of the places in which a row may match, or with *whole* of such services.
+
+    `node ps` and `stack ps` are not to pay for the rows of the whole swarm.
+    """
+    tasks = [*view.state.tasks.values(), *view.unmade_tasks()]
+    if (services := filters.get("service")) is not None:
+        tasks = [task for task in tasks if task.service in services]
+    if filters.get("label"):
+        one_of_each = {version_id(task): task for task in tasks}.values()
+        labelled = {task.service for task in one_of_each if _has_labels(task, filters, view.state)}
+        tasks = [task for task in tasks if task.service in labelled]
+    if (nodes := filters.get("node")) and not whole:
+        tasks = in_places_of(tasks, (task for task in tasks if task.node in nodes))
+    return tasks
 
 
 async def _with_first_task(call: Call, view: View, filters: Filters) -> View:
@@ -103,7 +117,10 @@ class _Writer:
     def __init__(self, view: View, tasks: Sequence[Task], *, masked: bool) -> None:
         self._view = view
         self._masked = masked
-        self._faults = faults_by_task(view, tasks)
+        self._holders = holders_in(view)
+        self._unjudged = by_service(tasks)
+        self._faults: dict[TaskId, str] = {}
+        self._networks: dict[NetworkId, dict[str, Any]] = {}
         self._specs: dict[tuple[str, int], dict[str, Any]] = {}
 
     def write(self, row: Row) -> dict[str, Any]:
@@ -111,11 +128,25 @@ class _Writer:
         version = task.service, task.spec_version
         if version not in self._specs:
             self._specs[version] = self._spec_of(task)
-        spec, fault = self._specs[version], self._faults.get(task.id, "")
-        document = write_task(task, row.seen, self._view, spec, fault=fault, masked=self._masked)
+        if tasks := self._unjudged.pop(task.service, None):
+            self._faults |= faults_by_task(self._view, tasks, self._holders)
+        document = write_task(
+            task,
+            row.seen,
+            self._view,
+            self._specs[version],
+            fault=self._faults.get(task.id, ""),
+            masked=self._masked,
+            brief=self._brief_of,
+        )
         if row.is_past:
             document["ContainerOf"] = task_of(row.source)  # ours: the task that had it
         return document
+
+    def _brief_of(self, network: Network) -> dict[str, Any]:
+        if network.id not in self._networks:
+            self._networks[network.id] = write_network_brief(network)
+        return self._networks[network.id]
 
     def _spec_of(self, task: Task) -> dict[str, Any]:
         template = self._view.state.template_of(task)
@@ -152,21 +183,22 @@ def _matches(task: Task, filters: Filters, state: ClusterState) -> bool:
         service is None or service.due_version != task.spec_version
     ):
         return False
-    name = task_name(task, service)
-    labels: dict[str, str] = {}
-    if filters.get("label"):
-        # The service's, as with Docker; of one that was removed only its containers' are known.
-        template = state.template_of(task)
-        labels |= template.container.labels if template is not None else {}
-        labels |= service.spec.labels if service is not None else {}
     return (
         matches_exactly(filters, "node", task.node)
         and matches_exactly(filters, "desired-state", desired_of(task, service))
         and matches_prefix(filters, "id", task.id)
-        and matches_prefix(filters, "name", name)
-        and matches_swarm_labels(filters, "label", labels)
+        and matches_prefix(filters, "name", task_name(task, service))
+        and (not filters.get("label") or _has_labels(task, filters, state))
         and matches_exactly(filters, "runtime", "container")
     )
+
+
+def _has_labels(task: Task, filters: Filters, state: ClusterState) -> bool:
+    """The service's, as with Docker; of one that was removed only its containers' are known."""
+    service, template = state.services.get(task.service), state.template_of(task)
+    labels = dict(template.container.labels) if template is not None else {}
+    labels |= service.spec.labels if service is not None else {}
+    return matches_swarm_labels(filters, "label", labels)
 
 
 ROUTES = (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmlet.agent.entry import dotted
+from swarmlet.agent.entry import dotted, task_of
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, json_response
 from swarmlet.api.calls.rights import Right
@@ -10,7 +10,9 @@ from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.view import View
-from swarmlet.model import Service, Task, TaskState
+from swarmlet.model import Service, Task, TaskId, TaskState
+from swarmlet.model.identifiers import ID_CHARACTERS
+from swarmlet.numerals import is_number
 
 #: A match of so many characters of an id is not by chance.
 PREFIX_MIN = 4
@@ -33,7 +35,7 @@ async def look_for(call: Call, reference: str) -> dict[str, str] | None:
 
 def _find_unreported(view: View, reference: str) -> dict[str, str] | None:
     """Find a task whose node has not reported: "No such container" is for that node to say."""
-    for task in view.state.tasks.values():
+    for task in _candidates(view, reference.removeprefix("/")):
         if not task.node or task.outcome is not None or task.id in view.observations:
             continue
         if service := view.state.services.get(task.service):
@@ -51,7 +53,7 @@ def find_place(view: View, reference: str) -> dict[str, str] | None:
     exact: list[tuple[Task, str]] = []
     begins: list[tuple[Task, str]] = []
     of_place: list[Task] = []
-    for task in view.state.tasks.values():
+    for task in _candidates(view, reference):
         if not task.node:
             continue
         service = view.state.services.get(task.service)
@@ -68,6 +70,20 @@ def find_place(view: View, reference: str) -> dict[str, str] | None:
     if len(found) > 1:
         raise Ambiguous("container", reference, len(found))
     return {"Node": found[0][0].node, "Container": found[0][1]} if found else None
+
+
+def _candidates(view: View, reference: str) -> list[Task]:
+    """The tasks that *reference* may mean. Each "No such container" of a manager comes here."""
+    tasks, (first, _, last) = view.state.tasks, reference.rpartition(".")
+    start = task_of(reference)[:ID_CHARACTERS]
+    ids = [id_ for id_ in tasks if id_.startswith(start)] if start else []
+    ids += [TaskId(last)] if last in tasks else []
+    # The name of a node may have dots, as that of a service may.
+    services = view.state.services.values() if first else ()
+    if named := {one.id for one in services if reference.startswith(f"{one.spec.name}.")}:
+        slots = 0, int(last) if is_number(last) else 0
+        ids += [t.id for t in tasks.values() if t.service in named and t.slot in slots]
+    return [tasks[id_] for id_ in dict.fromkeys(ids)]
 
 
 def _find_companion(view: View, reference: str) -> dict[str, str] | None:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field
 from hashlib import sha256
-from ipaddress import IPv6Network, ip_address, ip_interface, ip_network
+from ipaddress import IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -313,7 +313,7 @@ def with_warnings(document: dict[str, Any], warnings: Sequence[str]) -> dict[str
 
 def write_status(document: Mapping[str, Any], held: Iterable[str]) -> dict[str, Any]:
     """Count the addresses of the network that *document* shows; *held* are those given out."""
-    given = {ip_interface(text).ip for text in held if text}
+    given = {ip_address(text.partition("/")[0]) for text in held if text}
     subnets = {}
     for config in document["IPAM"]["Config"] or ():
         subnet = ip_network(config["Subnet"])

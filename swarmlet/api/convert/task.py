@@ -6,6 +6,7 @@ Pure.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Callable
 from typing import Any
 
 from swarmlet.agent.standalone.errors import FAILED
@@ -16,7 +17,6 @@ from swarmlet.manager.view import View
 from swarmlet.model import (
     HOST_NETWORK,
     Desired,
-    Endpoint,
     Network,
     Observation,
     PortConfig,
@@ -54,11 +54,12 @@ def write_task(
     *,
     fault: str = "",
     masked: bool = False,
+    brief: Callable[[Network], dict[str, Any]] = write_network_brief,
 ) -> dict[str, Any]:
     """The record of *task*, which was *seen* so; *spec* is its service's template as of then.
 
     *fault* is what is wrong with its service's ports though it runs. *masked*: without what it
-    wrote, which may be anything.
+    wrote, which may be anything. *brief* writes a network; a list does that once for all its tasks.
     """
     if masked:
         seen = dataclasses.replace(seen, log_tail=())
@@ -88,7 +89,7 @@ def write_task(
         status["PortStatus"] = {"Ports": ports} if ports else {}
     document["DesiredState"] = desired_of(task, service)
     attachments = [
-        _write_attachment(endpoint, network)
+        {"Network": brief(network), "Addresses": addresses_on(network, endpoint)}
         for endpoint in task.endpoints
         if (network := view.state.networks.get(endpoint.network)) is not None
     ]
@@ -189,10 +190,3 @@ def _exit_code(seen: Observation) -> int:
     if seen.exit_code is not None or seen.state is not TaskState.FAILED:
         return seen.exit_code or 0
     return FAILED
-
-
-def _write_attachment(endpoint: Endpoint, network: Network) -> dict[str, Any]:
-    return {
-        "Network": write_network_brief(network),
-        "Addresses": addresses_on(network, endpoint),
-    }
