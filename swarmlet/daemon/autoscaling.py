@@ -18,7 +18,7 @@ from swarmlet.manager.changes import put_size
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import NodeId, Replicated, Service, ServiceId, TaskId
-from swarmlet.state import Draft
+from swarmlet.state import Draft, by_service
 from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown
 
 logger = logging.getLogger(__name__)
@@ -108,8 +108,9 @@ class Autoscaler:
 
     async def _look(self, services: Iterable[Service]) -> None:
         view, tasks = self._leadership.view, {}
+        groups = by_service(view.state.tasks.values())
         for service in services:
-            mine = (t for t in view.state.tasks.values() if t.service == service.id)
+            mine = groups.get(service.id, ())
             tasks[service.id] = [t for t in mine if t.outcome is None and view.is_ready(t)]
         used = await self._meter.read({task.node for found in tasks.values() for task in found})
         self._calm = {id_: calm for id_, calm in self._calm.items() if id_ in tasks}

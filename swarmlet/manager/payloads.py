@@ -211,9 +211,10 @@ def _ids_of(service: Service, cls: type[Secret | Config]) -> set[str]:
 
 def _older_tasks(state: ClusterState) -> Iterator[tuple[Service, Task]]:
     """Those of earlier versions that are to go on. A job without a schedule stops its own."""
-    for task in state.tasks.values():
-        service = state.services.get(task.service)
-        if service is None or is_current(service, task) or not is_wanted(task):
+    services = state.services
+    for task in filter(is_wanted, state.tasks.values()):
+        service = services.get(task.service)
+        if service is None or is_current(service, task):
             continue
         if not service.spec.is_job or service.spec.schedule is not None:
             yield service, task
