@@ -3,7 +3,7 @@
 In this process, without Raft and sockets: the loops are functions of the state. The peer is the
 same cluster at a tenth of the size, so that "ratio" tells how the cost grows: 10 is in proportion.
 Of a loop that pauses for others the longest step is what they wait for. The last rows are of a
-whole leader (leader.py).
+whole leader (leader.py), and of its API (requests.py).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from ipaddress import IPv4Address
 from itertools import count
 from typing import Any, TypeAlias, TypeVar
 
-from scripts.benchmarks import leader
+from scripts.benchmarks import leader, requests
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.daemon.garbage import look_at_what_is_new
 from swarmlet.lineage import Successor
@@ -275,6 +275,14 @@ async def measure(report: Report, side: str, *, quick: bool) -> None:
         scene.write("", scene.decide(""))
         scene.write("", scene.place(""))
         await leader.measure(scene.add, scene.view.state)
+    for title, shape, events in ASKED * runs:
+        scene = Scene(report, side, f"requests, {title}", shape)
+        scene.write("", scene.decide(""))
+        scene.write("", scene.place(""))
+        scene.run_all()
+        for event in events:
+            event(scene)
+        await requests.measure(scene.add, scene.view)
 
 
 def all_tasks(scene: Scene) -> None:
@@ -505,6 +513,14 @@ OTHERS: dict[str, tuple[Shape, *tuple[Callable[[Scene], None], ...]]] = {
     "secrets": (_with_secrets,),
     "volumes": (_with_volumes, _tell_of_volumes),
 }
+
+#: Those whose API is asked.
+ASKED: list[tuple[str, Shape, list[Callable[[Scene], None]]]] = [
+    ("100 services", _many, []),
+    ("one service", _one, []),
+    ("pinned", _pinned, []),
+    ("history", _many, [_fill_history]),
+]
 
 
 def _node(number: int) -> Node:
