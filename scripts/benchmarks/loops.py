@@ -76,7 +76,8 @@ from swarmlet.model import (
     revision_id,
 )
 from swarmlet.model.replicas import Replica, volume_marks
-from swarmlet.session import HostView
+from swarmlet.model.subnets import OF_BRIDGE
+from swarmlet.session import HeldPort, HostView, Surrounding
 from swarmlet.state import SCHEMA, ClusterState, apply
 
 K = TypeVar("K")
@@ -120,7 +121,7 @@ class Scene:
             state=ClusterState(1, tables),
             connections=dict.fromkeys(tables[Table.NODE], Connection.READY),  # type: ignore[arg-type]
             reported=frozenset(tables[Table.NODE]),  # type: ignore[arg-type]
-            hosts={node.id: HostView() for node in nodes},
+            hosts={node.id: _host(number) for number, node in enumerate(nodes)},
             now=NOW,
         )
 
@@ -444,9 +445,7 @@ def _tell_of_volumes(scene: Scene) -> None:
         replica = Replica(spec.name, task.slot, TaskId("gone"), volume_marks(spec.task), (1, 1))
         replicas.setdefault(task.node, []).append(replica)
     told = {node: tuple(its) for node, its in replicas.items()}
-    scene.view = running = dataclasses.replace(
-        scene.view, hosts=dict.fromkeys(told, HostView()), replicas=told
-    )
+    scene.view = running = dataclasses.replace(scene.view, replicas=told)
     scene.put(dataclasses.replace(task, node=NodeId("")) for task in state.tasks.values())
     scene.place("all tasks back: placed")
     scene.view = running
@@ -518,7 +517,7 @@ OTHERS: dict[str, tuple[Shape, *tuple[Callable[[Scene], None], ...]]] = {
 ASKED: list[tuple[str, Shape, list[Callable[[Scene], None]]]] = [
     ("100 services", _many, []),
     ("one service", _one, []),
-    ("pinned", _pinned, []),
+    ("a network each", _each_on_its_network, []),
     ("history", _many, [_fill_history]),
 ]
 
@@ -528,6 +527,13 @@ def _node(number: int) -> Node:
     facts = NodeFacts(hostname=name, nano_cpus=4 * 10**9, memory_bytes=8 << 30, address="10.0.0.1")
     spec = NodeSpec(role=Role.WORKER, labels={"zone": str(number % 5), "rack": str(number // 50)})
     return Node(id=NodeId(name), spec=spec, facts=facts, version=1)
+
+
+def _host(number: int) -> HostView:
+    """It is on a LAN of its own, and has a bridge and sshd."""
+    lan = Surrounding(subnet=f"100.{64 + number // 256}.{number % 256}.0/24", interface="eth0")
+    bridge = Surrounding(subnet="172.31.192.0/20", interface=OF_BRIDGE)
+    return HostView(ports=(HeldPort(protocol="tcp", port=22),), surroundings=(lan, bridge))
 
 
 def _secret(name: str) -> Secret:

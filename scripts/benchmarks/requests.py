@@ -47,6 +47,7 @@ def _requests(view: View) -> dict[str, str]:
         "a list of every task": "/tasks",
         "inspect of a task": f"/tasks/{task.id}",
         "no such container": "/containers/nosuch/json",
+        "network ls": "/networks",
         "network inspect": f"/networks/{task.endpoints[0].network}",
     }
 
@@ -59,7 +60,7 @@ async def measure(add: Callable[[str, float], None], view: View) -> None:
             nodes = {**cluster.state.rows(Table.NODE), **state.rows(Table.NODE)}
             own = {Table.NODE: nodes, Table.CLUSTER: cluster.state.rows(Table.CLUSTER)}
             cluster.state = replace(state, tables={**state.tables, **own})
-            cluster.observations = dict(view.observations)
+            cluster.observations, cluster.hosts = dict(view.observations), view.hosts
             for what, target in _requests(view).items():
                 trio.lowlevel.add_instrument(steps := _Steps())
                 began = time.process_time()

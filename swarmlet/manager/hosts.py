@@ -7,7 +7,8 @@ that a host uses already. Nodes tell it to the leader, which has it in memory on
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable, Iterator, Mapping
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
@@ -252,14 +253,40 @@ def used_addresses(state: ClusterState, hosts: Mapping[NodeId, HostView]) -> Ite
                 yield Used(parse_subnet(one.subnet), node, one.interface, one.is_link)
 
 
-def address_faults(view: View, network: Network) -> list[Used]:
+class AllUsed:
+    """What the hosts of a view use, sorted. With it a network costs no look at each host."""
+
+    def __init__(self, view: View) -> None:
+        self._used = list(used_addresses(view.state, view.hosts))
+        self._spans = sorted((*_span(one.subnet), at) for at, one in enumerate(self._used))
+        self._lengths = {(one.subnet.version, one.subnet.prefixlen) for one in self._used}
+
+    def overlapping(self, subnets: Iterable[IPNetwork]) -> list[Used]:
+        """In the order of the nodes. Of two subnets that overlap, one is within the other."""
+        found: list[tuple[int, ...]] = []
+        for subnet in subnets:
+            version, first, last = _span(subnet)
+            found += self._between((version, first), (version, last + 1))
+            for length in (n for v, n in self._lengths if v == version and n < subnet.prefixlen):
+                around = _span(subnet.supernet(new_prefix=length))
+                found += self._between(around, (*around, len(self._used)))
+        return [self._used[at] for at in sorted({span[-1] for span in found})]
+
+    def _between(self, low: tuple[int, ...], high: tuple[int, ...]) -> Sequence[tuple[int, ...]]:
+        return self._spans[bisect_left(self._spans, low) : bisect_left(self._spans, high)]
+
+
+def _span(subnet: IPNetwork) -> tuple[int, int, int]:
+    return subnet.version, int(subnet.network_address), int(subnet.broadcast_address)
+
+
+def address_faults(view: View, network: Network, used: AllUsed | None = None) -> list[Used]:
     """Return of each node by which host's own addresses *network* has."""
     if network.spec.is_lan:
         return []  # it is meant to have theirs
-    subnets = [ipaddress.ip_network(one.subnet) for one in network.all_subnets]
+    subnets = (parse_subnet(one.subnet) for one in network.all_subnets)
     found: dict[NodeId, Used] = {}
-    for used in used_addresses(view.state, view.hosts):
-        same_kind = (subnet for subnet in subnets if subnet.version == used.subnet.version)
-        if used.concerns(network.spec) and any(map(used.subnet.overlaps, same_kind)):
-            found.setdefault(used.node.id, used)
+    for one in (used or AllUsed(view)).overlapping(subnets):
+        if one.concerns(network.spec):
+            found.setdefault(one.node.id, one)
     return list(found.values())

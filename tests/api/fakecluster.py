@@ -86,6 +86,7 @@ class FakeCluster:
         self.state = ClusterState()
         self.observations: dict[TaskId, Observation] = {}
         self.explanations: dict[TaskId, str] = {}
+        self.hosts: Mapping[NodeId, HostView] = {}
         self.request = ""
         self.warnings: list[str] = []
         #: images that no node has: their tasks are rejected
@@ -161,6 +162,7 @@ class FakeCluster:
             },
             reported=frozenset(nodes),
             explanations=dict(self.explanations),
+            hosts=self.hosts,
             now=NOW,
         )
 

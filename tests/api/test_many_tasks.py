@@ -132,3 +132,8 @@ async def test_a_list_looks_at_the_hosts_and_writes_a_network_once(api, monkeypa
     assert names == ["shop"] * len(rows)
     assert len(rows) > 1
     assert (looks.call_count, written.call_count) == (0, 1)  # the list has its own look
+
+    looks = count(monkeypatch, hosts, "used_addresses")
+    api.fake.cluster.add_network(NetworkSpec(name="yard"))
+    assert {"shop", "yard"} < {row["Name"] for row in (await api.call("GET", "/networks")).json}
+    assert looks.call_count == 1

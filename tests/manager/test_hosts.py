@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
+from ipaddress import ip_address, ip_network
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.hosts import address_faults, faults_by_task, port_faults, usable_host
+from swarmlet.manager.hosts import AllUsed, address_faults, faults_by_task, port_faults, usable_host
 from swarmlet.manager.ports import PORT_CHOICE
 from swarmlet.manager.subnets import SPARE_POOLS
 from swarmlet.model import (
@@ -154,6 +157,22 @@ def test_a_card_that_comes_later_is_told() -> None:
     assert address_faults(world.view, net) == []
     world.hosts = {N2: HostView(surroundings=(Surrounding(subnet="10.128.0.0/16", interface="x"),))}
     assert list(map(str, address_faults(world.view, net))) == ["node n2 has 10.128.0.0/16 (x)"]
+
+
+SUBNETS = st.builds(
+    lambda base, step, shorter: ip_network((base + step, base.max_prefixlen - shorter), False),
+    st.sampled_from([ip_address("0.0.0.0"), ip_address("10.0.0.0"), ip_address("::")]),
+    st.integers(0, 63),
+    st.integers(0, 7),
+)
+
+
+@given(st.lists(SUBNETS, max_size=8), st.lists(SUBNETS, max_size=2))
+def test_the_sorted_subnets_of_hosts_give_what_a_look_at_each_does(used, asked):
+    world = World(1)
+    world.hosts = {N1: HostView(surroundings=tuple(Surrounding(subnet=str(one)) for one in used))}
+    wanted = [a for a in used if any(a.version == b.version and a.overlaps(b) for b in asked)]
+    assert [one.subnet for one in AllUsed(world.view).overlapping(asked)] == wanted
 
 
 def test_what_a_node_tells_is_bounded_and_can_be_used() -> None:

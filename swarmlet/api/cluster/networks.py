@@ -39,7 +39,7 @@ from swarmlet.api.host.networks import FILTERS
 from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.containerendpoints import on_network
-from swarmlet.manager.hosts import address_faults
+from swarmlet.manager.hosts import AllUsed, address_faults
 from swarmlet.manager.networks import default_ingress
 from swarmlet.manager.view import View
 from swarmlet.model import Network, NetworkId, Table, Task, TaskState
@@ -55,8 +55,8 @@ def rows_of(view: View, query: Query) -> list[dict[str, Any]]:
     used = _used_networks(view) if "dangling" in filters else frozenset()
     networks = [n for n in _networks(view) if _matches(n, filters, used)]
     networks.sort(key=lambda network: network.spec.name)
-    asked = query.flag("asked")
-    return [_write(n, view) | (write_asked(n) if asked else {}) for n in networks]
+    asked, of_hosts = query.flag("asked"), AllUsed(view)
+    return [_write(n, view, of_hosts) | (write_asked(n) if asked else {}) for n in networks]
 
 
 def _networks(view: View) -> Iterator[Network]:
@@ -71,11 +71,11 @@ def _networks(view: View) -> Iterator[Network]:
         yield Network(id=id_, spec=spec, subnet="", gateway="", vni=0, created_at=made)
 
 
-def _write(network: Network, view: View) -> dict[str, Any]:
+def _write(network: Network, view: View, of_hosts: AllUsed | None = None) -> dict[str, Any]:
     faults = [
         f"{used}: tasks on network {network.spec.name} do not reach it; make the network again "
         "with other addresses"
-        for used in (address_faults(view, network) if network.subnet else ())
+        for used in (address_faults(view, network, of_hosts) if network.subnet else ())
     ]
     return with_warnings(write_network(network), faults + without_effect(network.spec))
 
