@@ -45,24 +45,11 @@ class Ports:
         # A service of an earlier release may have one: it can be updated, and nodes keep the port.
         known = {(port.published, port.protocol) for port in (old.ports if old else ())}
         reserved = {k: what for k, what in swarm_ports(self._state).items() if k not in known}
-        on_hosts = {
-            (port.published, port.protocol): service.spec.name
-            for service in self._state.services.values()
-            for port in service.ports
-            if port.mode is PublishMode.HOST and service.spec.name != spec.name
-        }
-        for task in self._state.tasks.values():
-            owner_of = self._state.services.get(task.service) if task.host_ports else None
-            if owner_of is not None and task.outcome is None:
-                is_own = owner_of.spec.name == spec.name
-                own = set(self._state.asked_ports_of(task) if is_own else ())
-                for port in self._state.ports_of(task):
-                    if port.mode is PublishMode.HOST and port not in own:
-                        on_hosts.setdefault((port.published, port.protocol), owner_of.spec.name)
         taken = dict(self._ports)
         for port in old.ports if old else ():
             taken.pop((port.published, port.protocol), None)
         asked = spec.endpoint.ports
+        on_hosts = self._on_hosts(spec) if any(p.mode is PublishMode.INGRESS for p in asked) else {}
         numbers = _numbers(asked, _chosen_before(self._state, spec, old) if old else ())
         spoken_for = {(number, port.protocol) for number, port in zip(numbers, asked, strict=True)}
         left = {protocol: iter(PORT_CHOICE) for protocol in Protocol}
@@ -90,6 +77,24 @@ class Ports:
             chosen.append(_published(port, published))
         self._ports = taken
         return tuple(chosen)
+
+    def _on_hosts(self, spec: ServiceSpec) -> dict[tuple[int, Protocol], str]:
+        """Ports in host mode that *spec* cannot have on all nodes. It takes a look at each task."""
+        on_hosts = {
+            (port.published, port.protocol): service.spec.name
+            for service in self._state.services.values()
+            for port in service.ports
+            if port.mode is PublishMode.HOST and service.spec.name != spec.name
+        }
+        for task in self._state.tasks.values():
+            owner_of = self._state.services.get(task.service) if task.host_ports else None
+            if owner_of is not None and task.outcome is None:
+                is_own = owner_of.spec.name == spec.name
+                own = set(self._state.asked_ports_of(task) if is_own else ())
+                for port in self._state.ports_of(task):
+                    if port.mode is PublishMode.HOST and port not in own:
+                        on_hosts.setdefault((port.published, port.protocol), owner_of.spec.name)
+        return on_hosts
 
 
 def _chosen_before(state: ClusterState, spec: ServiceSpec, old: Service) -> list[PortConfig]:
