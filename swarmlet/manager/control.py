@@ -279,11 +279,7 @@ class Control:
 
     async def remove_networks(self, ids: Collection[NetworkId]) -> None:
         """Remove all of them, or none; the request is remembered with their names."""
-
-        def write(state: ClusterState, draft: Draft) -> str:
-            return " ".join(networks.remove(state, draft, id_) for id_ in ids)
-
-        names = await self._remove(write)
+        names = await self._remove(partial(networks.remove_all, ids=ids))
         logger.info("networks removed names=%s", names)
 
     async def _wait_while(self, holds: Callable[[ClusterState], bool], patience: float) -> None:

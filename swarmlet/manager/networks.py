@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import ipaddress
+from collections.abc import Iterable
 from itertools import chain, count
 
 from swarmlet.fields.errors import SpecError
@@ -171,17 +172,37 @@ def unlist_ingress(state: ClusterState, draft: Draft) -> str:
 
 def remove(state: ClusterState, draft: Draft, network: NetworkId) -> str:
     """Return its name. Raises Conflicting while a service, a task or a container needs it."""
-    current: Network = find_row(state, Table.NETWORK, network)
+    return remove_all(state, draft, [network])
+
+
+def remove_all(state: ClusterState, draft: Draft, ids: Iterable[NetworkId]) -> str:
+    """As remove(), with one look at the tasks and services for all networks of a prune."""
+    live = (task for task in state.tasks.values() if task.outcome is None)
+    named: set[str] = {endpoint.network for task in live for endpoint in task.endpoints}
+    named.update(a.target for one in state.services.values() for a in one.spec.task.networks)
+    names = []
+    for id_ in ids:
+        current: Network = find_row(state, Table.NETWORK, id_)
+        if id_ in named or current.spec.ingress:
+            _refuse_in_use(state, current)
+        names.append(_delete(state, draft, current))
+    return " ".join(names)
+
+
+def _refuse_in_use(state: ClusterState, current: Network) -> None:
     name = current.spec.name
     users = [s for s in state.services.values() if s.is_on(current)]
     if users:
         names = ", ".join(sorted(service.spec.name for service in users))
         raise Conflicting(f"network {name} is in use by service {names}; remove that first")
-    if _has_tasks(state, network):
+    if _has_tasks(state, current.id):
         raise Conflicting(
             f"network {name} has tasks that are still stopping; try again in a moment"
         )
-    containers = containerendpoints.on_network(state, network)
+
+
+def _delete(state: ClusterState, draft: Draft, current: Network) -> str:
+    name, containers = current.spec.name, containerendpoints.on_network(state, current.id)
     if running := [row for row in containers if not is_away(state, row.node)]:
         names = ", ".join(
             sorted(f"{row.names[0]} on {_name_of(state, row.node)}" for row in running)

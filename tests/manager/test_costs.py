@@ -15,11 +15,12 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.manager import leadership, orchestrator, reaper, scheduler
+from swarmlet.manager import leadership, networks, orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straight
 from swarmlet.manager.draining import Draining, Position
 from swarmlet.manager.endpoints import Endpoints
+from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.roster import roster_of
 from swarmlet.manager.view import place_key
 from swarmlet.model import (
@@ -33,6 +34,7 @@ from swarmlet.model import (
     TaskState,
     UpdateConfig,
 )
+from swarmlet.state import Draft
 from tests.manager.world import World, on_network, service_spec, with_task
 
 MANY = 3 * TASKS_A_STEP
@@ -335,3 +337,16 @@ async def test_others_have_their_turn_between_the_steps_of_a_role() -> None:
         nursery.start_soon(other)
         await leadership.in_turns(steps())
     assert happened[-1] == "step"
+
+
+def test_a_prune_looks_at_the_tasks_once_for_all_networks():
+    world = running(MANY)
+    (shop,) = world.state.networks
+    unused = [world.add_network(f"n{number}").id for number in range(10)]
+
+    def prune(ids):
+        yield networks.remove_all(world.state, Draft(world.state), ids)
+
+    assert sum(calls_in(prune(unused))) < 2 * sum(calls_in(prune(unused[:1])))
+    with pytest.raises(Conflicting, match="network shop is in use"):
+        list(prune([*unused, shop]))
