@@ -45,12 +45,10 @@ def find_payload(state: ClusterState, cls: type[P], reference: str) -> P:
 def find_row(view: View, reference: str, *, masked: bool = False) -> Row:
     """A task, or one of the containers that it had before."""
     start = reference.rpartition(".")[2]  # a name ends with the id
-    if (exact := view.state.tasks.get(TaskId(start))) is not None:
-        meant = {start: exact}
-    else:
-        meant = ids_beginning(view, start) if start else {}
-    if start != reference or start in meant:
-        meant = {start: meant[start]} if start in meant else {}
+    exact = view.state.tasks.get(TaskId(start))
+    meant = {start: exact} if exact is not None else ids_beginning(view, start) if start else {}
+    if start != reference:  # a name has all of it
+        meant = {id_: task for id_, task in meant.items() if id_ == start}
     if len(meant) > 1:
         raise Ambiguous("task", reference, len(meant))
     tasks = in_places_of(view.state.tasks.values(), meant.values())

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Any
-
-import trio
 
 from swarmlet.api.calls.call import Call
 from swarmlet.api.calls.exchange import (
@@ -44,6 +43,7 @@ from swarmlet.manager.networks import default_ingress
 from swarmlet.manager.view import View
 from swarmlet.model import Network, NetworkId, Table, Task, TaskState
 from swarmlet.numerals import SHORT_ID
+from swarmlet.waiting import run_long
 
 
 async def list_networks(call: Call) -> Answer:
@@ -88,7 +88,7 @@ async def inspect_network(call: Call) -> Answer:
         return json_response(document)
     verbose = call.request.query.flag("verbose")
     # With thousands of tasks it takes long, and a view does not change.
-    return await trio.to_thread.run_sync(_with_members, document, network, view, verbose)
+    return await run_long(partial(_with_members, document, network, view, verbose))
 
 
 def _with_members(document: dict[str, Any], network: Network, view: View, verbose: bool) -> Answer:
