@@ -151,7 +151,8 @@ def test_uninstall_knows_all_that_the_code_puts_into_the_two_folders() -> None:
     for file in (*ROOT.glob("swarmlet/**/*.py"), *ROOT.glob("overlay/*.py")):
         module = ".".join(file.relative_to(ROOT).with_suffix("").parts)
         for kind, text, constant in named.findall(file.read_text()):
-            found.add((kind, text or getattr(importlib.import_module(module), constant)))
+            path = text or getattr(importlib.import_module(module), constant)
+            found.add((kind, path.partition("/")[0]))
     assert {("state", "agent.db"), ("run", "zygote.log"), ("run", "netns")} <= found
     known = {"state": uninstall.STATE_ENTRIES, "run": uninstall.RUN_ENTRIES}
     assert [(kind, name) for kind, name in found if name not in known[kind]] == []
