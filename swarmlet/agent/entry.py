@@ -216,6 +216,11 @@ def with_key(id_: str) -> str:
     return f"{key}.{id_}"
 
 
+def is_by_key(reference: str, id_: str) -> bool:
+    """Whether *reference* is with_key() of *id_*, or its short form. A name like `db` is not."""
+    return len(reference) >= SHORT_ID and with_key(id_).startswith(reference)
+
+
 def task_of(container: str) -> TaskId:
     """The task of a container, by the container's id."""
     return TaskId(_parts(container)[0])

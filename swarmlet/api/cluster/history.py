@@ -29,6 +29,7 @@ from swarmlet.model import (
     Replicated,
     ReplicatedJob,
     Task,
+    TaskId,
     TaskState,
     last_words,
 )
@@ -74,6 +75,8 @@ def rows_of(view: View, tasks: Iterable[Task], *, masked: bool = False) -> Itera
 def ids_beginning(view: View, start: str) -> dict[str, Task]:
     """The ids of rows that begin so, with their tasks. They cost much less than the rows."""
     tasks = view.state.tasks
+    if (exact := tasks.get(TaskId(start))) is not None:
+        return {start: exact}
     found: dict[str, Task] = {id_: tasks[id_] for id_ in tasks if id_.startswith(start)}
     for id_, known in view.observations.items():
         if known.ends and id_ in tasks:

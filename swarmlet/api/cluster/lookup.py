@@ -14,7 +14,7 @@ from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.payloads import P, listed
 from swarmlet.manager.view import View
-from swarmlet.model import JoinToken, Network, Node, Object, Service, TaskId
+from swarmlet.model import JoinToken, Network, Node, Object, Service
 from swarmlet.state import ClusterState
 
 R = TypeVar("R")
@@ -45,8 +45,7 @@ def find_payload(state: ClusterState, cls: type[P], reference: str) -> P:
 def find_row(view: View, reference: str, *, masked: bool = False) -> Row:
     """A task, or one of the containers that it had before."""
     start = reference.rpartition(".")[2]  # a name ends with the id
-    exact = view.state.tasks.get(TaskId(start))
-    meant = {start: exact} if exact is not None else ids_beginning(view, start) if start else {}
+    meant = ids_beginning(view, start) if start else {}
     if start != reference:  # a name has all of it
         meant = {id_: task for id_, task in meant.items() if id_ == start}
     if len(meant) > 1:

@@ -12,7 +12,7 @@ from functools import cache, partial
 from typing import Any
 
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.entry import attempt_of, companion_of, with_key
+from swarmlet.agent.entry import attempt_of, companion_of, is_by_key, with_key
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.ports import parse_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS
@@ -170,7 +170,7 @@ async def inspect_container(call: Call) -> Answer:
     found = find_container(call.node, reference := call.params["id"])
     document = await write_found(call, found)
     # Tools store the answer by its short id, where it would displace the task's latest container.
-    if len(reference) >= SHORT_ID and found.task and with_key(found.id).startswith(reference):
+    if found.task and is_by_key(reference, found.id):
         document["Id"] = with_key(found.id)
     return json_response(document)
 

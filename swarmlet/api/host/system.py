@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.agent.container import LABEL_PREFIX, TASK_ID
 from swarmlet.agent.disk import advice_for, disk_fault
-from swarmlet.agent.entry import with_key
+from swarmlet.agent.entry import is_by_key
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.networks import POOLS
 from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
@@ -45,7 +45,6 @@ from swarmlet.docker.times import timestamp
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.model import ARCHITECTURES, Role
-from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime import mounttable
 from swarmlet.runtime.mounttable import read_mountinfo
 
@@ -401,11 +400,9 @@ def _is_about(event: Event, kind: str, filters: Filters) -> bool:
         of_task = (event.attributes.get(f"{LABEL_PREFIX}service.{k}", "") for k in ("id", "name"))
         return matches_prefix(filters, kind, *of_task)
     names = (event.id, event.attributes.get("name", ""))
-    if kind == "container" and TASK_ID in event.attributes:
-        # The id by which `ps -a` lists it once it is replaced. A name like `db` is not its start.
-        second = with_key(event.id)
-        if any(len(one) >= SHORT_ID and second.startswith(one) for one in filters[kind]):
-            return True
+    is_of_task = kind == "container" and TASK_ID in event.attributes
+    if is_of_task and any(is_by_key(one, event.id) for one in filters[kind]):
+        return True  # the id by which `ps -a` lists it once it is replaced
     return event.type == kind and matches_prefix(filters, kind, *names)
 
 
