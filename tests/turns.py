@@ -1,4 +1,4 @@
-"""Which stories a run of CI tells. All of them take 45 minutes on two cores, and it has 30.
+"""Which stories a run of CI tells. All take 35 to 45 minutes on two cores, and it has 30.
 
 The seed decides, so each change of the code meets others, and a second run meets the same.
 """
@@ -10,9 +10,10 @@ from collections.abc import Iterable
 
 import pytest
 
-#: Most of the time goes into starting the daemons of these.
+#: These have most of the stories, and start most of the daemons.
 FOLDERS = ("tests/swarm/", "tests/standalone/")
-#: Files there that every run has: the first release, the manual, and what must never be lost.
+#: Files there whose stories run each time, unless marked costly: the first release, the manual, and
+#: what must never be lost.
 EVERY_RUN = (
     "test_comings_and_goings.py",
     "test_docs.py",
