@@ -46,3 +46,9 @@ async def test_the_image_does_not_pass_for_files_that_are_gone():
         assert len({id_[:12] for id_ in listed}) == 2
         shown = await docker("inspect", "-f", "{{.Id}}", *(id_[:12] for id_ in listed))
         assert shown.split() == listed
+
+        # Filters take the first release's form of the id, too.
+        old = f"{task['ID']}.1"
+        assert await listing(f"-fid={old}") == latest
+        past = "events", "--since=5m", "--until=0s", "-fevent=start", "--format={{.Actor.ID}}"
+        assert await docker(*past, f"-fcontainer={old}") == latest

@@ -12,7 +12,7 @@ from functools import cache, partial
 from typing import Any
 
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.entry import attempt_of, companion_of, is_by_key, with_key
+from swarmlet.agent.entry import attempt_of, companion_of, is_by_key, undotted, with_key
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.ports import parse_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS
@@ -123,7 +123,7 @@ async def list_containers(call: Call) -> Answer:
     if "id" in filters:
         keyed = keyed_ids(node) if wants_all else {}
         # As with Docker an empty id is nobody's: `rm -f $(ps -qf id=$UNSET)` must not take all.
-        ids = tuple(filter(None, filters["id"]))
+        ids = tuple(form for one in filter(None, filters["id"]) for form in (one, undotted(one)))
         containers = [
             c for c in containers if c.id.startswith(ids) or keyed.get(c.id, "").startswith(ids)
         ]

@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.agent.container import LABEL_PREFIX, TASK_ID
 from swarmlet.agent.disk import advice_for, disk_fault
-from swarmlet.agent.entry import is_by_key
+from swarmlet.agent.entry import dotted, is_by_key
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.networks import POOLS
 from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
@@ -399,7 +399,7 @@ def _is_about(event: Event, kind: str, filters: Filters) -> bool:
         # Docker shows these, too: their names begin with the service's.
         of_task = (event.attributes.get(f"{LABEL_PREFIX}service.{k}", "") for k in ("id", "name"))
         return matches_prefix(filters, kind, *of_task)
-    names = (event.id, event.attributes.get("name", ""))
+    names = (event.id, dotted(event.id), event.attributes.get("name", ""))
     is_of_task = kind == "container" and TASK_ID in event.attributes
     if is_of_task and any(is_by_key(one, event.id) for one in filters[kind]):
         return True  # the id by which `ps -a` lists it once it is replaced
