@@ -220,6 +220,7 @@ PURE = {
     "swarmlet/agent/detours.py",
     "swarmlet/agent/faulty.py",
     "swarmlet/agent/healthcheck.py",
+    "swarmlet/agent/ids.py",
     "swarmlet/agent/lifecycle.py",
     "swarmlet/agent/templates.py",
     "swarmlet/agent/listeners.py",

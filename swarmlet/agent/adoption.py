@@ -10,8 +10,9 @@ from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
 from swarmlet.agent.doors import NOT_KNOWN
-from swarmlet.agent.entry import Entry, Part, attempt_of, companion_of, container_id
+from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.hooks import is_signalled
+from swarmlet.agent.ids import attempt_of, companion_of, container_id
 from swarmlet.agent.lifecycle import Phase, Progress
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork

@@ -20,11 +20,12 @@ from functools import partial
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent.entry import Entry, Part, attempt_of, companion_id
+from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import Health, HealthLog, is_ending
 from swarmlet.agent.healthcheck import as_asked
 from swarmlet.agent.hooks import is_running, run_after_start, stop_politely
+from swarmlet.agent.ids import attempt_of, companion_id
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.agent.entry import task_of
 from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.agent.ids import task_of
 from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.mounting import (
     mount_volumes,

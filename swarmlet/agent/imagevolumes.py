@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from pathlib import PurePosixPath
 
 from swarmlet.agent.building import volume_path
-from swarmlet.agent.entry import dotted, task_of
+from swarmlet.agent.ids import dotted, task_of
 from swarmlet.agent.standalone.records import MountKind, MountPoint
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, Stored, look, open_in, real_path
 from swarmlet.model import ContainerTemplate

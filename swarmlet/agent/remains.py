@@ -17,7 +17,8 @@ import trio
 
 from swarmlet.agent import filling, imagevolumes
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.entry import Cause, Entry, attempt_of
+from swarmlet.agent.entry import Cause, Entry
+from swarmlet.agent.ids import attempt_of
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.plaintext import plain

@@ -21,10 +21,11 @@ from swarmlet.agent.adoption import Adoption
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
 from swarmlet.agent.endings import Endings, let_clients_leave
-from swarmlet.agent.entry import Entry, companion_of, container_id, newer
+from swarmlet.agent.entry import Entry, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
 from swarmlet.agent.hooks import is_running, is_signalled, run_after_start, stop_politely
+from swarmlet.agent.ids import companion_of, container_id
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,

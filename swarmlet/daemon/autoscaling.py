@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.entry import task_of
+from swarmlet.agent.ids import task_of
 from swarmlet.api.calls.upstream import Broken, fetch
 from swarmlet.boundary import Boundary
 from swarmlet.manager.autoscaling import Calm, Usage, needed

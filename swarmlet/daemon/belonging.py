@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.entry import Cause, Entry, task_of
+from swarmlet.agent.entry import Cause, Entry
+from swarmlet.agent.ids import task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.entry import companion_id
 from swarmlet.agent.filling import clear_volumes, remove_unused
+from swarmlet.agent.ids import companion_id
 from swarmlet.agent.imagevolumes import free_places, plan
 from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.agent.standalone.volumes import Volumes

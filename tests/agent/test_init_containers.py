@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from swarmlet.agent.entry import companion_of
+from swarmlet.agent.ids import companion_of
 from swarmlet.boundary import Boundary
 from swarmlet.model import (
     HOST_NETWORK,

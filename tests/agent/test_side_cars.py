@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from swarmlet.agent.container import part_of
-from swarmlet.agent.entry import companion_of
+from swarmlet.agent.ids import companion_of
 from swarmlet.model import (
     Companion,
     Healthcheck,

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.agent.entry import companion_id
+from swarmlet.agent.ids import companion_id
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.cluster.logs import ORDER_SECONDS

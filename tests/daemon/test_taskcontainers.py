@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarmlet.agent.container import TASK_NAME
-from swarmlet.agent.entry import Entry, Part, companion_id
+from swarmlet.agent.entry import Entry, Part
+from swarmlet.agent.ids import companion_id
 from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.daemon.taskcontainers import containers_of
 from swarmlet.model import (

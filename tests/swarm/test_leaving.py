@@ -7,7 +7,7 @@ import time
 import pytest
 import trio
 
-from swarmlet.agent.entry import with_key
+from swarmlet.agent.ids import with_key
 from swarmlet.daemon.config import Membership
 from tests.lab import eventually
 from tests.standalone.box import Box, box

@@ -17,7 +17,7 @@ import trio
 
 from swarmlet.agent.building import resources_of
 from swarmlet.agent.container import limits_of
-from swarmlet.agent.entry import attempt_of, companion_of, task_of
+from swarmlet.agent.ids import attempt_of, companion_of, task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.standalone import networks as nets

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from swarmlet.agent.entry import task_of
+from swarmlet.agent.ids import task_of
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid, NoSuch
 from swarmlet.agent.standalone.records import ContainerRecord, MountKind

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.entry import task_of
+from swarmlet.agent.ids import task_of
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (

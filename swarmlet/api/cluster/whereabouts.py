@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmlet.agent.entry import dotted, task_of
+from swarmlet.agent.ids import dotted, task_of
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, json_response
 from swarmlet.api.calls.rights import Right

@@ -8,8 +8,8 @@ from dataclasses import field, replace
 
 from swarmlet.agent.building import MARK
 from swarmlet.agent.container import TASK_ID, TASK_NAME, config_in
-from swarmlet.agent.entry import attempt_of, companion_of, task_of, undotted, with_key
 from swarmlet.agent.health import Health, HealthLog
+from swarmlet.agent.ids import attempt_of, companion_of, task_of, undotted, with_key
 from swarmlet.agent.standalone.container import Container, Phase
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import (

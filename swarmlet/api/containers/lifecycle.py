@@ -14,7 +14,7 @@ from signal import SIGKILL
 import trio
 
 from swarmlet.agent import filling, imagevolumes
-from swarmlet.agent.entry import companion_of, task_of
+from swarmlet.agent.ids import companion_of, task_of
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch, name_in_use, not_running
 from swarmlet.agent.standalone.mounting import pinning_notices, propagation_notices

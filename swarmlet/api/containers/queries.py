@@ -12,7 +12,7 @@ from functools import cache, partial
 from typing import Any
 
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.entry import attempt_of, companion_of, is_by_key, undotted, with_key
+from swarmlet.agent.ids import attempt_of, companion_of, is_by_key, undotted, with_key
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.ports import parse_exposed
 from swarmlet.agent.standalone.records import BUILT_IN_IDS

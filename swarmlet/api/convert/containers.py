@@ -9,9 +9,9 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from swarmlet.agent.container import TASK_NAME
-from swarmlet.agent.entry import companion_of
 from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.health import Health
+from swarmlet.agent.ids import companion_of
 from swarmlet.agent.standalone.container import Phase
 from swarmlet.agent.standalone.networks import has_own_network, names_of
 from swarmlet.agent.standalone.ports import parse_exposed, shown_ports

@@ -16,7 +16,7 @@ from typing import Any
 
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.entry import task_of
+from swarmlet.agent.ids import task_of
 from swarmlet.agent.standalone.errors import Forbidden, NoSuch, not_connected
 from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
 from swarmlet.api.backend import LocalNode, LocalState

@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.agent.container import LABEL_PREFIX, TASK_ID
 from swarmlet.agent.disk import advice_for, disk_fault
-from swarmlet.agent.entry import dotted, is_by_key
+from swarmlet.agent.ids import dotted, is_by_key
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.standalone.networks import POOLS
 from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
