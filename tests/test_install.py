@@ -17,6 +17,8 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from swarmlet.agent.standalone.records import NETWORKS_FILE, LocalNetwork, LocalNetworks
+from swarmlet.agent.standalone.store import write_record
 from swarmlet.cli.entry import run
 from swarmlet.runtime import syscalls
 from swarmlet.setup import install, uninstall
@@ -556,3 +558,20 @@ def test_a_purge_names_the_volumes_and_what_it_leaves_behind_links(tmp_path: Pat
     said: list[str] = []
     remove_folder(state, ["images"], [], said.append)
     assert said[0].startswith(f"kept {tmp_path}/ssd")
+
+
+def test_an_address_that_stays_is_not_called_removed(tmp_path: Path) -> None:
+    network = LocalNetwork(
+        id="n",
+        name="shop",
+        created_at=0,
+        subnet="127.0.0.0/8",
+        gateway="127.0.0.1",  # the host has it, but on another interface
+        host_bridge="br-gone",
+        gives_address=True,
+    )
+    (tmp_path / NETWORKS_FILE).parent.mkdir(exist_ok=True)
+    write_record(tmp_path / NETWORKS_FILE, LocalNetworks(networks=(network,)))
+    said: list[str] = []
+    left = uninstall.remove_addresses(Places(state_dir=tmp_path, run_dir=tmp_path), said.append)
+    assert (said, left) == ([], ["address 127.0.0.1, which the network shop had"])

@@ -29,7 +29,8 @@ from overlay import passage
 from overlay.naming import is_return_mark
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
-from swarmlet.agent.standalone.interfaces import take_addresses_back
+from swarmlet.agent.cards import is_own
+from swarmlet.agent.standalone.interfaces import giving_addresses, release
 from swarmlet.files.trees import remove_all
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
@@ -82,8 +83,7 @@ def uninstall(places: Places, *, purge: bool, report: Report) -> list[str]:
     running = stop_processes(places, report)
     left = remove_mounts(places, report)
     left += remove_network(places, report)
-    for network in take_addresses_back(places.state_dir):
-        report(f"removed the address {network.gateway} from {network.host_bridge}")
+    left += remove_addresses(places, report)
     running += remove_cgroups(places, report)
     if running:  # it may still write there, and only the folders tell a second run its cgroups
         return running + left
@@ -483,6 +483,18 @@ def remove_network(places: Places, report: Report) -> list[str]:
     left += remove_tables(places.prefix, report)
     if SavedSettings(places.run_dir).restore():
         report("gave the host its own network settings back")
+    return left
+
+
+def remove_addresses(places: Places, report: Report) -> list[str]:
+    """Take the gateways of networks off the bridges that are the host's own."""
+    left = []
+    for network in giving_addresses(places.state_dir):
+        release(network)
+        if is_own(network.gateway):
+            left.append(f"address {network.gateway}, which the network {network.name} had")
+        else:
+            report(f"removed the address {network.gateway} from {network.host_bridge}")
     return left
 
 

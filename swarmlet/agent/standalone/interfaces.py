@@ -161,16 +161,13 @@ def release(network: LocalNetwork) -> None:
         logger.warning("bridge not removed network=%s reason=%s", network.name, exc)
 
 
-def take_addresses_back(state_dir: Path) -> list[LocalNetwork]:
-    """Without a daemon, release the host's bridges that networks gave addresses; return those."""
+def giving_addresses(state_dir: Path) -> list[LocalNetwork]:
+    """Without a daemon, return the networks whose gateways are on bridges of the host now."""
     try:
         found = read_record(state_dir / NETWORKS_FILE, LocalNetworks) or LocalNetworks()
     except (DamagedRecord, OSError):
         return []
-    giving = [one for one in found.networks if one.gives_address and is_own(one.gateway)]
-    for network in giving:
-        release(network)
-    return giving
+    return [one for one in found.networks if one.gives_address and is_own(one.gateway)]
 
 
 def vlan_of(parent: str) -> int:
