@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import ChainMap
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from overlay.rulesets import RESOLVER_ADDRESS
@@ -35,15 +35,15 @@ class NetworkNames:
     """The names of one network; shared by all sandboxes on it."""
 
     network: str
-    subnets: tuple[IPNetwork, ...]  # in which nobody else gives names: none on a LAN
+    subnet: IPNetwork | None  # in which nobody else gives names: None on a LAN
     addresses: Mapping[str, tuple[IPAddress, ...]]  # names in lower case
     reverse: Mapping[IPAddress, str]
-    outside: Mapping[str, str]  # names in lower case that stand for others
+    outside: Mapping[str, str] = field(default_factory=dict)  # names that stand for others
+    more_subnets: tuple[IPNetwork, ...] = ()
 
     @property
-    def subnet(self) -> IPNetwork | None:
-        """The first of the subnets."""
-        return next(iter(self.subnets), None)
+    def subnets(self) -> tuple[IPNetwork, ...]:
+        return (self.subnet, *self.more_subnets) if self.subnet else ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,10 +170,11 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
     return {
         network.id: NetworkNames(
             network.name,
-            () if network.parent else network.subnets,
+            None if network.parent else network.subnets[0],
             forward[network.id],
             reverse[network.id],
             outside[network.id],
+            network.subnets[1:],
         )
         for network in topology.networks
     }

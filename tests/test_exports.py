@@ -18,7 +18,7 @@ from tests import exports
 
 NOT_KEPT = Path(__file__).with_name("not_kept.txt")
 #: The lines of that file. Lower the number when you have removed some: it never goes up.
-NOT_KEPT_MAX = 213
+NOT_KEPT_MAX = 212
 #: A result's type in the release, and a type of today that its callers can use in the same way.
 SAME_RESULTS = {
     ("AsyncIterator[BlobStream]", "AbstractAsyncContextManager[BlobStream]"),
