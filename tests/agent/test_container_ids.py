@@ -7,7 +7,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.agent import entry
+from swarmlet.agent import ids
 
 HEX_TASKS = st.from_regex("[0-9][acdf][0-9a-f]{23}", fullmatch=True)
 OLD_TASKS = st.from_regex("[0-9a-z]{24}z", fullmatch=True)
@@ -16,24 +16,24 @@ ATTEMPTS = st.integers(0, 10**9 - 1)
 
 @given(HEX_TASKS | OLD_TASKS, ATTEMPTS)
 def test_every_form_gives_back_its_task_and_attempt(task, attempt):
-    own, old = entry.container_id(task, attempt), f"{task}.{attempt}"
-    companion = entry.companion_id(own, "proxy", 3)
-    assert companion == entry.companion_id(old, "proxy", 3)
+    own, old = ids.container_id(task, attempt), f"{task}.{attempt}"
+    companion = ids.companion_id(own, "proxy", 3)
+    assert companion == ids.companion_id(old, "proxy", 3)
     for id_, name in (own, ""), (old, ""), (companion, "proxy"):
-        found = entry.task_of(id_), entry.attempt_of(id_), entry.companion_of(id_)
+        found = ids.task_of(id_), ids.attempt_of(id_), ids.companion_of(id_)
         assert found == (task, attempt, name)
     assert own.startswith(task)
-    assert (entry.dotted(own), entry.undotted(old)) == (old, own)
+    assert (ids.dotted(own), ids.undotted(old)) == (old, own)
 
 
 @given(HEX_TASKS, ATTEMPTS)
 def test_both_ids_of_a_new_task_are_as_dockers(task, attempt):
-    own = entry.container_id(task, attempt)
+    own = ids.container_id(task, attempt)
     assert re.fullmatch("[0-9a-f]{64}", own)
-    assert re.fullmatch("[0-9a-f]{64}", entry.with_key(own))
-    assert entry.with_key(own)[:12] not in (own[:12], entry.with_key(own[:-1] + "f")[:12])
+    assert re.fullmatch("[0-9a-f]{64}", ids.with_key(own))
+    assert ids.with_key(own)[:12] not in (own[:12], ids.with_key(own[:-1] + "f")[:12])
 
 
 def test_the_id_of_a_container_run_by_hand_is_left_whole():
     id_ = "3f2a9c81d07e0000" * 4
-    assert entry.task_of(id_) == entry.dotted(id_) == entry.undotted(id_) == id_
+    assert ids.task_of(id_) == ids.dotted(id_) == ids.undotted(id_) == id_

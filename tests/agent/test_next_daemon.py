@@ -20,6 +20,7 @@ from swarmlet.model import (
     Hook,
     RestartCondition,
     RestartPolicy,
+    TaskId,
     TaskState,
 )
 from swarmlet.runtime.state import ContainerState, ExitStatus
@@ -358,3 +359,20 @@ async def test_how_long_a_task_was_ready_is_counted_across_daemons(
         await trio.sleep(10)
     await run_daemon(host, given)
     assert host.told[VICTIM][-1].held == 40
+
+
+async def test_a_task_goes_on_in_the_container_that_an_older_release_made(
+    autojump_clock, host, monkeypatch
+):
+    """A new leader gives ids of hexadecimal digits to an older node, too."""
+    task = TaskId("1a" * 12 + "f")
+    with monkeypatch.context() as older:
+        older.setattr("swarmlet.agent.worker.container_id", "{}.{}".format)
+        await run_daemon(host, assigned(task))
+    async with host.daemon(assigned(task)) as worker:
+        await until(lambda: worker.observations[task].ready)
+        assert list(host.runtime.containers) == [f"{task}.0"]
+        host.runtime.end(f"{task}.0", code=1)
+        await until(lambda: worker.observations[task].attempt and worker.observations[task].ready)
+        seen = worker.observations[task]
+    assert (seen.container, seen.ends[-1].container) == (f"{task}{1:039d}", f"{task}.0")

@@ -21,6 +21,7 @@ from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straigh
 from swarmlet.manager.draining import Draining, Position
 from swarmlet.manager.endpoints import Endpoints
 from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.ports import Ports
 from swarmlet.manager.roster import roster_of
 from swarmlet.manager.view import place_key
 from swarmlet.model import (
@@ -350,3 +351,15 @@ def test_a_prune_looks_at_the_tasks_once_for_all_networks():
     assert sum(calls_in(prune(unused))) < 2 * sum(calls_in(prune(unused[:1])))
     with pytest.raises(Conflicting, match="network shop is in use"):
         list(prune([*unused, shop]))
+
+
+def test_a_service_without_ports_is_checked_without_a_look_at_the_tasks():
+    world = running(MANY)
+    tasks = Mock(wraps=world.state.tasks)
+    state = Mock(wraps=world.state, tasks=tasks, services=world.state.services)
+    state.cluster, state.nodes = world.state.cluster, world.state.nodes
+    Ports(state).choose(service_spec("other"), None)
+    assert not tasks.values.called
+    published = EndpointSpec(ports=(PortConfig(target=80),))
+    Ports(state).choose(dataclasses.replace(service_spec("other"), endpoint=published), None)
+    assert tasks.values.call_count == 1
