@@ -2,38 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 
-from swarmlet.model import Desired, NodeId, ServiceId, Task, TaskState
+from swarmlet.model import Desired, Task, TaskState
 from swarmlet.state import ClusterState
 
 #: Tasks of a job that have ended and whose containers a node keeps.
 JOB_TASKS_KEPT = 10
+#: The same for each place of another service: those that have failed or completed, and those that
+#: were stopped. After a rollback these two are the version that was bad and the one before it.
+FAILED_KEPT, STOPPED_KEPT = 1, 2
 
 
 def kept_for_their_logs(state: ClusterState, tasks: Iterable[Task]) -> Iterator[Task]:
     """Of *tasks* that have ended, those whose containers stay on their nodes for what they wrote.
 
-    That is often what a job was run for: its last ones stay. Of any other service the last one of
-    each place does, if it failed; what was stopped while it ran well goes at once.
+    Failures are counted apart, so that neither updates nor a crash loop push out the others.
     """
-    ended: dict[tuple[ServiceId, NodeId], list[Task]] = {}
-    failed: dict[tuple[ServiceId, tuple[int, NodeId], NodeId], Task] = {}
+    groups: dict[tuple[int, Hashable], list[Task]] = {}
     for task in tasks:
         if task.outcome is None or not task.node:
             continue
         service = state.services.get(task.service)
         if service is None or task.desired >= Desired.REMOVE:
             continue
-        if not service.spec.is_job:
-            if task.outcome.error or task.outcome.state is TaskState.COMPLETE:
-                place = service.id, task.place, task.node
-                failed[place] = max(failed.get(place, task), task, key=_age)
+        key: tuple[int, Hashable]
+        if service.spec.is_job:
+            key = JOB_TASKS_KEPT, (service.id, task.node)
         else:
-            ended.setdefault((service.id, task.node), []).append(task)
-    yield from failed.values()
-    for of_job in ended.values():
-        yield from sorted(of_job, key=_age)[-JOB_TASKS_KEPT:]
+            has_failed = bool(task.outcome.error) or task.outcome.state is TaskState.COMPLETE
+            most = FAILED_KEPT if has_failed else STOPPED_KEPT
+            key = most, (service.id, task.node, task.place, has_failed)
+        groups.setdefault(key, []).append(task)
+    for (most, _), group in groups.items():
+        yield from sorted(group, key=_age)[-most:]
 
 
 def _age(task: Task) -> tuple[float, str]:

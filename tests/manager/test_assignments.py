@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from typing import Any
 
 import pytest
 
@@ -61,7 +62,7 @@ def told(world: World, node: str) -> dict[ItemKey, object]:
     return {key: unpack_untrusted(RECORDS[key.kind], body) for key, body in items.items()}
 
 
-def of_kind(records: dict[ItemKey, object], kind: Kind) -> list[object]:
+def of_kind(records: dict[ItemKey, object], kind: Kind) -> list[Any]:
     return [record for key, record in records.items() if key.kind is kind]
 
 
@@ -106,12 +107,29 @@ def test_the_last_failure_of_a_place_stays_on_its_node_for_its_log() -> None:
         outcome = Outcome(state=TaskState.FAILED, at=world.now, error=f"failure {number}")
         world.write(dataclasses.replace(task, outcome=outcome, updated_at=world.now))
         world.tick(60)
-    tasks = {record.id: record for record in of_kind(told(world, "n1"), Kind.TASK)}  # type: ignore[attr-defined]
+    tasks = {record.id: record for record in of_kind(told(world, "n1"), Kind.TASK)}
     assert ended[0].id not in tasks
-    assert tasks[ended[1].id].desired is Desired.SHUTDOWN  # type: ignore[attr-defined]
+    assert tasks[ended[1].id].desired is Desired.SHUTDOWN
     world.remove_service(service)
     world.tick(8)
     assert not of_kind(told(world, "n1"), Kind.TASK)
+
+
+def test_the_last_two_that_updates_have_stopped_stay_for_their_logs_beside_a_failure() -> None:
+    world = World(nodes=1)
+    service = world.add_service(service_spec("web", replicas=1))
+    world.tick(8)
+    (failed,) = world.running(service)
+    world.fail(failed.id)
+    world.tick(60)
+    stopped = []
+    for number in range(3):
+        stopped += world.running(service)
+        world.update(service, service_spec("web", replicas=1, image=f"busybox:{number}"))
+        world.tick(60)
+    tasks = of_kind(told(world, "n1"), Kind.TASK)
+    ended = {task.id for task in tasks if task.desired is Desired.SHUTDOWN}
+    assert ended == {failed.id, stopped[1].id, stopped[2].id}
 
 
 def test_a_task_that_is_to_stop_leaves_the_load_balancers_first() -> None:
@@ -267,7 +285,7 @@ def test_the_mesh_sends_to_each_task_where_its_version_listens() -> None:
     service = world.add_service(web(80))
     world.tick(8)
     before = Assignments(world.view, {})
-    assert not any(e.ports for e in of_kind(told(world, "n1"), Kind.ENDPOINT))  # type: ignore[attr-defined]
+    assert not any(e.ports for e in of_kind(told(world, "n1"), Kind.ENDPOINT))
     before.of(NodeId("n1"))
     world.update(service, web(8000))
     world.tick(8)

@@ -55,7 +55,7 @@ def test_only_the_node_of_a_task_that_needs_it_is_told_a_secret() -> None:
     (chosen,) = world.nodes_of(web)
     for node in world.state.nodes:
         expected = [b"s3cret"] if node == chosen else []
-        assert [view.data for view in of_kind(told(world, node), Kind.SECRET)] == expected  # type: ignore[attr-defined]
+        assert [view.data for view in of_kind(told(world, node), Kind.SECRET)] == expected
     assert b"s3cret" not in repr(world.state).encode()
 
 

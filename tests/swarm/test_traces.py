@@ -58,6 +58,14 @@ async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -
             lambda: log_of("web"),
             until=lambda log: log == [f"life {number}" for number in range(4)],
         )
+
+        # Who has rolled back reads what the bad version wrote, all of it.
+        quick = "swarmlet", "service", "update", "--quiet", "--update-monitor", "100ms"
+        await h1.run(*quick, "--args", "sh -c 'seq 100 | sed s/^/life/; exec sleep 1000'", "web")
+        (bad,) = await s.running("web")
+        await h1.run("swarmlet", "service", "rollback", "--quiet", "web")
+        await eventually(lambda: log_of("web"), until=lambda log: "life 4" in log)
+        assert len(await log_of(bad["ID"])) == 100
         await h1.run("swarmlet", "service", "rm", "web")
         folder = h2.state_dir / "containers"
         await eventually(lambda: listing(str(folder)), until=lambda names: not names)
