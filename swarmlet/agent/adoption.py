@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
@@ -94,7 +95,7 @@ class Adoption:
         elif not running:
             await self.companions.clear(entry)  # after a reboot all begin again
         if running:
-            self._keep_network(entry, running[0])
+            self._keep_network(entry, task, running[0])
 
     async def _take_over(self, entry: Entry, task: TaskAssignment, state: ContainerState) -> None:
         attempt = attempt_of(state.id)
@@ -122,7 +123,7 @@ class Adoption:
         else:
             entry.message = "starting"
         self.network.serve(entry.id, entry.ready)
-        self._keep_network(entry, state)
+        self._keep_network(entry, task, state)
         logger.info("container adopted id=%s status=%s", state.id, state.status.value)
 
     def _run_on(self, entry: Entry, task: TaskAssignment, state: ContainerState) -> None:
@@ -144,9 +145,13 @@ class Adoption:
                 await self.remains.note_ends(entry, state.id)
         entry.progress = Progress(attempt=attempt_of(state.id) + 1)
 
-    def _keep_network(self, entry: Entry, state: ContainerState) -> None:
+    def _keep_network(self, entry: Entry, task: TaskAssignment, state: ContainerState) -> None:
         entry.netns = state.spec.namespaces.network
-        if entry.netns not in ("host", "private"):
+        if entry.netns in ("host", "private"):
+            return
+        # A task that is kept for its log has none: it would be made only to be removed again.
+        is_over = entry.progress.phase is Phase.EXITED and task.desired > Desired.RUNNING
+        if not is_over or Path(entry.netns).exists():
             self.network.adopt([entry.id])
 
 

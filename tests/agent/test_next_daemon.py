@@ -376,3 +376,22 @@ async def test_a_task_goes_on_in_the_container_that_an_older_release_made(
         await until(lambda: worker.observations[task].attempt and worker.observations[task].ready)
         seen = worker.observations[task]
     assert (seen.container, seen.ends[-1].container) == (f"{task}{1:039d}", f"{task}.0")
+
+
+@pytest.mark.parametrize("is_there", [False, True])
+async def test_no_network_is_made_for_a_task_that_is_kept_for_its_log(
+    autojump_clock, host, tmp_path, is_there
+):
+    """One that is there stays until the last answers of its task are delivered."""
+    netns = tmp_path / "netns"
+    host.network.attach = AsyncMock(return_value=str(netns))
+    given = with_one(PLAIN)
+    await run_daemon(host, given)
+    host.runtime.end(FIRST, code=0)
+    if is_there:
+        netns.touch()
+    host.network.adopt = Mock()
+    async with host.daemon(shut_down(given)) as worker:
+        await until(lambda: worker.observations[VICTIM].state is TaskState.SHUTDOWN)
+    assert host.network.adopt.called == is_there
+    assert list(host.runtime.containers) == [FIRST]
