@@ -78,6 +78,8 @@ from swarmlet.state import ClusterState
 _Own: TypeAlias = tuple[Items, set[NetworkId], object]
 #: The first two without images; a task that needs each of those, by digest; whether none failed.
 _Placed: TypeAlias = tuple[Items, set[NetworkId], dict[str, Task], bool]
+#: The items of a task and of its files, and the digests of its images.
+_OfTask: TypeAlias = tuple[tuple[Items, ...], tuple[str, ...]]
 
 
 def managers_of(view: View) -> tuple[ManagerView, ...]:
@@ -288,6 +290,10 @@ class Assignments:
         return ({**items, **lacking} if lacking else items, networks, asked), is_whole
 
     def _placed(self, placed: Tasks, made: Memo) -> tuple[_Placed, bool]:
+        def attempt(task: Task) -> tuple[_OfTask | None, bool]:
+            found = self._attempt(task, partial(self._task_items, task))
+            return found, found is not None
+
         tasks = [task for task in placed.values() if task.outcome is None]
         networks = {endpoint.network for task in tasks for endpoint in task.endpoints}
         tasks += kept_for_their_logs(self._state, placed.values())
@@ -295,34 +301,30 @@ class Assignments:
         images: dict[str, Task] = {}
         is_whole = True
         for task in tasks:
-            mine = self._attempt(task, partial(self._task_items, task, made, images))
-            for part in mine or ():
+            edition = self._editions[version_id(task)]
+            source = task, edition, self._log_driver, self._leaving.get(task.id)
+            if (mine := made.find(task.id, source, partial(attempt, task))) is None:
+                is_whole = False
+                continue
+            for part in mine[0]:
                 items.update(part)
-            is_whole &= mine is not None
+            for digest in mine[1]:
+                images[digest] = task
         return (items, networks, images, is_whole), is_whole
 
-    def _task_items(self, task: Task, made: Memo, images: dict[str, Task]) -> list[Items]:
-        """The task and its files; nothing if its template is gone. Adds to *images*."""
-        state = self._state
-        template = state.template_of(task)
+    def _task_items(self, task: Task) -> _OfTask:
+        """Nothing if its template is gone."""
+        template = self._state.template_of(task)
         if template is None:
-            return []
-
-        def pack_own() -> tuple[Items, bool]:
-            body = self._packer.pack(self._assignment(task, template))
-            return {ItemKey(Kind.TASK, task.id): body}, True
-
-        edition = self._editions[version_id(task)]
-        source = task, edition, self._log_driver, self._leaving.get(task.id)
-        own = made.find(task.id, source, pack_own)
+            return (), ()
+        own = {ItemKey(Kind.TASK, task.id): self._packer.pack(self._assignment(task, template))}
         if task.outcome is not None:
-            return [own]  # it is there for its log alone
+            return (own,), ()  # it is there for its log alone
         if id(template) not in self._files:
             files = (item for one in template.containers for item in self._payload_items(one))
             self._files[id(template)] = dict(files)
-        for container in template.containers:
-            images[container.image.partition("@")[2]] = task
-        return [own, self._files[id(template)]]
+        digests = tuple(container.image.partition("@")[2] for container in template.containers)
+        return (own, self._files[id(template)]), digests
 
     def parcels(self, told: Plan, plan: Plan) -> list[Parcel]:
         """What leads from *told* to *plan*, which is one of these."""

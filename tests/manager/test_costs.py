@@ -363,3 +363,19 @@ def test_a_service_without_ports_is_checked_without_a_look_at_the_tasks():
     published = EndpointSpec(ports=(PortConfig(target=80),))
     Ports(state).choose(dataclasses.replace(service_spec("other"), endpoint=published), None)
     assert tasks.values.call_count == 1
+
+
+def test_a_change_of_one_task_makes_no_attempt_at_the_others_of_its_node() -> None:
+    world = running(MANY // 10)
+    holders: dict[str, frozenset[NodeId]] = {}
+    task, *others = world.running()
+    before = Assignments(world.view, holders)
+    before.of(task.node)
+    world.fail(task.id)
+    world.tick()
+    attempt = Mock(wraps=straight)
+    after = Assignments(world.view, holders, attempt, before)
+    assert after.of(task.node).own == Assignments(world.view, holders).of(task.node).own
+    tried = {call.args[0].id for call in attempt.call_args_list}
+    assert task.id in tried
+    assert not tried & {other.id for other in others}
