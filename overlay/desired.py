@@ -109,6 +109,7 @@ class Designer:
     def __init__(self, names: Naming) -> None:
         self._names = names
         self._drafts = Drafts()
+        self._last: tuple[object, Parts] | None = None
         #: What the kernel can do about connections that clash; to be set before the first design.
         self.care = Care.SAME_PORTS
         #: Whether its NAT undoes a wrong choice of tcp_early_demux (modules.UNDOES_EARLY_DEMUX).
@@ -120,6 +121,14 @@ class Designer:
 
     def design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         """Return everything that must exist on this host."""
+        kernel = self.care, self.undoes_early_demux, self.has_shortcuts, self.tracks_vxlan
+        basis = topology, underlay_mtu_bytes, kernel
+        if self._last is None or self._last[0] != basis:
+            self._last = None  # if this fails, the drafts have gone on without it
+            self._last = basis, self._design(topology, underlay_mtu_bytes)
+        return self._last[1]
+
+    def _design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         drafts = self._drafts
         drafts.turn()
         builder = _Builder(

@@ -179,7 +179,8 @@ def survivors(
     moved: dict[NetworkId, set[IPAddress]] = {}
     # A new address may have been another endpoint's while no daemon ran.
     old_macs = old.mac_of if old else {}
-    differing = {key for key, _ in old_macs.items() ^ new.mac_of.items()}
+    is_same = old is new  # only what is owed, which is asked for at each step of a long line
+    differing = set() if is_same else {key for key, _ in old_macs.items() ^ new.mac_of.items()}
     arrived = _announced(new, [key for key in differing if old and key not in old_macs])
     for network, address in differing - arrived:
         moved.setdefault(network, set()).add(address)
@@ -190,7 +191,7 @@ def survivors(
     if old:
         # A host that was away hears in one change that an address was given up and given again.
         replaced = {address for addresses in moved.values() for address in addresses}
-        left = _live(old) - (live - replaced)
+        left = frozenset() if is_same else _live(old) - (live - replaced)
         joined = _joined(old, new)
         served -= _open_virtual_ips(old) - {
             v.address for v in new.virtual_ips if v.network in joined
@@ -350,8 +351,11 @@ def _silent(topology: Topology) -> frozenset[IPAddress]:
 
 
 def _open_virtual_ips(topology: Topology) -> frozenset[IPAddress]:
+    """Those for which Topology.live() has a backend. The first known one settles it."""
     return frozenset(
-        vip.address for vip in topology.virtual_ips if topology.live(vip.network, vip.backends)
+        vip.address
+        for vip in topology.virtual_ips
+        if any((vip.network, backend) in topology.vtep_of for backend in vip.backends)
     )
 
 

@@ -19,6 +19,7 @@ from pathlib import Path
 import trio
 
 from overlay import NotConverged, Reconciler, Resolver, views
+from overlay.drafts import Drafts
 from overlay.faults import Faults
 from overlay.names import NameView
 from overlay.resolver import SocketKeeper
@@ -114,6 +115,7 @@ class HostNetwork:
         self._following = Following()
         self._waiting = 0  # callers, for a pass
         self._views: Mapping[SandboxId, NameView] = {}
+        self._drafts = Drafts()
         self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
         self._misconfigured: dict[str, str] = {}  # of them, those that will not mend
@@ -456,6 +458,9 @@ class HostNetwork:
                 # The first look at hundreds of sandboxes takes seconds, and their questions wait.
                 there = {path.name for path in (self._run_dir / NETNS_FOLDER).glob("*")}
                 await self._serve({id_: v for id_, v in views(topology).items() if id_ in there})
+            # Most passes bring nothing new. The same object has all that was worked out of it.
+            if self.topology is not None and self.topology == topology:
+                topology = self.topology
             self.topology = topology
             try:
                 await self._reconciler.converge(
@@ -535,7 +540,9 @@ class HostNetwork:
     async def _serve_names(self, topology: Topology) -> None:
         """A name is not told before the rules that lead to its virtual IP are there."""
         behind = self._reconciler.with_old_rules
-        await self._serve(views(topology) | {i: v for i, v in self._views.items() if i in behind})
+        self._drafts.turn()
+        names = self._drafts.make("views", topology, lambda: views(topology))
+        await self._serve(names | {i: v for i, v in self._views.items() if i in behind})
 
     async def _serve(self, names: Mapping[SandboxId, NameView]) -> None:
         """A task must not start before its resolver answers, nor wait for another's that cannot."""

@@ -6,11 +6,13 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
 
 from overlay import NotConverged, Statistics
+from overlay.names import views as names_of
 from overlay.naming import GATEWAY_NAMESPACE, sandbox_port
 from overlay.plan import Create
 from overlay.resources import HOST, Namespace, PortEntry, Resource, Ruleset
@@ -213,3 +215,24 @@ async def test_a_new_daemon_answers_names_before_it_has_looked_at_the_kernel(
     async with slow_host(tmp_path, monkeypatch) as host:
         await host.wait_attached("new")
     assert told[:2] == [{"old"}, {"old", "new"}]
+
+
+async def test_an_assignment_that_changes_no_network_costs_no_new_topology(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    converge, views = AsyncMock(), Mock(wraps=names_of)
+    monkeypatch.setattr(SlowKernel, "converge", converge)
+    monkeypatch.setattr(network, "views", views)
+    third = Kind.ENDPOINT, "t7.shop1", endpoint("t7", "b", 7, ready=True)
+    async with slow_host(tmp_path, monkeypatch, "a") as host:
+        host.assign(replace(usual(), index=1))
+        await host.attach("t5")
+        first, looks = host.topology, views.call_count
+        host.assign(replace(usual(), index=2))
+        await host.wait_attached("t5")
+        assert converge.call_args.args[0] is first
+        assert (host.applied, views.call_count) == (2, looks)
+        host.assign(replace(usual(third), index=3))
+        await host.wait_attached("t5")
+        assert converge.call_args.args[0] != first
+        assert views.call_count == looks + 1

@@ -179,3 +179,14 @@ def test_only_where_a_wrong_socket_is_kept_none_is_looked_for_early(
     wanted = together(designer.design(cluster(), 1500))
     settings = {resource.name for resource in wanted if isinstance(resource, Sysctl)}
     assert ("ipv4/tcp_early_demux" in settings) is not is_new
+
+
+@pytest.mark.parametrize("knob", ["tracks_vxlan", "undoes_early_demux", "has_shortcuts"])
+def test_the_same_topology_is_designed_again_only_for_another_kernel(knob: str) -> None:
+    designer = Designer(model.NAMES)
+    first = designer.design(cluster(), 1500)
+    assert designer.design(cluster(), 1500) is first
+    setattr(designer, knob, not getattr(designer, knob))
+    second = designer.design(cluster(), 1500)
+    assert second is not first
+    assert together(designer.design(cluster(), 1400)) != together(second)
