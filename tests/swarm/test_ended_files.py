@@ -51,4 +51,6 @@ async def test_the_image_does_not_pass_for_files_that_are_gone():
         old = f"{task['ID']}.1"
         assert await listing(f"-fid={old}") == latest
         past = "events", "--since=5m", "--until=0s", "-fevent=start", "--format={{.Actor.ID}}"
-        assert await docker(*past, f"-fcontainer={old}") == latest
+        starts = partial(docker, *past, f"-fcontainer={old}")
+        # The client's "0s" is the beginning of this second.
+        assert await eventually(starts, until=bool) == latest
