@@ -9,7 +9,7 @@ quorum, which an operator has confirmed, names the epochs that it goes on from.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import field, replace
 from functools import cached_property
 from operator import attrgetter
@@ -89,9 +89,14 @@ class Assignment:
     @property
     def needed_images(self) -> frozenset[str]:
         """Digests that this node's tasks, or any spec of the cluster, need."""
+        return self.images_without(())
+
+    def images_without(self, tasks: Container[str]) -> frozenset[str]:
+        """The same, but for what only those *tasks* have."""
         needed = {one for cluster in self.all(Kind.CLUSTER, ClusterView) for one in cluster.images}
         for task in self.all(Kind.TASK, TaskAssignment):
-            needed |= {c.image.partition("@")[2] for c in task.template.containers}
+            if task.id not in tasks:
+                needed |= {c.image.partition("@")[2] for c in task.template.containers}
         return frozenset(needed)
 
     def find(self, kind: Kind, id_: str, cls: type[R]) -> R | None:

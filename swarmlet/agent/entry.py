@@ -91,6 +91,11 @@ class Entry:
         return f"task/{self.id}"
 
     @property
+    def is_log_only(self) -> bool:
+        """Whether it has ended and keeps no files, nor an image under them."""
+        return self.progress.phase is Phase.ENDED and not self.has_files
+
+    @property
     def ready(self) -> bool:
         return self._is_open and self._is_well
 

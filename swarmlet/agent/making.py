@@ -115,7 +115,8 @@ class Making:
             return replace(config, mounts=(*config.mounts, *imagevolumes.of_container(state)))
         except Exception as exc:
             # The image is gone, say: `inspect` shows less, and the container runs on.
-            logger.warning("configuration not recalled id=%s reason=%s", state.id, exc)
+            level = logging.WARNING if state.exit is None else logging.DEBUG
+            logger.log(level, "configuration not recalled id=%s reason=%s", state.id, exc)
             return containers.config_in(state.spec)
 
     async def host_of(self, task: TaskAssignment, netns: str, partner: int = 0) -> containers.Host:

@@ -463,6 +463,11 @@ class Worker:
 
     async def _finish(self, entry: Entry, state: TaskState, error: str) -> None:
         await self._companions.end(entry)  # before the report, upon which a successor starts
+        # Not by *state*: the next daemon is told to shut down a task that has completed.
+        task, exited = entry.task, entry.progress.exit
+        is_well = exited is not None and exited.succeeded and not entry.stopping
+        keeps = is_well and task is not None and keeps_files(task.template.restart)
+        entry.has_files = keeps and bool(entry.container)
         entry.progress = replace(entry.progress, phase=Phase.ENDED)
         entry.error = entry.error or error
         if state is TaskState.SHUTDOWN:
@@ -477,13 +482,9 @@ class Worker:
         if state in (TaskState.COMPLETE, TaskState.SHUTDOWN):  # a failed one is replaced at once
             await self._endings.deliver(service, entry.netns)
         await self._endings.part(service, entry.id, report)
-        # Not by *state*: the next daemon is told to shut down a task that has completed.
-        task, exited = entry.task, entry.progress.exit
-        is_well = exited is not None and exited.succeeded and not entry.stopping
-        if entry.container and not (is_well and task and keeps_files(task.template.restart)):
+        if entry.container and not entry.has_files:
             await self._keep_logs(entry, service)
         elif entry.container:
-            entry.has_files = True
             await self._supervisor.table.remove_groups(entry.container)
             await self._companions.remove_groups(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)

@@ -268,7 +268,10 @@ class Daemon:
 
     def needed_images(self) -> set[Digest]:
         assignment = self.node.agent.assignment if self.node is not None else None
-        needed = images_of_tasks(assignment, self.supervisor.containers.values(), self.images)
+        entries = self.node.agent.worker.tasks.values() if self.node is not None else ()
+        log_only = {entry.id for entry in entries if entry.is_log_only}
+        containers = self.supervisor.containers.values()
+        needed = images_of_tasks(assignment, containers, self.images, log_only)
         return {Digest(digest) for digest in needed.union(self.standalone.images_in_use) if digest}
 
     def task_containers(self) -> Mapping[TaskId, TaskContainer]:

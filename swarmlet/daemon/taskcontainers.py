@@ -26,6 +26,13 @@ def containers_of(
     entry: Entry, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[tuple[TaskId, TaskContainer]]:
     """Return each container by the id of its row."""
+    for row, container in _each(entry, find_network):
+        yield row, replace(container, is_log_only=True) if entry.is_log_only else container
+
+
+def _each(
+    entry: Entry, find_network: Callable[[str], NetworkView | None]
+) -> Iterator[tuple[TaskId, TaskContainer]]:
     task, made_from = entry.task, entry.config
     if task is None or made_from is None:
         return

@@ -241,14 +241,15 @@ class Assignments:
 
     @cached_property
     def _images(self) -> Mapping[str, str]:
-        source = tuple(map(self._state.tables.get, (Table.SERVICE, Table.REVISION)))
-        return self._made.find("images", source, lambda: (images_of(self._state), True))
+        state, unended = self._state, self.roster.unended
+        source = unended, *map(state.tables.get, (Table.SERVICE, Table.REVISION))
+        return self._made.find("images", source, lambda: (images_of(state, unended), True))
 
     @cached_property
     def _keepers(self) -> Mapping[NodeId, list[str]]:
         """The images that nodes shall have for others."""
-        tables = (Table.CLUSTER, Table.NODE, Table.SERVICE, Table.REVISION)
-        source = (self._holders, self._lacks, *(self._state.tables.get(table) for table in tables))
+        tables = map(self._state.tables.get, (Table.CLUSTER, Table.NODE))
+        source = self._holders, self._lacks, self._images, *tables
         return self._made.find(
             "keepers",
             source,

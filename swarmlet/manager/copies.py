@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
 from types import MappingProxyType
 from typing import TypeAlias
 
 from swarmlet.codec import pack
+from swarmlet.manager.fitting import VersionId
 from swarmlet.model import Availability, NodeId, NodeState
 from swarmlet.session import ClusterView, ItemKey, Kind
 from swarmlet.state import ClusterState
@@ -98,12 +99,18 @@ def _position(text: str) -> bytes:
     return hashlib.sha256(text.encode()).digest()
 
 
-def images_of(state: ClusterState) -> dict[str, str]:
+def images_of(state: ClusterState, unended: Container[VersionId]) -> dict[str, str]:
     """The images that some spec needs, or would need again after a roll-back: names by digests.
 
-    No node removes them as unused.
+    No node removes them as unused. An older version counts while it is among the *unended*, and
+    always if it is a job's: an earlier run may still have tasks to begin.
     """
-    templates = [revision.task for revision in state.revisions.values()]
+    jobs = {service.id for service in state.services.values() if service.spec.is_job}
+    templates = [
+        revision.task
+        for revision in state.revisions.values()
+        if revision.service in jobs or (revision.service, revision.spec_version) in unended
+    ]
     for service in state.services.values():
         templates.append(service.spec.task)
         if service.previous_spec is not None:

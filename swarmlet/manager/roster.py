@@ -73,6 +73,9 @@ class Roster:
         self._told: Counter[_Told] = before._told.copy() if before else Counter()
         #: How many of each version are on nodes.
         self.versions: Counter[VersionId] = before.versions.copy() if before else Counter()
+        self._unended: Counter[VersionId] = before._unended.copy() if before else Counter()
+        #: The versions of which a task has not ended, on a node or not.
+        self.unended: frozenset[VersionId] = before.unended if before else frozenset()
         #: Those that are to stop and have not ended.
         self.stopping: dict[TaskId, Task] = dict(before.stopping) if before else {}
         #: On how many ports a new task of each service can be expected to listen, if on any.
@@ -106,7 +109,9 @@ class Roster:
                 if was is not task or member[1] != self.on_network[networks[0]][id_][1]:
                     for network in networks:
                         self._on_network.put(network, id_, member)
-        self._told, self.versions = +self._told, +self.versions
+        self._told, self.versions, self._unended = +self._told, +self.versions, +self._unended
+        if self._unended.keys() != self.unended:
+            self.unended = frozenset(self._unended)
         if (listens := self._listens()) != self.listens:
             self.listens = listens
 
@@ -121,6 +126,10 @@ class Roster:
         return found
 
     def _replace(self, was: Task | None, task: Task | None) -> None:
+        if was is not None and was.outcome is None:
+            self._unended[version_id(was)] -= 1
+        if task is not None and task.outcome is None:
+            self._unended[version_id(task)] += 1
         if was is not None and was.node:
             self._on_node.drop(was.node, was.id)
             self.versions[version_id(was)] -= 1

@@ -18,6 +18,7 @@ from swarmlet.model import (
     Outcome,
     PortConfig,
     PublishMode,
+    ReplicatedJob,
     ServiceSpec,
     Task,
     TaskState,
@@ -420,3 +421,28 @@ def test_a_task_is_told_as_lost_only_while_it_is_given_up_and_its_node_is_down()
         world.write(dataclasses.replace(row, version=world.state.rows(row.table)[row.id].version))
         before = Assignments(world.view, {}, before=before)
         assert unpack_untrusted(EndpointView, before.of(second.node).items()[key]).lost is lost
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+def test_an_image_before_the_previous_one_is_kept_only_for_tasks_that_may_run_it(is_job) -> None:
+    def spec(number: int) -> ServiceSpec:
+        made = service_spec(replicas=1, image=f"app@sha256:{number}")
+        return dataclasses.replace(made, mode=ReplicatedJob()) if is_job else made
+
+    def kept() -> set[str]:
+        made.append(Assignments(world.view, holders, before=made[-1]))
+        items = made[-1].of(NodeId("n1")).items()
+        (body,) = (body for key, body in items.items() if key.kind is Kind.CLUSTER)
+        return {digest[-1] for digest in unpack_untrusted(ClusterView, body).images}
+
+    world = World(nodes=1)
+    holders: dict[str, frozenset[NodeId]] = {}
+    made = [Assignments(world.view, holders)]
+    service = world.add_service(spec(1))
+    world.tick(8)
+    for number in 2, 3:
+        world.update(service, spec(number))
+    assert kept() == {"1", "2", "3"}
+    world.tick(60)
+    assert any(task.spec_version == 1 for task in world.state.tasks.values())
+    assert kept() == ({"1", "2", "3"} if is_job else {"2", "3"})

@@ -7,6 +7,7 @@ import dataclasses
 import pytest
 
 from swarmlet.manager.decisions import at_once
+from swarmlet.manager.fitting import version_id
 from swarmlet.manager.roster import roster_of
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, ReplicatedJob, TaskState
@@ -50,6 +51,11 @@ def test_a_group_is_the_one_of_before_just_if_nothing_in_it_has_changed(seed: in
         assert roster.on_network == anew.on_network
         assert roster.stopping == anew.stopping
         assert roster.listens == anew.listens
+        unended = {version_id(task) for task in view.state.tasks.values() if task.outcome is None}
+        assert roster.unended == unended
+        assert (roster.unended is before.unended) == (unended == before.unended) or (
+            view.led_from != old.led_from
+        )
         assert before.on_node == made(old).on_node, "it is still in use"
         for key, tasks in roster.on_network.items():
             were = before.on_network.get(key, {})

@@ -42,7 +42,7 @@ async def test_a_large_config_and_many_removals_arrive_together() -> None:
 async def test_a_node_is_told_of_more_images_than_a_frame_holds(monkeypatch) -> None:
     digests = {f"sha256:{number:064}" for number in range(15_000)}
     named = dict.fromkeys([*digests, "no digest" * 50_000], "x")
-    monkeypatch.setattr("swarmlet.manager.assignments.images_of", lambda _: named)
+    monkeypatch.setattr("swarmlet.manager.assignments.images_of", lambda *_: named)
     view, receiver = World(1).view, Receiver(Assignment())
     ours, theirs = (FrameStream(end, PEER, wire) for end in memory_stream_pair())
     await Session(NodeId("n1"), ours).tell(Assignments(view, {}), cluster=None, index=1)

@@ -58,6 +58,7 @@ class Found:
     fault: str = ""  # what went wrong with it in the daemon
     standalone: Container | None = None
     is_renamed: bool = False  # a task's, by hand
+    is_log_only: bool = False  # of a task that has ended: it keeps no image from being removed
 
     @property
     def id(self) -> str:
@@ -199,7 +200,7 @@ async def users_of_images(node: LocalNode) -> dict[Digest, list[Found]]:
     """The containers of this node by the digests of their images."""
     users: dict[Digest, list[Found]] = {}
     for found in reversed(await containers_in_turns(node)):
-        for image in found.record.images:
+        for image in () if found.is_log_only else found.record.images:
             users.setdefault(Digest(image), []).append(found)
     return users
 
@@ -353,6 +354,7 @@ def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None
         address=next(iter(addresses), "") if runs else "",
         health=_shown(known.health, PHASES[state.status]) if known is not None else HealthLog(),
         is_renamed=bool(given),
+        is_log_only=known is not None and known.is_log_only,
     )
 
 
