@@ -509,7 +509,7 @@ class TaskAssignment:
     registry_auth: str = field(default="", repr=False)
     drained: bool = False  # no load balancer sends to it any more
     part: str = ""  # the companion of which its node has made *template*; "": the task itself
-    log_only: bool = False  # of a job's earlier run: its files need not be kept
+    log_only: bool = False  # stopped, or of a job's earlier run: files and anonymous volumes go
 
     @property
     def name(self) -> str:

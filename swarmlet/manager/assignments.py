@@ -25,7 +25,7 @@ from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.endpoints import NOBODY, Endpoints, Told
 from swarmlet.manager.fitting import version_id
 from swarmlet.manager.gossippreset import preset_of
-from swarmlet.manager.keptlogs import kept_for_their_logs
+from swarmlet.manager.keptlogs import kept_for_their_logs, was_stopped
 from swarmlet.manager.logins import login_of
 from swarmlet.manager.memo import Memo
 from swarmlet.manager.packing import Body, Packer
@@ -455,11 +455,10 @@ class Assignments:
             template = replace(template, log_driver=self._log_driver)
         service = self._state.services.get(task.service)
         is_over = service is None or task.outcome is not None
-        is_earlier_run = (
-            service is not None
-            and service.spec.is_job
-            and service.spec_version != task.spec_version
-        )
+        if service is not None and service.spec.is_job:
+            log_only = is_over and service.spec_version != task.spec_version
+        else:
+            log_only = was_stopped(task)
         drained = self._leaving.get(task.id)
         desired = Desired.RUNNING if drained is False else task.desired
         return TaskAssignment(
@@ -477,7 +476,7 @@ class Assignments:
             node=task.node,
             registry_auth=login_of(service, template),
             drained=bool(drained),
-            log_only=is_over and is_earlier_run,
+            log_only=log_only,
         )
 
     def _image_items(self, digest: str, node: NodeId) -> Items:

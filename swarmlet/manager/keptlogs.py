@@ -30,12 +30,18 @@ def kept_for_their_logs(state: ClusterState, tasks: Iterable[Task]) -> Iterator[
         if service.spec.is_job:
             key = JOB_TASKS_KEPT, (service.id, task.node)
         else:
-            has_failed = bool(task.outcome.error) or task.outcome.state is TaskState.COMPLETE
-            most = FAILED_KEPT if has_failed else STOPPED_KEPT
-            key = most, (service.id, task.node, task.place, has_failed)
+            stopped = was_stopped(task)
+            most = STOPPED_KEPT if stopped else FAILED_KEPT
+            key = most, (service.id, task.node, task.place, stopped)
         groups.setdefault(key, []).append(task)
     for (most, _), group in groups.items():
         yield from sorted(group, key=_age)[-most:]
+
+
+def was_stopped(task: Task) -> bool:
+    """Whether it has ended, and neither failed nor completed."""
+    outcome = task.outcome
+    return outcome is not None and not outcome.error and outcome.state is not TaskState.COMPLETE
 
 
 def _age(task: Task) -> tuple[float, str]:

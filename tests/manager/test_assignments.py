@@ -131,6 +131,7 @@ def test_the_last_two_that_updates_have_stopped_stay_for_their_logs_beside_a_fai
     tasks = of_kind(told(world, "n1"), Kind.TASK)
     ended = {task.id for task in tasks if task.desired is Desired.SHUTDOWN}
     assert ended == {failed.id, stopped[1].id, stopped[2].id}
+    assert {task.id for task in tasks if task.log_only} == ended - {failed.id}
 
 
 def test_a_task_that_is_to_stop_leaves_the_load_balancers_first() -> None:

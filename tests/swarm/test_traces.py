@@ -71,14 +71,16 @@ async def test_each_end_is_listed_and_its_log_is_read_also_after_a_power_cut() -
         await eventually(lambda: listing(str(folder)), until=lambda names: not names)
 
 
-async def test_a_task_that_is_kept_for_its_log_does_not_keep_its_image() -> None:
+async def test_a_task_that_is_kept_for_its_log_keeps_neither_image_nor_volume() -> None:
     async with swarm(1, 0) as s:
         run = s.first.run
         for version in "123":
             recipe = f"FROM busybox\nRUN echo {version} > /v\nCMD cat /v; exec sleep 999\n"
             await run("swarmlet", "build", "--quiet", "--tag", f"app:{version}", "-", stdin=recipe)
         quick = "--quiet", "--no-resolve-image", "--update-monitor", "100ms", *STOPS_SOON
-        await run("swarmlet", "service", "create", *quick, "--name", "web", "app:1")
+        await run(
+            "swarmlet", "service", "create", *quick, "--name=web", "--mount=target=/d", "app:1"
+        )
         for version in "23":
             await run("swarmlet", "service", "update", *quick, "--image", f"app:{version}", "web")
 
@@ -87,6 +89,8 @@ async def test_a_task_that_is_kept_for_its_log_does_not_keep_its_image() -> None
             return sorted((await run("docker", "images", "--format", "{{.Tag}}")).stdout.split())
 
         await eventually(pruned, until=lambda tags: tags == ["2", "3"])
+        volumes = partial(run, "docker", "volume", "ls", "--quiet")
+        await eventually(volumes, until=lambda done: len(done.stdout.split()) == 1)
         refused = await run("docker", "rmi", "app:2", check=False)
         assert "previous version" in refused.stderr, "to remove its container would not help"
         await s.first.stop_daemon()
