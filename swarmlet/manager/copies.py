@@ -103,9 +103,9 @@ def images_of(state: ClusterState, unended: Container[VersionId]) -> dict[str, s
     """The images that some spec needs, or would need again after a roll-back: names by digests.
 
     No node removes them as unused. An older version counts while it is among the *unended*, and
-    always if it is a job's: an earlier run may still have tasks to begin.
+    always if it is of a job with a schedule: an earlier run may still have tasks to begin.
     """
-    jobs = {service.id for service in state.services.values() if service.spec.is_job}
+    jobs = {service.id for service in state.services.values() if service.spec.schedule}
     templates = [
         revision.task
         for revision in state.revisions.values()

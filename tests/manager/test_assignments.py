@@ -19,6 +19,7 @@ from swarmlet.model import (
     PortConfig,
     PublishMode,
     ReplicatedJob,
+    Schedule,
     ServiceSpec,
     Task,
     TaskState,
@@ -424,11 +425,14 @@ def test_a_task_is_told_as_lost_only_while_it_is_given_up_and_its_node_is_down()
         assert unpack_untrusted(EndpointView, before.of(second.node).items()[key]).lost is lost
 
 
-@pytest.mark.parametrize("is_job", [False, True])
-def test_an_image_before_the_previous_one_is_kept_only_for_tasks_that_may_run_it(is_job) -> None:
+@pytest.mark.parametrize("kind", ["service", "job", "scheduled"])
+def test_an_image_before_the_previous_one_is_kept_only_for_tasks_that_may_run_it(kind) -> None:
     def spec(number: int) -> ServiceSpec:
         made = service_spec(replicas=1, image=f"app@sha256:{number}")
-        return dataclasses.replace(made, mode=ReplicatedJob()) if is_job else made
+        if kind == "service":
+            return made
+        schedule = Schedule(cron="* * * * *") if kind == "scheduled" else None
+        return dataclasses.replace(made, mode=ReplicatedJob(), schedule=schedule)
 
     def kept() -> set[str]:
         made.append(Assignments(world.view, holders, before=made[-1]))
@@ -440,10 +444,13 @@ def test_an_image_before_the_previous_one_is_kept_only_for_tasks_that_may_run_it
     holders: dict[str, frozenset[NodeId]] = {}
     made = [Assignments(world.view, holders)]
     service = world.add_service(spec(1))
-    world.tick(8)
+    world.tick(70)
+    first = world.running()[0].id
     for number in 2, 3:
         world.update(service, spec(number))
     assert kept() == {"1", "2", "3"}
-    world.tick(60)
-    assert any(task.spec_version == 1 for task in world.state.tasks.values())
-    assert kept() == ({"1", "2", "3"} if is_job else {"2", "3"})
+    for task in world.running() if kind == "scheduled" else ():
+        world.fail(task.id)
+    world.tick(30)
+    assert world.state.tasks[first].outcome is not None
+    assert kept() == ({"1", "2", "3"} if kind == "scheduled" else {"2", "3"})
