@@ -156,7 +156,7 @@ class TaskContainer:
     health: HealthLog = field(default_factory=HealthLog)
     restarts: int = 0  # on this node
     ports: tuple[PublishedPort, ...] = ()  # of the host
-    is_log_only: bool = False  # as its task's Entry
+    is_log_only: bool = False  # it has ended, and its files are not kept
 
     @property
     def image(self) -> str:

@@ -26,13 +26,6 @@ def containers_of(
     entry: Entry, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[tuple[TaskId, TaskContainer]]:
     """Return each container by the id of its row."""
-    for row, container in _each(entry, find_network):
-        yield row, replace(container, is_log_only=True) if entry.is_log_only else container
-
-
-def _each(
-    entry: Entry, find_network: Callable[[str], NetworkView | None]
-) -> Iterator[tuple[TaskId, TaskContainer]]:
     task, made_from = entry.task, entry.config
     if task is None or made_from is None:
         return
@@ -42,7 +35,10 @@ def _each(
     for end in entry.ends:
         row = row_id(end.container)
         name = f"{own_name.removesuffix(entry.id)}{row}"
-        yield row, TaskContainer(container=end.container, name=name, config=config)
+        yield (
+            row,
+            TaskContainer(container=end.container, name=name, config=config, is_log_only=True),
+        )
     yield from _companions_of(entry, task, find_network)
     if not entry.container:
         return
@@ -54,6 +50,7 @@ def _each(
             config=_as_it_is_now(config, task, find_network),
             health=entry.health,
             restarts=entry.progress.attempt,
+            is_log_only=entry.is_log_only,
             ports=tuple(
                 PublishedPort(
                     target=port.target,
@@ -97,7 +94,10 @@ def _companions_of(
         name = part.config.labels.get(TASK_NAME, view.name)
         for older in part.made:
             if older != part.container:
-                yield row_id(older), TaskContainer(container=older, name=name, config=made_from)
+                ended = TaskContainer(
+                    container=older, name=name, config=made_from, is_log_only=True
+                )
+                yield row_id(older), ended
         yield (
             row_id(part.container),
             TaskContainer(
@@ -106,6 +106,7 @@ def _companions_of(
                 config=config,
                 health=part.health,
                 restarts=part.restarts,
+                is_log_only=entry.is_log_only,
             ),
         )
 

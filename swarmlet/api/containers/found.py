@@ -58,7 +58,7 @@ class Found:
     fault: str = ""  # what went wrong with it in the daemon
     standalone: Container | None = None
     is_renamed: bool = False  # a task's, by hand
-    is_log_only: bool = False  # of a task that has ended: it keeps no image from being removed
+    is_log_only: bool = False  # a task's whose files are not kept: it needs no image
 
     @property
     def id(self) -> str:
