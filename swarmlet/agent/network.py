@@ -459,9 +459,8 @@ class HostNetwork:
                 there = {path.name for path in (self._run_dir / NETNS_FOLDER).glob("*")}
                 await self._serve({id_: v for id_, v in views(topology).items() if id_ in there})
             # Most passes bring nothing new. The same object has all that was worked out of it.
-            if self.topology is not None and self.topology == topology:
-                topology = self.topology
-            self.topology = topology
+            self._drafts.turn()
+            self.topology = topology = self._drafts.same("topology", topology)
             try:
                 await self._reconciler.converge(
                     topology, gives_way=lambda: self._waiting > 0 or self._wish.rung > wish
@@ -540,7 +539,6 @@ class HostNetwork:
     async def _serve_names(self, topology: Topology) -> None:
         """A name is not told before the rules that lead to its virtual IP are there."""
         behind = self._reconciler.with_old_rules
-        self._drafts.turn()
         names = self._drafts.make("views", topology, lambda: views(topology))
         await self._serve(names | {i: v for i, v in self._views.items() if i in behind})
 
