@@ -320,7 +320,7 @@ class NetCheck:
         elif failure:
             cause = "the host is off, its cable is out, or a firewall is between"
             if failure == REFUSED:
-                cause = "its daemon does not run"
+                cause = "its daemon does not run, or it has left the swarm (then `node rm` it)"
             elif needs_detour(node) and (relay := self._relay_to(vtep)):
                 cause = (
                     f"it is off, or {relay.name}, which relays between the two routers, does not: "

@@ -30,7 +30,7 @@ PREFIX_MIN = 4
 #: The words by which Docker's clients know that they may pull.
 NO_SUCH = "No such image"
 #: What a refusal names if it knows no container of the image.
-ANY_USER = "a container, or by a service's current or previous version"
+ANY_USER = "a container, or by a service's current or previous version or scheduled run"
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from swarmlet.images.catalog import Catalog, ImageRecord, is_pinned
+from swarmlet.images.catalog import ANY_USER, Catalog, ImageRecord, is_pinned
 from swarmlet.images.errors import ImageInUse, NoPlatform
 from swarmlet.images.manifest import INDEXES, Platform
 from swarmlet.images.reference import Digest, Reference, parse_reference
@@ -94,8 +94,8 @@ def plan_partial_removal(
         return set(), set()
     if image.manifest_digest in gone and is_pinned(image, pins):
         raise ImageInUse(
-            f"conflict: unable to delete the image for {image.config.platform} - it is needed by a"
-            " container, or by a service's current or previous version; remove those first"
+            f"conflict: unable to delete the image for {image.config.platform} - it is needed by"
+            f" {ANY_USER}; remove those first"
         )
     others = [one for one in catalog if one is not image and gone & _manifests(one)]
     for other in others:
