@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import ipaddress
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import chain, count
 
 from swarmlet.fields.errors import SpecError
@@ -25,6 +25,8 @@ from swarmlet.manager.subnets import (
     refuse_shared_ipv6,
     unique_ipv6,
 )
+from swarmlet.manager.updater import UNDER_WAY
+from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
     Network,
     NetworkAttachment,
@@ -32,8 +34,10 @@ from swarmlet.model import (
     NetworkSpec,
     NodeId,
     PublishMode,
+    Service,
     ServiceSpec,
     Table,
+    Task,
 )
 from swarmlet.model.attachments import needs_ipv6
 from swarmlet.model.lans import flag_of
@@ -195,7 +199,12 @@ def _refuse_in_use(state: ClusterState, current: Network) -> None:
     if users:
         names = ", ".join(sorted(service.spec.name for service in users))
         raise Conflicting(f"network {name} is in use by service {names}; remove that first")
-    if _has_tasks(state, current.id):
+    if names := ", ".join(sorted({s.spec.name for s in _with_older_tasks(state, current.id)})):
+        raise Conflicting(
+            f"network {name} is in use by service {names}: a task of an earlier version is still "
+            "on it; wait until that is replaced (see `service ps`)"
+        )
+    if any(_tasks_on(state, current.id)):
         raise Conflicting(
             f"network {name} has tasks that are still stopping; try again in a moment"
         )
@@ -226,20 +235,30 @@ def _name_of(state: ClusterState, node: NodeId) -> str:
 
 
 def is_being_left(state: ClusterState, network: NetworkId) -> bool:
-    """Whether no service uses *network*, and tasks on it are still stopping."""
-    return _has_tasks(state, network) and not any(
-        service.is_on(state.networks[network]) for service in state.services.values()
+    """Whether no service uses *network*, and the tasks on it will end without anybody's help."""
+    return (
+        any(_tasks_on(state, network))
+        and not any(service.is_on(state.networks[network]) for service in state.services.values())
+        and not any(
+            service.update and service.update.phase not in UNDER_WAY
+            for service in _with_older_tasks(state, network)
+        )
     )
 
 
-def _has_tasks(state: ClusterState, network: NetworkId) -> bool:
-    """Whether a task on *network* has still to end. One of a node that is away may never, and goes
+def _tasks_on(state: ClusterState, network: NetworkId) -> Iterator[Task]:
+    """Those on *network* that have still to end. One of a node that is away may never, and goes
     when that node is back."""
-    return network in state.networks and any(
-        task.outcome is None and endpoint.network == network and not is_away(state, task.node)
-        for task in state.tasks.values()
-        for endpoint in task.endpoints
-    )
+    for task in state.tasks.values() if network in state.networks else ():
+        for endpoint in task.endpoints if task.outcome is None else ():
+            if endpoint.network == network and not is_away(state, task.node):
+                yield task
+
+
+def _with_older_tasks(state: ClusterState, network: NetworkId) -> Iterator[Service]:
+    """The service of each task that is to go on there, where no service names *network*."""
+    wanted = filter(is_wanted, _tasks_on(state, network))
+    return (state.services[task.service] for task in wanted if task.service in state.services)
 
 
 def with_ids(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:

@@ -211,6 +211,20 @@ async def test_a_network_can_be_removed_while_a_node_that_had_tasks_on_it_is_awa
     assert not control.view.state.networks
 
 
+@pytest.mark.parametrize("phase", [UpdatePhase.PAUSED, UpdatePhase.UPDATING])
+async def test_a_network_that_only_older_tasks_are_on_is_waited_for_while_their_update_goes_on(
+    autojump_clock: MockClock, phase
+) -> None:
+    world = World(2)
+    shop = world.add_network("shop")
+    web = world.add_service(on_network(service_spec(replicas=2), shop))
+    world.tick(5)
+    world.update(web, service_spec(replicas=2), phase)
+    with pytest.raises(Conflicting, match="in use by service web: a task of an earlier version"):
+        await control_of(lead(world)).remove_network(shop.id)
+    assert (trio.current_time() > 0) == (phase is UpdatePhase.UPDATING)
+
+
 async def test_what_cannot_be_allocated_is_said_of_the_task_and_once_in_the_log(
     autojump_clock: MockClock, caplog: pytest.LogCaptureFixture
 ) -> None:
