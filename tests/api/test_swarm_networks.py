@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.api.backend import LocalState
 from swarmlet.api.calls.exchange import json_response
 from swarmlet.api.cluster import networks as swarm
 from swarmlet.api.host import networks
 from swarmlet.daemon.overlays import SwarmNetworks
+from swarmlet.manager.errors import Unavailable
 from tests.api.fake import H1, H3
 from tests.api.serving import Api
 from tests.standalone.test_networks import record
@@ -54,3 +57,31 @@ async def test_an_ingress_network_that_is_only_listed_is_found_by_its_short_id(a
     path = f"/networks/{listed['Id'][:-1]}"
     assert (await api.call("GET", path)).status == 200
     assert (await api.call("DELETE", path)).status == 204
+
+
+async def test_a_worker_says_that_there_is_no_such_network_to_remove(api: Api) -> None:
+    await api.call("POST", "/networks/create", {"Name": "shop", "Driver": "overlay"})
+    assert (await api.call("DELETE", "/networks/shop", node=H3)).status == 503
+    reply = await api.call("DELETE", "/networks/other", node=H3)
+    assert (reply.status, reply.message) == (404, "network other not found")
+
+
+@pytest.mark.parametrize("method", ["GET", "DELETE"])
+@pytest.mark.parametrize("state", [LocalState.PENDING, LocalState.LOCKED, LocalState.ERROR])
+async def test_a_node_on_its_own_has_no_network_that_it_does_not_know(api: Api, method, state):
+    node = api.fake.nodes[H3]
+    node.status = replace(node.status, state=state)
+    reply = await api.call(method, "/networks/other", node=H3)
+    assert reply.status == 404
+    assert reply.message.startswith("network other not found")
+    assert "no leader" in reply.message
+    assert (await api.call("GET", "/networks/other?scope=swarm", node=H3)).status == 503
+
+
+async def test_a_prune_goes_on_when_the_swarm_refuses_its_part(api: Api, monkeypatch) -> None:
+    await api.call("POST", "/networks/create", {"Name": "shop", "Driver": "overlay"})
+    refuse = AsyncMock(side_effect=Unavailable("no manager leads"))
+    monkeypatch.setattr(networks, "answer_as", refuse)
+    reply = await api.call("POST", "/networks/prune")
+    assert (reply.status, reply.json) == (200, {"NetworksDeleted": None})
+    assert "networks stay: no manager leads" in reply.headers["warning"]

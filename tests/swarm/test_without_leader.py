@@ -56,7 +56,12 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
             assert containers == "1"
             assert ("no manager leads" if host is h1 else "no leader answers") in said.stderr
             await host.run("docker", "network", "inspect", id_[:12])
-        assert (await h4.api("GET", "/networks/other")).status == 503
+            assert (await host.api("GET", "/networks/other")).status == 404
+            await host.run("docker", "network", "create", "yard")
+            said = await host.run("swarmlet", "system", "prune", "--force", "--all")
+            assert "yard" in said.stdout
+            assert ("networks stay" in said.stderr) == (host is h1)
+        await h4.run("docker", "network", "rm", "--force", "yard")
 
 
 async def test_dockers_client_follows_a_log_while_the_leader_hands_over() -> None:

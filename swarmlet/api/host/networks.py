@@ -20,7 +20,7 @@ from swarmlet.agent.ids import task_of
 from swarmlet.agent.standalone.errors import Forbidden, NoSuch, not_connected
 from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
 from swarmlet.api.backend import LocalNode, LocalState
-from swarmlet.api.calls.call import Call, Route
+from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import (
     Answer,
     ApiError,
@@ -68,7 +68,7 @@ from swarmlet.api.convert.standalone_network import (
 )
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.errors import Conflicting, NotFound, Unavailable
+from swarmlet.manager.errors import Conflicting, ControlError, NotFound, Unavailable
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
 from swarmlet.numerals import SHORT_ID
@@ -205,20 +205,36 @@ async def _inspect_in_swarm(call: Call, name: str) -> Answer:
     """Return the leader's answer, or without one what this node was told of the network."""
     from swarmlet.api.cluster import networks as swarm
 
-    try:
-        answer = await answer_as(call, Right.READ, swarm.inspect_network)
-    except (ApiError, Unavailable) as exc:
-        answer = error_response(exc.status, str(exc))
-    if not isinstance(answer, Response) or answer.status != Unavailable.status:
+    answer = await _answer_of_swarm(call, Right.READ, swarm.inspect_network)
+    if not _is_unavailable(answer):
         return answer
     assigned = list(call.node.standalone.network.assignment.all(Kind.NETWORK, NetworkView))
     found = [network for network in assigned if name in (network.id, network.name)]
     # A shorter beginning of an id may well be the name of a network that this node is not on.
     if not found and len(name) >= SHORT_ID:
         found = [network for network in assigned if network.id.startswith(name)]
+    if not found and not call.request.query.text("scope"):
+        raise _not_known(name)
     if len(found) != 1:
         return answer
     return with_warning(json_response(write_assigned(found[0])), ONLY_ASSIGNED)
+
+
+async def _answer_of_swarm(call: Call, right: Right, handler: Handler) -> Answer:
+    """A refusal is an answer, whether it is this node's or the leader's."""
+    try:
+        return await answer_as(call, right, handler)
+    except (ApiError, ControlError) as exc:
+        return error_response(exc.status, str(exc))
+
+
+def _is_unavailable(answer: Answer) -> bool:
+    return isinstance(answer, Response) and answer.status == Unavailable.status
+
+
+def _not_known(name: str) -> ApiError:
+    """Compose and others ask for a network before they make it, and go on only after a 404."""
+    return ApiError(404, f"network {name} not found on this node, and no leader can be asked")
 
 
 def _by_family(address: str, address_ipv6: str) -> dict[str, str]:
@@ -343,7 +359,13 @@ async def remove_network(call: Call) -> Answer:
                 raise NotFound("network", name) from None
     from swarmlet.api.cluster import networks as swarm
 
-    return await answer_as(call, Right.MANAGE, swarm.REMOVE)
+    answer = await _answer_of_swarm(call, Right.MANAGE, swarm.REMOVE)
+    # That a worker may not, or that none leads, is not the reason if there is no such network.
+    if call.request.peer is None and _is_unavailable(answer):
+        rows = await _ask_cluster(call)
+        if not _is_among(name, _known_rows(call) if rows is None else rows):
+            raise _not_known(name) if rows is None else NotFound("network", name)
+    return answer
 
 
 async def connect_network(call: Call) -> Answer:
@@ -438,15 +460,26 @@ async def prune_networks(call: Call) -> Answer:
             with suppress(NoSuch, Forbidden):  # another call has removed or joined it meanwhile
                 await local.remove(network.id)
                 removed.append(network.name)
-    here = call.node.status
-    if here.state is LocalState.ACTIVE and here.role is Role.MANAGER:
-        from swarmlet.api.cluster import networks as swarm
-
-        answer = await answer_as(call, Right.MANAGE, swarm.PRUNE)
-        if isinstance(answer, Response) and answer.status == 200:
-            removed += json.loads(answer.body)["NetworksDeleted"] or []
+    of_swarm, refusal = await _prune_in_swarm(call)
     tell_prune(call, "network", 0)
-    return json_response({"NetworksDeleted": removed or None})
+    answer = json_response({"NetworksDeleted": removed + of_swarm or None})
+    return with_warning(answer, f"the swarm's networks stay: {refusal}") if refusal else answer
+
+
+async def _prune_in_swarm(call: Call) -> tuple[list[str], str]:
+    """Return the names of those that were removed, or why none were.
+
+    That is not a failure: `system prune` would end here, before the images that fill the disk.
+    """
+    here = call.node.status
+    if here.state is not LocalState.ACTIVE or here.role is not Role.MANAGER:
+        return [], ""
+    from swarmlet.api.cluster import networks as swarm
+
+    answer = await _answer_of_swarm(call, Right.MANAGE, swarm.PRUNE)
+    assert not isinstance(answer, Upgraded)
+    document = json.loads((await gathered(answer)).body)
+    return document.get("NetworksDeleted") or [], document.get("message", "")
 
 
 ROUTES = (
