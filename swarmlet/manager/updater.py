@@ -165,7 +165,7 @@ def advance_in_steps(
         (serving if any(map(view.is_ready, place.old)) else idle).append(place)
     for place, pause in paced((idle + serving)[: max(0, parallelism - busy)]):
         yield from pause
-        decisions.add(_replace(service, place, order))
+        decisions.add(_replace(view, service, place, order))
     return decisions
 
 
@@ -541,12 +541,18 @@ def _on_failure(service: Service, config: UpdateConfig, failure: Failure) -> Dec
     return Decisions([SetUpdate(service, paused)])
 
 
-def _replace(service: Service, place: _PlaceUnderUpdate, order: UpdateOrder) -> Decisions:
+def _replace(
+    view: View, service: Service, place: _PlaceUnderUpdate, order: UpdateOrder
+) -> Decisions:
     stops = [SetDesired(task, Desired.SHUTDOWN) for task in place.old]
     if place.new:
         return Decisions([*stops])
     slot, node = place.old[0].place
     new = NewTask(service=service, slot=slot, only_node=node)
     if order is UpdateOrder.START_FIRST:
-        return Decisions([*(stop for stop in stops if not stop.task.node), new])
+        # One is enough to serve meanwhile. Else each update that gave way to the next before its
+        # task was ready would leave one more running.
+        placed = (task for task in place.old if task.node)
+        stays = min(placed, key=lambda t: (not view.is_ready(t), t.created_at), default=None)
+        return Decisions([*(stop for stop in stops if stop.task is not stays), new])
     return Decisions([*stops, dataclasses.replace(new, desired=Desired.READY)])

@@ -377,3 +377,19 @@ def test_a_lost_task_is_replaced_though_its_first_successor_is_rejected() -> Non
     world.observe(first.id, TaskState.REJECTED, error="the registry does not answer")
     world.tick(30)
     assert len(world.running(web)) == 1
+
+
+@pytest.mark.parametrize("mode", [Replicated(1), Global()])
+def test_updates_that_give_way_to_each_other_do_not_pile_up_tasks(mode) -> None:
+    world = World(1, start_ticks=30)
+    config = rolling(order=UpdateOrder.START_FIRST)
+    web = started(world, mode=mode, update=config)
+    world.tick(30)
+    (first,) = world.running(web)
+    for number in range(2, 7):
+        update(world, web, f"busybox:{number}")
+        world.tick(4)
+        assert sum(task.outcome is None for task in world.tasks(web)) == 2
+        assert world.running(web) == [first]
+    world.tick(40)
+    assert world.images(web) == ["busybox:6"]
