@@ -75,6 +75,8 @@ class Ports:
             if published:
                 _refuse_reserved(position, published, port, reserved)
             chosen.append(_published(port, published))
+        if old is None or tuple(chosen) != old.ports:  # an earlier release took that
+            _refuse_two_targets(chosen)
         self._ports = taken
         return tuple(chosen)
 
@@ -138,6 +140,21 @@ def _taken(position: int, published: int, port: PortConfig, owner: str | None) -
         "choose another port or remove that one "
         f"(in Docker's words: port '{published}' is already in use by service '{owner}')",
     )
+
+
+def _refuse_two_targets(ports: Sequence[PortConfig]) -> None:
+    """A port in both modes would give some of its connections to each target."""
+    targets: dict[object, int] = {}
+    for position, port in enumerate(ports):
+        other = targets.setdefault(
+            (port.published, port.protocol, port.ip, port.iface), port.target
+        )
+        if port.published and other != port.target:
+            raise SpecError(
+                f"endpoint_spec.ports[{position}].published_port",
+                f"{port.published}/{port.protocol} is published twice, for the targets {other} and "
+                f"{port.target}; give one of them another port",
+            )
 
 
 def _refuse_reserved(

@@ -258,6 +258,19 @@ def test_a_service_with_free_ports_of_its_hosts_is_not_in_its_own_way(published:
         world.add_service(publish(service_spec("api"), held))
 
 
+def test_a_port_in_both_modes_has_one_target(monkeypatch) -> None:
+    world, mesh = World(1), PortConfig(target=80, published=8080)
+    host = dataclasses.replace(mesh, mode=PublishMode.HOST)
+    World(1).add_service(publish(service_spec(), mesh, host))
+    other = dataclasses.replace(host, target=81)
+    with pytest.raises(SpecError, match="8080/tcp is published twice, for the targets 80 and 81"):
+        world.add_service(publish(service_spec(), mesh, other))
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr("swarmlet.manager.ports._refuse_two_targets", lambda _: None)
+        web = world.add_service(publish(service_spec(), mesh, other))
+    world.update(web, publish(service_spec(replicas=1), mesh, other))
+
+
 def test_a_port_of_the_hosts_may_move_to_the_mesh_beside_a_free_one() -> None:
     world = World(3)
     any_port = PortConfig(target=90, mode=PublishMode.HOST)
