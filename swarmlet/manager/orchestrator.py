@@ -120,9 +120,17 @@ def _service(
         )
         decisions.wake(until)
     elif crew.held:
-        decisions.add((yield from _promote(view, service, crew.tasks_in(crew.held))))
-    coming = sum(isinstance(decision, NewTask) for decision in decisions)
-    decisions.add((yield from advance_in_steps(view, service, crew, room, coming=coming)))
+        # To let one run that was retired just now would undo that, and its successor is made.
+        retired = {one.task.id for one in decisions if isinstance(one, SetDesired)}
+        held = [task for task in crew.tasks_in(crew.held) if task.id not in retired]
+        decisions.add((yield from _promote(view, service, held)))
+    coming = {(one.slot, one.only_node) for one in decisions if isinstance(one, NewTask)}
+    steps = yield from advance_in_steps(view, service, crew, room, coming=len(coming))
+    # A place may lose its task just when it is its turn: it gets one successor, not two.
+    steps[:] = (
+        s for s in steps if not (isinstance(s, NewTask) and (s.slot, s.only_node) in coming)
+    )
+    decisions.add(steps)
     spare_hosts(view, service, crew, decisions)
     return decisions
 

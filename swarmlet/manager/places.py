@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable
-from functools import partial
 
 from swarmlet.manager.decisions import (
     Decisions,
@@ -82,7 +81,7 @@ def fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decis
         else:
             good.append(task)
     if len(good) > 1:
-        good.sort(key=partial(_preference, view))
+        good.sort(key=view.preference)
         updating = service.update is not None and service.update.phase in UNDER_WAY
         versions = {task.spec_version for task in good}
         if len(versions) == 1 or not updating:  # else the update decides
@@ -102,8 +101,10 @@ def fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decis
     if left:
         if is_told:
             start_first = order_of(service, service.spec.update) is UpdateOrder.START_FIRST
-            if not start_first:
-                decisions.extend(retire(left, Desired.SHUTDOWN))
+            # One is enough to serve meanwhile, and none is to begin there.
+            begun = (task for task in left if start_first and task.desired is Desired.RUNNING)
+            stays = min(begun, key=view.preference, default=None)
+            decisions.extend(retire((task for task in left if task is not stays), Desired.SHUTDOWN))
             desired = Desired.RUNNING if start_first else Desired.READY
         else:
             desired = Desired.RUNNING
@@ -135,12 +136,6 @@ def _must_go(view: View, task: Task) -> bool:
     """Whether the node of *task* may not have it, even without a successor."""
     node, template = view.state.nodes.get(task.node), view.state.template_of(task)
     return node is None or template is None or not may_keep(template, node)
-
-
-def _preference(view: View, task: Task) -> tuple[bool, bool, float, str]:
-    """The task to keep of several: one that serves, then the one that was there first."""
-    serves = view.is_ready(task) and (not task.node or view.is_up(task.node))
-    return (not serves, not task.node, task.created_at, task.id)
 
 
 def _wait_for_replacing(view: View, service: Service, good: list[Task]) -> Decisions:

@@ -203,7 +203,9 @@ def _reopen(view: View, service: Service, crew: Crew) -> Decisions:
         return Decisions()
     tasks = crew.tasks_outside(crew.sole.get(service.spec_version, {}).keys())
     since = service.spec_version_at  # a rollback meets earlier tasks of its version
-    tried = {task.slot for task in tasks if is_current(service, task) and task.created_at >= since}
+    # Not by one that was stopped since the update ended without its node.
+    tries = (task for task in tasks if task.created_at >= since and task.desired <= Desired.RUNNING)
+    tried = {task.slot for task in tries if is_current(service, task)}
     if not any(
         task.slot not in tried and missed_update(service, task, node)
         for task in tasks
@@ -553,6 +555,6 @@ def _replace(
         # One is enough to serve meanwhile. Else each update that gave way to the next before its
         # task was ready would leave one more running.
         placed = (task for task in place.old if task.node)
-        stays = min(placed, key=lambda t: (not view.is_ready(t), t.created_at), default=None)
+        stays = min(placed, key=view.preference, default=None)
         return Decisions([*(stop for stop in stops if stop.task is not stays), new])
     return Decisions([*stops, dataclasses.replace(new, desired=Desired.READY)])

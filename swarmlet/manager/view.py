@@ -167,6 +167,11 @@ class View:
             return seen.ready
         return self._ran_before(task)
 
+    def preference(self, task: Task) -> tuple[bool, bool, bool, float, str]:
+        """The task to keep of several: one that serves, or can, then the one that came first."""
+        is_away = not self.is_up(task.node)
+        return not self.is_ready(task), is_away, not task.node, task.created_at, task.id
+
     def is_opening(self, task: Task) -> bool:
         """Whether *task* runs, and is not ready only because it does not listen yet."""
         seen = self.observations.get(task.id)

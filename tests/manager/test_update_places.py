@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from swarmlet.cli.progress import Convergence
+from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
     Availability,
     EndpointSpec,
@@ -393,3 +394,57 @@ def test_updates_that_give_way_to_each_other_do_not_pile_up_tasks(mode) -> None:
         assert world.running(web) == [first]
     world.tick(40)
     assert world.images(web) == ["busybox:6"]
+
+
+@pytest.mark.parametrize("seconds", range(5))
+def test_stop_first_has_one_task_whenever_its_node_is_drained(seconds) -> None:
+    world = World(3)
+    web = started(world, mode=Replicated(1), update=rolling(parallelism=2))
+    (first,) = world.running(web)
+    update(world, web)
+    world.tick(seconds)
+    world.drain(first.node)
+    for _ in range(10):
+        world.tick()
+        assert sum(map(is_wanted, world.tasks(web))) == 1
+    assert world.images(web) == ["busybox:2"]
+
+
+def test_start_first_stops_a_successor_whose_node_is_drained_before_it_is_ready() -> None:
+    world = World(3, start_ticks=30)
+    web = started(world, mode=Replicated(1), update=rolling(order=UpdateOrder.START_FIRST))
+    world.tick(30)
+    (first,) = world.running(web)
+    for _ in range(2):
+        world.drain(max(world.tasks(web), key=lambda task: task.created_at).node)
+        world.tick(4)
+        assert sum(map(is_wanted, world.tasks(web))) == 2
+        assert world.running(web) == [first]
+
+
+def test_a_task_that_waits_for_its_restart_does_not_begin_on_a_drained_node() -> None:
+    world = World(2)
+    web = started(world, mode=Replicated(1), update=rolling(order=UpdateOrder.START_FIRST))
+    world.fail(world.running(web)[0].id)
+    world.tick(2)
+    (waiting,) = filter(is_wanted, world.tasks(web))
+    world.drain(waiting.node)
+    world.tick()
+    (successor,) = filter(is_wanted, world.tasks(web))
+    assert successor.node != waiting.node
+
+
+def test_a_pinned_task_is_updated_when_its_node_is_back_that_left_before_the_successor_ran():
+    world = World(2, start_ticks=10)
+    config = rolling(order=UpdateOrder.START_FIRST)
+    web = started(world, mode=Replicated(2), update=config, offline=OfflinePolicy.PIN)
+    world.tick(10)
+    update(world, web)
+    while not (second := [t for t in world.tasks(web) if (t.slot, t.spec_version) == (2, 2)]):
+        world.tick()
+    world.lose(second[0].node)
+    world.tick(20)
+    assert world.phase(web) is UpdatePhase.COMPLETED
+    world.find_again(second[0].node)
+    world.tick(30)
+    assert world.images(web) == ["busybox:2"] * 2
