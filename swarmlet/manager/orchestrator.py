@@ -40,7 +40,7 @@ from swarmlet.manager.jobs import begin_due_run, run_job
 from swarmlet.manager.orders import config_of
 from swarmlet.manager.outages import spare_hosts
 from swarmlet.manager.placement import NodeIndex, may_keep, may_start
-from swarmlet.manager.places import fill, retire
+from swarmlet.manager.places import fill, find_loss, retire
 from swarmlet.manager.resting import Resting
 from swarmlet.manager.scheduler import Room
 from swarmlet.manager.updater import advance_in_steps
@@ -246,7 +246,7 @@ def _promote(view: View, service: Service, tasks: list[Task]) -> Steps[Decisions
             awaited[old.place] = max(awaited.get(old.place, view.now), until)
     for task, pause in paced(others):
         yield from pause
-        if task.desired is not Desired.READY:
+        if task.desired is not Desired.READY or find_loss(view, service, task):
             continue
         if task.not_before > view.now:
             decisions.wake(task.not_before)

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from swarmlet.manager.outages import is_halted
 from swarmlet.manager.updater import SETTLED, UNDER_WAY
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
@@ -119,7 +120,7 @@ def test_no_place_has_tasks_to_spare_and_all_comes_to_rest(seed: int) -> None:
         story.tick()
     assert world.phase(web) not in UNDER_WAY
     image, mode = story.spec.task.container.image, story.spec.mode
-    if image == BROKEN:
+    if image == BROKEN or is_halted(world.state.services[web].update):
         return
     count = mode.replicas if isinstance(mode, Replicated) else len(NODES)
     assert len(world.running(web)) == count

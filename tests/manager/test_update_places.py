@@ -11,6 +11,7 @@ from swarmlet.cli.progress import Convergence
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
     Availability,
+    Desired,
     EndpointSpec,
     FailureAction,
     Global,
@@ -422,15 +423,23 @@ def test_start_first_stops_a_successor_whose_node_is_drained_before_it_is_ready(
         assert world.running(web) == [first]
 
 
-def test_a_task_that_waits_for_its_restart_does_not_begin_on_a_drained_node() -> None:
-    world = World(2)
+@pytest.mark.parametrize("is_updated", [False, True])
+def test_a_task_that_waits_for_its_restart_does_not_begin_on_a_drained_node(is_updated) -> None:
+    world = World(2, start_ticks=10)
     web = started(world, mode=Replicated(1), update=rolling(order=UpdateOrder.START_FIRST))
+    world.tick(10)
     world.fail(world.running(web)[0].id)
     world.tick(2)
     (waiting,) = filter(is_wanted, world.tasks(web))
+    if is_updated:
+        world.drain(waiting.node, Availability.PAUSE)
+        update(world, web)
+        world.tick()
     world.drain(waiting.node)
-    world.tick()
-    (successor,) = filter(is_wanted, world.tasks(web))
+    for _ in range(15):
+        world.tick()
+        assert world.state.tasks[waiting.id].desired is not Desired.RUNNING
+    (successor,) = world.running(web)
     assert successor.node != waiting.node
 
 
