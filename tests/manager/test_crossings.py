@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -33,7 +34,13 @@ from tests.seeds import IS_LONG, fresh
 NODES = "n1", "n2", "n3"
 BROKEN = "busybox:broken"
 HOST_PORT = EndpointSpec(ports=(PortConfig(target=80, published=80, mode=PublishMode.HOST),))
-KINDS = {}, {"offline": OfflinePolicy.PIN}, {"replace_after": 8.0}, {"endpoint": HOST_PORT}
+KINDS: list[dict[str, Any]] = [
+    {},
+    {"offline": OfflinePolicy.PIN},
+    {"replace_after": 8.0},
+    {"endpoint": HOST_PORT},
+]
+MODES: list[Replicated | Global] = [Replicated(1), Replicated(3), Global()]
 
 
 class Story:
@@ -51,7 +58,7 @@ class Story:
         )
         spec = replace(
             service_spec(),
-            mode=rng.choice([Replicated(1), Replicated(3), Global()]),
+            mode=rng.choice(MODES),
             update=self.config,
             rollback=replace(self.config, failure_action=FailureAction.PAUSE),
             **rng.choice(KINDS),
