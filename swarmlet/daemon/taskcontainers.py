@@ -144,6 +144,8 @@ def _as_it_is_now(
             address_ipv6=_ipv6_of(network, endpoint),
         )
         attachments.append(attachment)
+    if not attachments and task.template.networks:  # it has ended, and given back its addresses
+        return replace(config, limits=limits_of(task.template))
     if not attachments:  # the host's bridge is its way out, and all that it has
         attachments = [Attachment(network=DEFAULT_NETWORK, name=DEFAULT_NETWORK)]
     return replace(

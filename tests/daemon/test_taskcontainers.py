@@ -14,6 +14,7 @@ from swarmlet.model import (
     ContainerTemplate,
     Desired,
     End,
+    NetworkAttachment,
     NodeId,
     ServiceId,
     TaskId,
@@ -57,3 +58,14 @@ def test_an_older_container_of_a_companion_has_its_image() -> None:
     entry = Entry(TASK.id, task, config=config, parts={"side": Part(made[1], made, config)})
     images = {one.container: one.config.image for _, one in containers_of(entry, lambda _: None)}
     assert images == dict.fromkeys(made, "proxy")
+
+
+def test_a_task_that_has_left_its_networks_is_not_shown_on_the_default_bridge() -> None:
+    def networks_of(*asked: NetworkAttachment) -> list[str]:
+        task = replace(TASK, template=replace(TASK.template, networks=asked))
+        entry = Entry(TASK.id, task, container=f"{TASK.id}.0", config=ContainerConfig(image=""))
+        ((_, shown),) = containers_of(entry, lambda _: None)
+        return [attachment.name for attachment in shown.config.attachments]
+
+    assert networks_of() == ["bridge"]
+    assert networks_of(NetworkAttachment(target="shop")) == []
