@@ -91,6 +91,9 @@ class Crowd:
 
     Each of its threads waits for its answer, so it is not for hosts that may hang. It asks 800
     times a second at most until *enough* were answered, and 200 times from then on.
+
+    Two crowds have fewer threads than busybox's httpd has places in its queue, which are nine. More
+    would overflow that of a starved server, and come again a second later, when it may be stopping.
     """
 
     namespace: Path
@@ -98,7 +101,7 @@ class Crowd:
     port: int
     enough: int
     failures: list[Failure] = field(default_factory=list)
-    _answered: list[int] = field(default_factory=lambda: [0] * 8)  # by thread
+    _answered: list[int] = field(default_factory=lambda: [0] * 4)  # by thread
 
     @property
     def answered(self) -> int:
@@ -122,7 +125,7 @@ class Crowd:
                 self.failures.append(Failure(host, host.name, began, time.monotonic(), reason))
             else:
                 self._answered[thread] += 1
-            every = 0.01 if self.answered < self.enough else 0.04
+            every = 0.005 if self.answered < self.enough else 0.02
             if ends.wait(began + every - time.monotonic()):
                 return
 
