@@ -25,6 +25,7 @@ from swarmlet.daemon.gateway import settle_gateway
 from swarmlet.daemon.ground import check_file_systems, leave_private_namespaces
 from swarmlet.daemon.latemodules import keep_late_modules
 from swarmlet.daemon.lookups import Lookups
+from swarmlet.daemon.whereabouts import whereabouts
 
 logger = logging.getLogger(__name__)
 
@@ -136,6 +137,7 @@ async def _serve(settings: Settings, boundary: Boundary) -> None:
     daemon = Daemon(settle_gateway(settings), boundary)
     async with trio.open_nursery() as nursery:
         trio.socket.set_custom_hostname_resolver(Lookups(nursery))
+        await nursery.start(_answer_signals)
         await nursery.start(_wait_for_signal, daemon, systemd, nursery.cancel_scope)
         nursery.start_soon(systemd.feed_watchdog, HANGS_AFTER)
         nursery.start_soon(look_at_all_seldom)
@@ -145,6 +147,19 @@ async def _serve(settings: Settings, boundary: Boundary) -> None:
         await trio.to_thread.run_sync(keep_late_modules)
         logger.info("daemon started socket=%s", settings.socket_path)
     logger.info("daemon stopped")
+
+
+async def _answer_signals(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    """The two that operators send to dockerd. Unanswered, either would end the daemon."""
+    # Under nohup it stays ignored, also for the programs that the daemon starts.
+    hangup = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
+    with trio.open_signal_receiver(signal.SIGUSR1, *hangup) as signals:
+        task_status.started()
+        async for number in signals:
+            if number == signal.SIGHUP:
+                logger.warning("SIGHUP ignored: restart the daemon to apply new settings")
+            else:
+                logger.warning("stacks of the daemon\n%s", whereabouts())
 
 
 async def _wait_for_signal(
