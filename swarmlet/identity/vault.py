@@ -65,8 +65,8 @@ class Vault:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        # Held while keys for data are wrapped: a renewal of the certificate and a change of the
-        # log's key come in threads of their own.
+        # Held for all that goes through the log's keys: a renewal of the certificate, which wraps
+        # them again, and a change or the removal of them come in threads of their own.
         self._wrapping = threading.RLock()
         self._unlock: bytes | None = None  # never on this disk
         self._is_beginning = False
@@ -191,14 +191,15 @@ class Vault:
         Raises:
             Locked: the keys at hand do not open them.
         """
-        names = self._log_key_names()
-        if not names:
-            return LogKeys(0, (derive_key(self.storage_key(), _LOG_PURPOSE),))
-        current = self._slot(CURRENT)
-        node = current.key if current is not None else None
-        wrapped = map(self._wrapped, names.values())
-        keys = tuple(key.opened(node=node, unlock=self._unlock) for key in wrapped)
-        return LogKeys(max(names), keys)
+        with self._wrapping:
+            names = self._log_key_names()
+            if not names:
+                return LogKeys(0, (derive_key(self.storage_key(), _LOG_PURPOSE),))
+            current = self._slot(CURRENT)
+            node = current.key if current is not None else None
+            wrapped = map(self._wrapped, names.values())
+            keys = tuple(key.opened(node=node, unlock=self._unlock) for key in wrapped)
+            return LogKeys(max(names), keys)
 
     def renew_log_key(self, number: int, *, unlock: bytes | None = None) -> LogKeys:
         """Make the key *number* of the log, unless it or a newer one is there; return them all.
@@ -224,17 +225,20 @@ class Vault:
 
     def forget_older_log_keys(self) -> None:
         """Keep the newest key of the log only: nothing is left that needs another one."""
-        self._remove(list(self._log_key_names().values())[1:])
+        with self._wrapping:
+            self._remove(list(self._log_key_names().values())[1:])
 
     def forget_log_keys(self) -> None:
         """Keep none: this node has no log."""
-        self._remove(self._log_key_names().values())
+        with self._wrapping:
+            self._remove(self._log_key_names().values())
 
     @property
     def locked(self) -> bool:
         """Whether the log waits for unlock()."""
-        names = self._log_key_names().values()
-        return self._unlock is None and any(self._wrapped(name).locked for name in names)
+        with self._wrapping:
+            names = self._log_key_names().values()
+            return self._unlock is None and any(self._wrapped(name).locked for name in names)
 
     def unlock(self, key: bytes) -> None:
         """Let the unlock key *key* open the log for as long as this process lives.
@@ -242,18 +246,20 @@ class Vault:
         Raises:
             Locked: it does not.
         """
-        before, self._unlock = self._unlock, key
-        try:
-            self.log_keys()
-        except Locked:
-            self._unlock = before
-            raise
+        with self._wrapping:
+            before, self._unlock = self._unlock, key
+            try:
+                self.log_keys()
+            except Locked:
+                self._unlock = before
+                raise
 
     def erase(self) -> None:
         """Forget who this node is: what was sealed with its storage key stays shut for ever."""
-        self._is_beginning = False
-        self._remove([*self._wrapped_names(), PENDING, CURRENT, TRUST])
-        self._unlock = None
+        with self._wrapping:
+            self._is_beginning = False
+            self._remove([*self._wrapped_names(), PENDING, CURRENT, TRUST])
+            self._unlock = None
 
     # Slots:
 

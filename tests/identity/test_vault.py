@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import stat
 import subprocess
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -446,3 +448,28 @@ def test_autolock_that_met_a_full_disk_is_finished_when_there_is_room(vault: Vau
     with pytest.raises(OSError, match="No space"):
         vault.renew_log_key(1, unlock=unlock)
     assert vault.renew_log_key(1, unlock=unlock).keys[1:] == before
+
+
+@pytest.mark.parametrize("forget", ["forget_older_log_keys", "forget_log_keys", "erase"])
+@pytest.mark.parametrize("after_writes", [1, 2, 3])
+def test_keys_that_are_forgotten_during_a_renewal_stay_away(
+    vault, monkeypatch, forget, after_writes
+):
+    """A demotion asks for both at once, and so may two rotations."""
+    first = join(vault)
+    vault.renew_log_key(1)
+    vault.store_pending(issue(vault.pending_key(), first.node), CLUSTER.trust)
+    beside = threading.Thread(target=getattr(vault, forget))
+    writes, replace = itertools.count(1), os.replace
+
+    def replace_late(*paths):
+        if next(writes) == after_writes:
+            beside.start()
+            beside.join(0.1)  # in vain, if it waits for its turn
+        replace(*paths)
+
+    monkeypatch.setattr(os, "replace", replace_late)
+    vault.promote_pending()
+    beside.join()
+    left = [path.name for path in vault.folder.glob("log-*")]
+    assert left == (["log-1.key"] if forget == "forget_older_log_keys" else [])
