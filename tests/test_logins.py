@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import stat
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -103,3 +105,34 @@ def test_a_program_may_keep_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     with pytest.raises(LoginError, match="docker-credential-gone, which keeps the logins"):
         logins.find("b")
     assert "secret" not in path.read_text()
+
+
+def test_logins_at_the_same_time_are_all_kept(tmp_path):
+    """As of the parallel jobs of a CI runner."""
+    path = tmp_path / "docker" / "config.json"
+    Logins(path).store("old:1", "max", "a")
+    jobs = {f"r{number}:1": Logins(path) for number in range(16)}
+    with ThreadPoolExecutor(len(jobs)) as pool:
+        forgotten = pool.submit(Logins(path).forget, "old:1")
+        list(pool.map(lambda server: jobs[server].store(server, "eva", server), jobs))
+    assert forgotten.result()
+    assert Logins(path).servers() == sorted(jobs)
+
+
+def test_a_file_that_is_a_link_stays_one(tmp_path):
+    path, real = tmp_path / "config.json", tmp_path / "dotfiles" / "docker.json"
+    real.parent.mkdir()
+    real.write_text("{}")
+    path.symlink_to(real)
+    Logins(path).store("a:1", "eva", "c")
+    assert path.is_symlink()
+    assert Logins(real).servers() == ["a:1"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_login_by_sudo_leaves_the_file_to_its_user(tmp_path):
+    path = tmp_path / "config.json"
+    path.write_text("{}")
+    os.chown(path, 1234, 2345)
+    Logins(path).store("a:1", "eva", "c")
+    assert (path.stat().st_uid, path.stat().st_gid) == (1234, 2345)

@@ -8,8 +8,12 @@ called docker-credential-NAME and speaks JSON on its standard streams.
 from __future__ import annotations
 
 import base64
+import fcntl
 import json
 import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +26,8 @@ HUB_NAMES = ("", "docker.io", "index.docker.io", "registry-1.docker.io")
 #: What a helper calls a user that stands for a token.
 TOKEN_USER = "<token>"
 HELPER_SECONDS = 30.0
+#: How long a login waits for others that write the file.
+TURN_SECONDS = 10.0
 #: In the login of a service whose image has been at several registries: the one that it is for.
 #: Docker's `serveraddress` will not do, since programs leave it out or write anything there.
 GIVEN_FOR = "givenfor"
@@ -79,16 +85,7 @@ class Logins:
     def __init__(self, path: Path | None = None) -> None:
         folder = os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker"
         self.path = path or Path(folder, "config.json")
-        try:
-            self._document: dict[str, Any] = json.loads(
-                decode(self.path.read_bytes()).strip() or "{}"
-            )
-            if not isinstance(self._document, dict):
-                raise ValueError("it does not hold a JSON object")
-        except FileNotFoundError:
-            self._document = {}
-        except (OSError, ValueError) as exc:
-            raise LoginError(f"{self.path} cannot be read: {exc}") from None
+        self._document = self._read()
 
     def find(self, server: str) -> dict[str, str] | None:
         """What a registry wants to see of this user; None without a login. Raises LoginError."""
@@ -126,18 +123,18 @@ class Logins:
             _ask(helper, "store", json.dumps(given))
             return helper
         auth = base64.b64encode(f"{user}:{password}".encode()).decode()
-        self._document["auths"] = self._entries() | {self._key(server): {"auth": auth}}
-        self._write()
+        with self._changing():
+            self._document["auths"] = self._entries() | {self._key(server): {"auth": auth}}
         return str(self.path)
 
     def forget(self, server: str) -> bool:
         """Return whether there was a login. Raises LoginError."""
         if helper := self._helper(server):
             return _ask(helper, "erase", server) is not None
-        if self._entries().pop(self._key(server), None) is None:
+        if self._key(server) not in self._entries():
             return False
-        self._write()
-        return True
+        with self._changing():
+            return self._entries().pop(self._key(server), None) is not None
 
     def _entries(self) -> dict[str, Any]:
         return self._document.get("auths") or {}
@@ -153,12 +150,54 @@ class Logins:
         name = name or self._document.get("credsStore", "")
         return f"docker-credential-{name}" if name else ""
 
-    def _write(self) -> None:
+    def _read(self) -> dict[str, Any]:
+        try:
+            document = json.loads(decode(self.path.read_bytes()).strip() or "{}")
+            if not isinstance(document, dict):
+                raise ValueError("it does not hold a JSON object")
+        except FileNotFoundError:
+            return {}
+        except (OSError, ValueError) as exc:
+            raise LoginError(f"{self.path} cannot be read: {exc}") from None
+        return document
+
+    @contextmanager
+    def _changing(self) -> Iterator[None]:
+        """Read the file again, and write it after the block: other jobs may log in meanwhile.
+
+        As with Docker, a link stays a link, and the file keeps its owner under sudo.
+        """
         try:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_atomically(self.path, json.dumps(self._document, indent="\t").encode())
+            path = Path(os.path.realpath(self.path))
+            with _in_turn(path.parent):
+                self._document = self._read()
+                yield
+                before = path.stat() if path.exists() else None
+                write_atomically(path, json.dumps(self._document, indent="\t").encode())
+                if before is not None and os.geteuid() == 0:
+                    with suppress(OSError):  # a file system without owners
+                        os.chown(path, before.st_uid, before.st_gid)
         except OSError as exc:
             raise LoginError(f"{self.path} cannot be written: {exc.strerror}") from None
+
+
+@contextmanager
+def _in_turn(folder: Path) -> Iterator[None]:
+    """Hold the lock of *folder*, unless it has none or stays taken: our caller may have it."""
+    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        until = time.monotonic() + TURN_SECONDS
+        with suppress(OSError):
+            while time.monotonic() < until:
+                try:
+                    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                except BlockingIOError:
+                    time.sleep(0.02)  # noqa: TID251 (only the command line logs in)
+        yield
+    finally:
+        os.close(fd)
 
 
 def credentials(user: str, password: str, server: str) -> dict[str, str]:
