@@ -43,6 +43,11 @@ class Refused(ClientError):
         super().__init__(message)
         self.status = status
 
+    @property
+    def is_overtaken(self) -> bool:
+        """Whether it was a change, and another one came first."""
+        return "out of sequence" in str(self)
+
 
 class Client:
     """Calls the API at *host*, `unix:///path` or a path. Values of *query* that are None are left

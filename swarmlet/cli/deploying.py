@@ -46,8 +46,8 @@ PAUSED = ("paused", "rollback_paused")
 IN_PART = "The deployment is not finished; deploy it again to go on."
 #: What the daemon says of a port that another service has.
 PORT_TAKEN = "is already published by service"
-#: And of what another client has created or changed since we looked.
-OVERTAKEN = ("already exists", "out of sequence")
+#: And of what another client has created since we looked.
+NAME_TAKEN = "already exists"
 TRIES_MAX = 5
 
 #: What a Deployment is told by flags.
@@ -275,7 +275,7 @@ class Deployment:
             try:
                 return make_change()
             except Refused as exc:
-                if not any(words in str(exc) for words in OVERTAKEN):
+                if not (exc.is_overtaken or NAME_TAKEN in str(exc)):
                     raise
             self._plan_again(kind, name)
         return make_change()

@@ -13,6 +13,7 @@ from swarmlet.cli.base import (
     quiet_option,
     tasks_options,
 )
+from swarmlet.cli.changing import change
 from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import facts, human_memory, inspect_each, show
 from swarmlet.cli.parsing import parse_pair
@@ -191,14 +192,12 @@ def update(
     """
     changes = {"Availability": availability, "Role": role}
     document = app.client.get(f"/nodes/{own_or(app, name)}")
-    labels = dict(document["Spec"].get("Labels") or {})
-    missing = [key for key in removed if key not in labels]
+    missing = [key for key in removed if key not in (document["Spec"].get("Labels") or {})]
     if missing:
         raise Misuse(f"--label-rm: node {name} has no label {missing[0]!r}")
-    kept = {key: value for key, value in labels.items() if key not in removed} | dict(added)
     if availability == "drain":
         _warn_of_volumes(app, document["ID"], name)
-    _update(app, document, {"Labels": kept, **{k: v for k, v in changes.items() if v}})
+    _update(app, document, {k: v for k, v in changes.items() if v}, added, removed)
     print(name, flush=True)
     if availability == "drain" and not detach:
         from swarmlet.cli.watching import watch_drain
@@ -221,9 +220,22 @@ def _warn_of_volumes(app: App, node: str, name: str) -> None:
         )
 
 
-def _update(app: App, document: Mapping[str, Any], changes: Mapping[str, Any]) -> None:
-    spec = {**document["Spec"], **changes}
-    app.client.post(f"/nodes/{document['ID']}/update", spec, version=document["Version"]["Index"])
+def _update(
+    app: App,
+    document: Mapping[str, Any],
+    changes: Mapping[str, Any],
+    added: tuple[tuple[str, str], ...] = (),
+    removed: tuple[str, ...] = (),
+) -> None:
+    path = f"/nodes/{document['ID']}"
+
+    def send(node: Mapping[str, Any]) -> None:
+        labels = node["Spec"].get("Labels") or {}
+        kept = {key: value for key, value in labels.items() if key not in removed} | dict(added)
+        spec = {**node["Spec"], **changes, "Labels": kept}
+        app.client.post(f"{path}/update", spec, version=node["Version"]["Index"])
+
+    change(app, path, send, document)
 
 
 def _set_role(app: App, name: str, role: str) -> None:

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.base import for_each, refused
+from swarmlet.cli.changing import change
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
 from swarmlet.cli.flags import find, put
 from swarmlet.cli.service_options import (
@@ -219,26 +220,30 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
     swarmlet service update --env-add MODE=test --publish-rm 80 web
     """
     current = app.client.get(f"/services/{service_}")
-    spec = current["Spec"]
     if options["rollback"]:
         _refuse_others_beside_rollback(options)
-        _update(app, current, spec, rollback=True)
+        _update(app, current, rollback=True)
     else:
         names = options["network_rm"]
         options["network_rm"] = _ids_of_networks(app, names)
         typed = dict(zip(options["network_rm"], names, strict=True))
         options["log_driver"] = options["log_driver"] or None  # "" keeps it, as with Docker
         options |= _image_options(app, options["image"])
-        missed = _change_spec(spec, options)
-        add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
-        _update(app, current, spec, _resolution(options), headers=_auth_header(spec, options))
-        for flag, value in missed:  # no error, as with Docker: a script may run twice
-            said = f"{flag} {typed.get(value, value)}"
-            progress(f"WARNING: {said} removed nothing: service {spec['Name']} has no such entry")
+
+        def send(service: dict[str, Any]) -> None:
+            spec = service["Spec"]
+            missed = _change_spec(spec, options)
+            add_file_ids(spec, lambda kind, name: _id_of_file(app, kind, name))
+            _update(app, service, _resolution(options), headers=_auth_header(spec, options))
+            for flag, value in missed:  # no error, as with Docker: a script may run twice
+                said = f"{flag} {typed.get(value, value)} removed nothing"
+                progress(f"WARNING: {said}: service {spec['Name']} has no such entry")
+
+        current = change(app, f"/services/{current['ID']}", send, current)
     print(service_, flush=True)
     if not detach:
         wanted = options["rollback"]
-        _watch(app, {current["ID"]: spec["Name"]}, quiet=quiet, wants_rollback=wanted)
+        _watch(app, {current["ID"]: current["Spec"]["Name"]}, quiet=quiet, wants_rollback=wanted)
 
 
 def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[tuple[str, str]]:
@@ -291,19 +296,19 @@ def _scale_spec(spec: dict[str, Any], replicas: int) -> None:
 def _update(
     app: App,
     current: dict[str, Any],
-    spec: dict[str, Any],
     resolution: Mapping[str, Any] | None = None,
     *,
     rollback: bool = False,
     headers: Mapping[str, str] | None = None,
 ) -> None:
+    """A *rollback* is not for change(): after another's update it would undo the wrong one."""
     query = {
         **(resolution or {}),
         "version": current["Version"]["Index"],
         "rollback": "previous" if rollback else None,
     }
     answer = app.client.call(
-        "POST", f"/services/{current['ID']}/update", spec, query=query, headers=headers
+        "POST", f"/services/{current['ID']}/update", current["Spec"], query=query, headers=headers
     )
     for warning in (answer or {}).get("Warnings") or ():
         progress(warning)
@@ -324,9 +329,12 @@ def scale(app: App, targets: tuple[str, ...], detach: bool, quiet: bool) -> None
 
     def scale_one(name: str) -> None:
         replicas = dict(wanted)[name]
-        current = app.client.get(f"/services/{name}")
-        _scale_spec(current["Spec"], replicas)
-        _update(app, current, current["Spec"])
+
+        def send(service: dict[str, Any]) -> None:
+            _scale_spec(service["Spec"], replicas)
+            _update(app, service)
+
+        current = change(app, f"/services/{name}", send)
         scaled[current["ID"]] = current["Spec"]["Name"]
         if (current["Spec"].get("Swarmlet") or {}).get("Autoscale"):  # it stays in that range
             mode = app.client.get(f"/services/{name}")["Spec"]["Mode"]
@@ -358,7 +366,7 @@ def rollback(app: App, service_: str, detach: bool, quiet: bool) -> None:
     swarmlet service rollback web
     """
     current = app.client.get(f"/services/{service_}")
-    _update(app, current, current["Spec"], rollback=True)
+    _update(app, current, rollback=True)
     print(service_, flush=True)
     if not detach:
         _watch(app, {current["ID"]: current["Spec"]["Name"]}, quiet=quiet, wants_rollback=True)

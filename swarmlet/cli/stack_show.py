@@ -156,10 +156,11 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
             id_ = row.get("ID") or row["Id"]
             try:
                 app.client.delete(f"/{kind}s/{id_}")
+                emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
             except Refused as exc:  # another service may use it
-                failed.append(str(exc))
-                continue
-            emit(f"Removed {kind} {row['Spec']['Name'] if 'Spec' in row else row['Name']}")
+                if exc.status != 404:  # else another client was faster
+                    failed.append(str(exc))
+                    continue
             if kind == "service":
                 stopping.append(id_)
     if not detach:

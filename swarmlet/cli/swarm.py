@@ -9,6 +9,7 @@ from contextlib import suppress
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.base import prompt
+from swarmlet.cli.changing import change_swarm
 from swarmlet.cli.declare import (
     Between,
     Choice,
@@ -315,10 +316,12 @@ def update(app: App, **options: Any) -> None:
     }
     if not changes and not gossip and not any(rotations.values()):
         raise Misuse("nothing to change; see the options")
-    swarm = app.client.get("/swarm")
-    own = {**swarm["Spec"]["Swarmlet"], **changes.pop("Swarmlet", {})}
-    spec = {**swarm["Spec"], **changes, "Swarmlet": _gossip(own, options) if gossip else own}
-    app.client.post("/swarm/update", spec, version=swarm["Version"]["Index"], **rotations)
+
+    def changed(spec: dict[str, Any]) -> dict[str, Any]:
+        own = {**spec["Swarmlet"], **changes.get("Swarmlet", {})}
+        return {**spec, **changes, "Swarmlet": _gossip(own, options) if gossip else own}
+
+    change_swarm(app, changed, **rotations)
     emit("Swarm updated.")
     if options["autolock"] == "true":
         _show_unlock_key(app)
@@ -379,17 +382,15 @@ def ca(
                 raise Misuse(f"{name} goes with --rotate")
         _show(app)
         return
-    swarm = app.client.get("/swarm")
-    settings = dict(swarm["Spec"]["CAConfig"])
-    settings["ForceRotate"] += 1
-    if cert_expiry is not None:
-        settings["NodeCertExpiry"] = cert_expiry
-    app.client.post(
-        "/swarm/update",
-        {**swarm["Spec"], "CAConfig": settings},
-        version=swarm["Version"]["Index"],
-        compromisedRoot=compromised or None,
-    )
+
+    def rotated(spec: dict[str, Any]) -> dict[str, Any]:
+        settings = dict(spec["CAConfig"])
+        settings["ForceRotate"] += 1
+        if cert_expiry is not None:
+            settings["NodeCertExpiry"] = cert_expiry
+        return {**spec, "CAConfig": settings}
+
+    change_swarm(app, rotated, compromisedRoot=compromised or None)
     if not quiet:
         from swarmlet.cli.token import tell_open
 
@@ -434,9 +435,7 @@ def unlock_key(app: App, rotate: bool, quiet: bool) -> None:
     swarmlet unlock-key --rotate
     """
     if rotate:
-        swarm = app.client.get("/swarm")
-        query = {"rotateManagerUnlockKey": True, "version": swarm["Version"]["Index"]}
-        app.client.post("/swarm/update", swarm["Spec"], **query)
+        change_swarm(app, rotateManagerUnlockKey=True)
         if not quiet:
             emit("A manager that is away now still needs the key before this one.\n")
     _show_unlock_key(app, quiet=quiet)

@@ -6,6 +6,7 @@ import time
 
 from swarmlet.cli.app import App, Failure, emit
 from swarmlet.cli.base import for_each, format_option, quiet_option
+from swarmlet.cli.changing import change_swarm
 from swarmlet.cli.declare import Between, Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import label_fields, parse_time, show
 from swarmlet.cli.parsing import parse_duration, parse_pair
@@ -69,9 +70,7 @@ def join_token(app: App, role: str, rotate: bool, quiet: bool) -> None:
 
 def _show(app: App, role: str, rotate: bool, quiet: bool) -> None:
     if rotate:
-        swarm = app.client.get("/swarm")
-        query = {f"rotate{role.capitalize()}Token": True, "version": swarm["Version"]["Index"]}
-        app.client.post("/swarm/update", swarm["Spec"], **query)
+        change_swarm(app, dict, **{f"rotate{role.capitalize()}Token": True})
     _tell(app, role, "", quiet, rotated=rotate)
 
 

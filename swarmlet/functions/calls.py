@@ -24,7 +24,7 @@ from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.api.connector import Connector
 from swarmlet.fields.errors import SpecError
-from swarmlet.functions.errors import CallFailed, is_overtaken, why_failed
+from swarmlet.functions.errors import CallFailed, why_failed
 from swarmlet.functions.scaling import USED, Scaling, Used
 from swarmlet.functions.spec import FUNCTION, replicas_of
 from swarmlet.quickclass import dataclass
@@ -379,7 +379,7 @@ class Calls:
                 await self._daemon.ask("POST", f"{path}/update", spec, version=version, **query)
                 break
             except Refused as exc:
-                if not (tries_left and is_overtaken(exc)):
+                if not (tries_left and exc.is_overtaken):
                     raise
             service = await self._daemon.ask("GET", path)
         return service | {"Spec": spec}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmlet.api.calls.upstream import Broken
-from swarmlet.api.client import ClientError, Refused
+from swarmlet.api.client import ClientError
 
 
 class CallFailed(Exception):
@@ -19,8 +19,3 @@ def why_failed(function: str, exc: CallFailed | ClientError | Broken) -> tuple[i
     if isinstance(exc, ClientError):
         return 503, f"function {function} cannot be reached: {exc}"
     return 502, f"function {function} ended before it answered; see `swarmlet function logs`"
-
-
-def is_overtaken(refusal: Refused) -> bool:
-    """Whether a change was refused because another one came first."""
-    return "out of sequence" in str(refusal)

@@ -32,7 +32,7 @@ from swarmlet.api.client import ClientError, Refused
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.keys import default_context
 from swarmlet.functions.calls import Calls
-from swarmlet.functions.errors import CallFailed, is_overtaken, why_failed
+from swarmlet.functions.errors import CallFailed, why_failed
 from swarmlet.functions.retrying import Retrying
 from swarmlet.functions.spec import annotations_of
 from swarmlet.images.errors import ImageError
@@ -184,7 +184,7 @@ class Queue:
             tries = int(kept["Spec"]["Labels"][TRIES]) + 1
             await self._put_off(kept, self._calls.seconds + SPARE_SECONDS, tries)
         except Refused as exc:
-            if exc.status != 404 and not is_overtaken(exc):
+            if exc.status != 404 and not exc.is_overtaken:
                 raise
             self._due.pop(config, None)  # another one has it
             return

@@ -125,6 +125,14 @@ def test_rm_goes_on_after_a_refusal(shell: Shell) -> None:
     assert out == "Removed service shop_web\nRemoved network shop_default\n"
 
 
+def test_rm_succeeds_if_another_client_removes_the_same(shell, monkeypatch):
+    deploy(shell, "{services: {web: {image: a}}, configs: {page: {content: a}}}")
+    delete = Client.delete
+    monkeypatch.setattr(Client, "delete", lambda *what: (delete(*what), delete(*what)))
+    assert shell.type("swarmlet stack rm shop") == (0, "", "")
+    assert names(shell, "service") == names(shell, "config") == []
+
+
 def test_rm_removes_stacks_that_use_each_other_in_any_order(shell: Shell) -> None:
     deploy(shell, "{services: {web: {image: a}}, configs: {page: {content: a}}}")
     text = "{services: {web: {image: a, configs: [shop_page], networks: [shop_default]}}, %s}"
