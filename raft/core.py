@@ -155,11 +155,20 @@ class Raft(Elections):
             self._tick_leader()
             return
         self._election_elapsed += 1
-        if self._quarantined and self._election_elapsed >= self._election_timeout:
+        if self._election_elapsed < self._election_timeout:
+            return
+        if self._quarantined:
             self._end_quarantine()
-        if self._promotable and self._election_elapsed >= self._election_timeout:
+        if self._promotable:
             self._election_elapsed = 0
             self.campaign()
+        elif self._may_miss_leader:
+            self.forget_leader()
+
+    @property
+    def _may_miss_leader(self) -> bool:
+        """Without a campaign of its own, a server would name a silent leader for ever."""
+        return self.leader != NOBODY and self.compat is None and not self.config.lease_reads
 
     @property
     def ticks_to_act(self) -> int:
@@ -170,7 +179,7 @@ class Raft(Elections):
         if self.role is Role.LEADER:
             to_check = max(1, self.election_ticks - self._election_elapsed)
             return min(to_check, self.config.heartbeat_ticks - self._heartbeat_elapsed)
-        if not self._promotable:
+        if not (self._promotable or self._may_miss_leader):
             return self.config.election_ticks
         return max(1, self._election_timeout - self._election_elapsed)
 

@@ -85,6 +85,11 @@ def lack_of_votes(voters: int, away: list[str], idle: list[str], *, may_be_locke
         lacks.append(f"{names} {'takes' if len(idle) == 1 else 'take'} no part")
         hint = f"`swarmlet info` on {names} says why"
         hint += "; after a restart a manager needs `swarmlet unlock`. " if may_be_locked else ". "
+    if voters == 1:  # this one is the second of two
+        return (
+            f"no manager leads: {lacks[0]}, and it is the only one with a vote. Tasks go on. {hint}"
+            "Bring it back; if it is lost for good, run `swarmlet recover` here"
+        )
     return (
         f"no manager leads: {needed} of the {voters} managers are needed, and "
         f"{', and '.join(lacks)}. Tasks go on. {hint}Bring {missing} of them back; "

@@ -9,7 +9,7 @@ from trio.testing import MockClock
 from raft.config import LAN, Config
 from raft.distances import Distances
 from raft.driver import ticks_of_pause
-from raft.messages import Configuration, Heartbeat, Role, ServerId
+from raft.messages import NOBODY, Configuration, Heartbeat, Role, ServerId
 from tests.raft.cluster import cluster
 from tests.raft.test_core import A, B, core, drain
 
@@ -48,7 +48,19 @@ def test_a_leader_acts_with_the_tick_of_its_heartbeat() -> None:
     assert min(seen) == 1
 
 
-def test_a_learner_never_acts_and_sleeps_well() -> None:
+def test_a_learner_forgets_a_silent_leader_until_it_hears_it_again():
+    raft, storage = core(Configuration(voters=(B,), learners=(A,)), config=CONFIG)
+    for _ in range(2):
+        raft.step(B, Heartbeat(1, 1, 0))
+        drain(raft, storage)
+        assert 10 <= raft.ticks_to_act < 20
+        for _ in range(raft.ticks_to_act):
+            assert raft.leader == B
+            raft.tick()
+        assert (raft.leader, raft.role, raft.term) == (NOBODY, Role.FOLLOWER, 1)
+
+
+def test_a_learner_without_a_leader_never_acts_and_sleeps_well() -> None:
     raft, _ = core(Configuration(voters=(B,), learners=(A,)), config=CONFIG)
     for _ in range(50):
         assert raft.ticks_to_act == CONFIG.election_ticks

@@ -113,6 +113,24 @@ async def test_the_last_manager_goes_on_alone_and_the_others_come_back() -> None
         await voters(h2, 1)
 
 
+async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_takes_over():
+    """It has no vote, and a host without power does not even refuse connections."""
+    async with swarm(2, 0) as s:
+        h1, h2 = s.hosts
+        await s.create("web", "--constraint", "node.hostname==h2")
+        await eventually(lambda: s.running("web", on=h2))
+        await h1.cut()
+        await eventually(lambda: raft(h2), until=lambda state: not state["Leader"])
+        said = await eventually(
+            lambda: h2.run("swarmlet", "service", "ls"),
+            until=lambda done: "h1 cannot be reached, and it is the only one" in done.stderr,
+        )
+        assert "web" in said.stdout
+        await h2.run("swarmlet", "recover", "--yes")
+        await voters(h2, 1)
+        await h2.run("swarmlet", "service", "scale", "web=2")
+
+
 @pytest.mark.costly
 async def test_a_manager_whose_log_is_gone_says_so_and_begins_anew() -> None:
     """The node goes on: gossip, containers, the API; only its vote is missing."""
