@@ -62,5 +62,6 @@ class Calls(Kept):
                 way.address, Protocol.API, node=way.node, within=self._within
             )
         except OSError as exc:
-            raise Unavailable(f"node {way.node} cannot be reached: {exc}") from exc
+            name = self._node.name_of(way.node) or way.node
+            raise Unavailable(f"node {name} cannot be reached: {exc}") from exc
         return stream

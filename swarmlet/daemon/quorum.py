@@ -79,9 +79,9 @@ def lack_of_votes(voters: int, away: list[str], idle: list[str], *, may_be_locke
         return ""
     lacks, hint = [], ""
     if away:
-        lacks.append(f"{' and '.join(sorted(away))} cannot be reached")
+        lacks.append(f"{_named(away)} cannot be reached")
     if idle:
-        names = " and ".join(sorted(idle))
+        names = _named(idle)
         lacks.append(f"{names} {'takes' if len(idle) == 1 else 'take'} no part")
         hint = f"`swarmlet info` on {names} says why"
         hint += "; after a restart a manager needs `swarmlet unlock`. " if may_be_locked else ". "
@@ -95,3 +95,8 @@ def lack_of_votes(voters: int, away: list[str], idle: list[str], *, may_be_locke
         f"{', and '.join(lacks)}. Tasks go on. {hint}Bring {missing} of them back; "
         "if they are lost for good, run `swarmlet recover` on one that is left"
     )
+
+
+def _named(hosts: list[str]) -> str:
+    *first, last = sorted(hosts)
+    return f"{', '.join(first)} and {last}" if first else last

@@ -6,6 +6,7 @@ All are OSErrors: the world failed. What the peer itself says wrongly is a BadMe
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import ssl
 
@@ -75,10 +76,13 @@ def explain_tcp(address: tuple[str, int], error: OSError | UnicodeError) -> Unre
             f"nothing listens at {where}: check the address and the port, and that the swarmlet "
             "daemon runs there"
         )
-    elif cause.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.ENETDOWN):
-        text = f"no way leads to {where} ({cause.strerror}): check the network of this host"
+    elif cause.errno == errno.EHOSTUNREACH:  # as for a host of the LAN that is off
+        text = f"no route to {where}: check that its host is on and connected"
+    elif cause.errno in (errno.ENETUNREACH, errno.ENETDOWN):
+        text = f"no route to {where}: check the network of this host"
     else:
-        text = f"cannot connect to {where}: {cause}"
+        # Trio's own text has the address again, as a tuple.
+        text = f"cannot connect to {where}: {os.strerror(cause.errno) if cause.errno else cause}"
     return Unreachable(text)
 
 

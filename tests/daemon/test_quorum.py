@@ -19,6 +19,10 @@ def test_managers_that_run_without_voting_count_with_those_that_are_away() -> No
     assert "`swarmlet info` on h3 and h4 says why. Bring 2 of them back" in said
 
 
+def test_many_managers_are_named_as_a_list():
+    assert "h1, h2 and h3 cannot" in lack_of_votes(3, ["h3", "h1", "h2"], [], may_be_locked=False)
+
+
 def test_the_key_is_named_only_if_it_can_help() -> None:
     assert "`swarmlet unlock`" in lack_of_votes(3, ["h2"], ["h3"], may_be_locked=True)
     assert "unlock" not in lack_of_votes(3, ["h2", "h3"], [], may_be_locked=True)

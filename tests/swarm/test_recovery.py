@@ -118,7 +118,8 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
     async with swarm(2, 0) as s:
         h1, h2 = s.hosts
         await s.create("web", "--constraint", "node.hostname==h2")
-        await eventually(lambda: s.running("web", on=h2))
+        await s.create("all", "--mode", "global")
+        await s.wait_running("all", 2, on=h2)
         await h1.cut()
         await eventually(lambda: raft(h2), until=lambda state: not state["Leader"])
         said = await eventually(
@@ -126,6 +127,8 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
             until=lambda done: "h1 cannot be reached, and it is the only one" in done.stderr,
         )
         assert "web" in said.stdout
+        said = await h2.run("swarmlet", "service", "logs", "all")
+        assert "node h1 cannot be reached" in said.stderr
         await h2.run("swarmlet", "recover", "--yes")
         await voters(h2, 1)
         await h2.run("swarmlet", "service", "scale", "web=2")
