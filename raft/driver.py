@@ -354,6 +354,8 @@ class Driver:
             self._changed.set()
             self._changed = trio.Event()
             self._is_alone = core.configuration.all_voters() == [self.server]
+        elif core.leader == NOBODY and self.server not in core.configuration.voters:
+            self._transport.meet(self._other_voters())  # no campaign shows it who is back
         if self._is_alone and core.role is Role.FOLLOWER and not core.log.has_unapplied_change:
             self._is_alone = False
             self._call(core.campaign)  # there is no other voter to wait for

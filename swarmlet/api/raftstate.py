@@ -13,7 +13,7 @@ class RaftState:
     """One manager's server of Raft. Indexes count entries of the log."""
 
     server: int = 0
-    role: str = ""  # leader, follower, candidate, learner; "" while it takes no part
+    role: str = ""  # leader, follower, candidate; "" while it takes no part
     leader: bool = False  # whether it leads, or hears from the leader
     term: int = 0
     commit_index: int = 0

@@ -61,8 +61,8 @@ def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeI
             continue
         if node.id not in there:
             away.append(node.facts.hostname or node.id)
-        # Gossip hears one that is locked, or whose log is damaged. Only who has a vote asks it.
-        elif status.server in voters and manager.link.is_silent(server):
+        # Gossip hears one that is locked, or whose log is damaged.
+        elif manager.link.is_silent(server):
             idle.append(node.facts.hostname or node.id)
     may_be_locked = state.cluster is not None and state.cluster.spec.autolock
     return lack_of_votes(len(voters), away, idle, may_be_locked=may_be_locked)

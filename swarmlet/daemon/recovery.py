@@ -164,11 +164,13 @@ class NodeRecovery:
         """Whether one leads, or will after an election that is under way."""
         if await manager.has_leader():
             return True
-        if manager.status is None:
+        if (status := manager.status) is None:
             return False
         found = await self.survey()
         able = [other for other in found.others if not other.error and not other.state.fault]
-        if 1 + len(able) <= found.here.voters // 2:
+        voters = status.configuration.all_voters()
+        stands_by = voters and status.server not in voters
+        if len(able) + (not stands_by) <= found.here.voters // 2:
             return False
         # They may answer and still have no votes to give, as after the loss of their logs.
         deadline = trio.current_time() + ELECTION_SECONDS

@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 
+from swarmlet.identity import format_unlock_key
 from swarmlet.manager.errors import BadRequest
 from swarmlet.model import Cluster
 
@@ -29,3 +30,8 @@ def locked(cluster: Cluster, new_key: Callable[[], bytes], *, rotate: bool = Fal
         return cluster
     key = new_key() if wanted else b""
     return dataclasses.replace(cluster, unlock_key=key, log_key=cluster.log_key + 1)
+
+
+def shown_key(cluster: Cluster) -> str:
+    """What opens a manager after a start; "" while autolock is off."""
+    return format_unlock_key(cluster.unlock_key) if cluster.unlock_key else ""

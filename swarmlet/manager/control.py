@@ -21,7 +21,6 @@ from swarmlet.docker.logins import login_for
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     CertificateAuthority,
-    format_unlock_key,
     new_issued_token,
     new_key,
     secret_digest,
@@ -464,9 +463,7 @@ class Control:
         return str(token)
 
     def unlock_key(self) -> str:
-        """What opens a manager after a start; "" while autolock is off."""
-        key = cluster_of(self._leadership.store.state).unlock_key
-        return format_unlock_key(key) if key else ""
+        return autolock.shown_key(cluster_of(self._leadership.store.state))
 
     async def create_token(
         self, role: Role, *, ttl: float, uses: int, labels: Mapping[str, str]

@@ -182,6 +182,9 @@ async def test_a_manager_tells_what_it_knew_while_nobody_can_lead(api: Api) -> N
     assert "may be old" in reply.headers["warning"]
     nodes = (await api.call("GET", "/nodes", node=H2)).json
     assert not any(node.get("ManagerStatus", {}).get("Leader") for node in nodes)
+    assert (await api.call("GET", "/swarm/unlockkey", node=H2)).json == {"UnlockKey": ""}
+    refused = await api.call("GET", "/swarm", node=H2)  # its tokens only a leader shows
+    assert (refused.status, why in refused.message) == (503, True)
 
 
 async def _read(raw: RawStream, count: int) -> bytes:

@@ -25,18 +25,20 @@ class Restarted(Exception):
 
 
 @pytest.mark.parametrize(
-    ("other", "elected_after", "outcome", "seconds"),
+    ("server", "other", "elected_after", "outcome", "seconds"),
     [
-        (THERE, 3, Conflicting, 3),
-        (THERE, math.inf, Restarted, ELECTION_SECONDS),
-        (GONE, math.inf, Restarted, 0),
-        (BROKEN, math.inf, Restarted, 0),
+        (1, THERE, 3, Conflicting, 3),
+        (1, THERE, math.inf, Restarted, ELECTION_SECONDS),
+        (1, GONE, math.inf, Restarted, 0),
+        (1, BROKEN, math.inf, Restarted, 0),
+        (4, THERE, math.inf, Restarted, 0),  # it has no vote to add to the other's
     ],
 )
 async def test_an_election_is_not_taken_for_a_lost_majority(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     autojump_clock: MockClock,
+    server: int,
     other: OtherManager,
     elected_after: float,
     outcome: type[Exception],
@@ -44,6 +46,8 @@ async def test_an_election_is_not_taken_for_a_lost_majority(
 ) -> None:
     node = Mock(lock="", id="h1", cluster_id="a" * 26, address="10.0.0.1", port=7947)
     node.manager.has_leader = AsyncMock(side_effect=lambda: trio.current_time() >= elected_after)
+    node.manager.status.server = server
+    node.manager.status.configuration.all_voters.return_value = [1, 2, 3]
     monkeypatch.setattr(recovery, "removed_text", lambda *_: "")
     restart = AsyncMock(side_effect=Restarted)
     alone = recovery.NodeRecovery(node, folder=tmp_path, keys=Mock(), restart=restart)

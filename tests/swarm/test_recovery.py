@@ -117,9 +117,7 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
     """It has no vote, and a host without power does not even refuse connections."""
     async with swarm(2, 0) as s:
         h1, h2 = s.hosts
-        await s.create("web", "--constraint", "node.hostname==h2")
-        await s.create("all", "--mode", "global")
-        await s.wait_running("all", 2, on=h2)
+        await s.create("web", "--mode", "global")
         await h1.cut()
         await eventually(lambda: raft(h2), until=lambda state: not state["Leader"])
         said = await eventually(
@@ -127,11 +125,41 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
             until=lambda done: "h1 cannot be reached, and it is the only one" in done.stderr,
         )
         assert "web" in said.stdout
-        said = await h2.run("swarmlet", "service", "logs", "all")
+        said = await h2.run("swarmlet", "service", "logs", "web")
         assert "node h1 cannot be reached" in said.stderr
         await h2.run("swarmlet", "recover", "--yes")
         await voters(h2, 1)
-        await h2.run("swarmlet", "service", "scale", "web=2")
+        await h2.run("swarmlet", "service", "rm", "--detach", "web")
+        await eventually(h2.container_pids, until=lambda pids: not pids)
+
+
+async def test_a_manager_without_a_vote_names_the_voters_that_are_locked():
+    async with swarm(4, 0, image=False) as s:
+        await s.first.run("swarmlet", "update", "--autolock")
+        key = (await s.first.run("swarmlet", "unlock-key", "-q")).stdout.strip()
+        for host in s.hosts:
+            await eventually(lambda host=host: list(host.state_dir.glob("identity/log-1.key")))
+        nodes = await eventually(s.nodes, until=lambda nodes: "stands by" in str(nodes))
+        (standby,) = (host for host in s.hosts if "stands by" in str(nodes[host.name]))
+        voting = [host for host in s.hosts if host is not standby]
+        a, b, c = (host.name for host in voting)
+        for host in voting:
+            await host.stop_daemon()
+        for host in voting:
+            await host.start_daemon()
+            await host.wait_ready()
+        for host, locked in zip(voting, (f"{a}, {b} and {c}", f"{b} and {c}"), strict=False):
+            said = await eventually(
+                lambda: standby.run("swarmlet", "node", "ls"),
+                until=lambda done, locked=locked: f", and {locked} take no part" in done.stderr,
+            )
+            assert "`swarmlet unlock`" in said.stderr
+            assert (await standby.run("swarmlet", "unlock-key", "-q")).stdout.strip() == key
+            answer = await host.api(
+                "POST", "/swarm/unlock", json.dumps({"UnlockKey": key}).encode()
+            )
+            assert answer.status == 200
+        await voters(standby, 3)
 
 
 @pytest.mark.costly

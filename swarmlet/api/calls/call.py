@@ -55,6 +55,8 @@ class Call:
     def control(self) -> Control:
         """Raises Unavailable when the leadership has gone since the call was let in."""
         control = self.node.control
+        if control is None and self.known is not None:  # a read that memory cannot answer
+            raise Unavailable(f"The swarm does not have a leader; {self.node.status.error}")
         if control is None:
             raise Unavailable("this node does not lead the swarm now; try again in a moment")
         return control.asked_by(self.request.headers.get(REQUEST_HEADER, ""))

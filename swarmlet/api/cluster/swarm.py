@@ -16,6 +16,7 @@ from swarmlet.api.cluster import members, tokens
 from swarmlet.api.cluster.masking import mask_cluster
 from swarmlet.api.convert.cluster import write_cluster
 from swarmlet.api.convert.swarm import read_cluster_spec
+from swarmlet.manager.autolock import shown_key
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Role
@@ -59,7 +60,8 @@ async def update_swarm(call: Call) -> None:
 
 
 async def unlock_key(call: Call) -> Answer:
-    return json_response({"UnlockKey": call.control.unlock_key()})
+    """Also without a leader: there is none while most managers wait for this key."""
+    return json_response({"UnlockKey": shown_key(_cluster(call.view))})
 
 
 async def inspect_cluster(call: Call) -> Answer:
