@@ -2,7 +2,7 @@
 
 Pure. A manager joins as a learner and votes once it has caught up; the number of voters is odd
 wherever it can be, for a fourth voter only adds a way to lose the quorum. The others stay
-learners: hot standbys.
+learners: hot standbys, which take the vote of a manager that is down.
 """
 
 from __future__ import annotations
@@ -90,6 +90,7 @@ def next_change(
         if node.state is NodeState.READY and not node.facts.raft_fault
     }
     standby = min(alive.intersection(learners, managers), default=None)
+    lost = {*voters}.intersection(silent) - alive
     alive.difference_update(silent)  # not for the standby: nothing tells when it answers again
     # Those that do not answer go first: until then the quorum may need the others, and Raft refuses
     # to remove them. This leader goes last: its removal hands leadership over.
@@ -105,6 +106,9 @@ def next_change(
         return Promote(managers[standby].id, standby)
     if len(voters) > wanted:
         return Demote(max({*voters} - {own_server}, key=lambda s: (s not in alive, s)))
+    # That is one voter too many, so the lost one is demoted next.
+    if lost and (heard := alive.intersection(learners, managers)):
+        return Promote(managers[min(heard)].id, min(heard))
     return None
 
 

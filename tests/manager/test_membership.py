@@ -111,6 +111,21 @@ def test_the_standby_of_four_managers_is_the_absent_one(absent: Callable[..., No
     assert decide(nodes, {1, 3}, {2, 4}) == Promote(NodeId("n4"), 4)
 
 
+@pytest.mark.parametrize("absent", [down, locked])
+def test_a_standby_takes_the_vote_of_an_absent_manager(absent):
+    def step(second, voters, learners, silent):
+        nodes = {n.id: n for n in (manager(1), second, manager(3), manager(4))}
+        return next_change(nodes, voters, learners, own_server=1, silent=silent)
+
+    assert step(absent(2), {1, 2, 3}, {4}, {2}) == Promote(NodeId("n4"), 4)
+    assert step(absent(2), {1, 2, 3, 4}, (), {2}) == Demote(2)
+    assert step(absent(2), {1, 3, 4}, {2}, {2}) is None
+    assert step(manager(2), {1, 3, 4}, {2}, ()) is None  # when it is back, it stands by
+    assert step(manager(2), {1, 2, 3}, {4}, {2}) is None  # not for a moment's silence
+    assert step(absent(2), {1, 2, 3}, {4}, ()) is None  # nor while it still votes
+    assert step(absent(2), {1, 2, 3}, {4}, {2, 4}) is None  # both have lost their power
+
+
 def test_a_silent_manager_goes_first_though_it_is_not_down_yet() -> None:
     worker = NodeSpec(role=Role.WORKER)
     nodes = {n.id: n for n in (manager(1), manager(2, spec=worker), manager(3, spec=worker))}
