@@ -30,6 +30,7 @@ from swarmlet.daemon.config import RAFT_FOLDER
 from swarmlet.daemon.faults import ManagerFault, explain
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
 from swarmlet.daemon.raftlink import RaftLink
+from swarmlet.daemon.rivals import Rivals
 from swarmlet.identity import Vault, new_key
 from swarmlet.identity.certificates import digest_of
 from swarmlet.manager import autolock
@@ -147,6 +148,7 @@ class Manager:
         self.store.attach(self.replica)
         self.log_key = LogKeyKeeper(vault)
         self.term: Term | None = None
+        self.rivals = Rivals(self._silent_managers, dial_api)
         self.founding: Founding | None = None
         self._folder = state_dir / RAFT_FOLDER
         self._started = False
@@ -239,11 +241,17 @@ class Manager:
             try:
                 nursery.start_soon(leadership.run_roles)
                 nursery.start_soon(self._give_way)
+                nursery.start_soon(self._boundary.keep_up, self.rivals.run)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
                 await self._keep_membership(leadership)
             finally:
-                self.term = None
+                self.term, self.rivals.warning = None, ""
                 logger.info("leadership ended term=%d", status.term)
+
+    def _silent_managers(self) -> dict[NodeId, str]:
+        silent = {one.server for one in self.replica.status.progress if one.silent}
+        nodes = self.store.state.nodes.values() if silent else ()
+        return {n.id: n.facts.hostname or n.id for n in nodes if n.facts.raft_server in silent}
 
     async def _end_with_term(self, term: int, scope: trio.CancelScope) -> None:
         status = self.replica.status

@@ -40,6 +40,11 @@ async def voters(host: Host, count: int) -> None:
     )
 
 
+async def standby_of(s):
+    nodes = await eventually(s.nodes, until=lambda nodes: "stands by" in str(nodes))
+    return next(host for host in s.hosts if "stands by" in str(nodes[host.name]))
+
+
 async def role_on_disk(host: Host, *, has_log: bool) -> None:
     """Wait until *host* has a log of Raft, or none."""
     await eventually(lambda: (host.state_dir / "raft").exists() is has_log, until=bool)
@@ -132,6 +137,27 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
         await h2.run("swarmlet", "service", "rm", "--detach", "web")
         await eventually(h2.container_pids, until=lambda pids: not pids)
 
+        await h1.heal()  # it was not lost after all, and has led all the while
+        said = await eventually(
+            lambda: h1.run("swarmlet", "node", "ls"),
+            until=lambda done: "two swarms now" in done.stderr,
+        )
+        assert "h2 went on alone" in said.stderr
+        assert not (await info(h2))["Error"]
+        await h1.run("swarmlet", "leave", "--force")
+        token = await s.token("worker", h2)
+        await h1.run("swarmlet", "join", "--token", token, h2.address)
+
+
+async def test_four_managers_bear_the_loss_of_two_one_after_the_other():
+    async with swarm(4, 0, image=False) as s:
+        standby = await standby_of(s)
+        first, second, last = (host for host in s.hosts if host is not standby)
+        await first.kill()
+        await eventually(lambda: "manager no longer votes" in s.logs())
+        await second.kill()
+        await eventually(lambda: last.run("swarmlet", "update", "--task-history-limit", "7"))
+
 
 async def test_a_manager_without_a_vote_names_the_voters_that_are_locked():
     async with swarm(4, 0, image=False) as s:
@@ -139,8 +165,7 @@ async def test_a_manager_without_a_vote_names_the_voters_that_are_locked():
         key = (await s.first.run("swarmlet", "unlock-key", "-q")).stdout.strip()
         for host in s.hosts:
             await eventually(lambda host=host: list(host.state_dir.glob("identity/log-1.key")))
-        nodes = await eventually(s.nodes, until=lambda nodes: "stands by" in str(nodes))
-        (standby,) = (host for host in s.hosts if "stands by" in str(nodes[host.name]))
+        standby = await standby_of(s)
         voting = [host for host in s.hosts if host is not standby]
         a, b, c = (host.name for host in voting)
         for host in voting:

@@ -6,7 +6,13 @@ from collections.abc import Mapping
 
 from swarmlet.api.backend import NO_NODE
 from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.api.calls.exchange import (
+    Answer,
+    ApiError,
+    json_list_response,
+    json_response,
+    with_warning,
+)
 from swarmlet.api.calls.filters import (
     Filters,
     check_values,
@@ -34,7 +40,10 @@ async def list_nodes(call: Call) -> Answer:
     peers = _peers(call)
     nodes = [node for node in view.state.nodes.values() if _matches(node, filters)]
     nodes.sort(key=lambda node: (node.facts.hostname, node.id))
-    return await json_list_response(write_node(node, view, leader, peers) for node in nodes)
+    answer = await json_list_response(write_node(node, view, leader, peers) for node in nodes)
+    here = call.node.status
+    # Such as a second swarm, which explains the nodes that are down here.
+    return with_warning(answer, here.error) if here.is_leader and here.error else answer
 
 
 async def inspect_node(call: Call) -> Answer:
