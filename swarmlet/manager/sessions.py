@@ -36,6 +36,7 @@ class Session:
         self.has_probes = Bell()
         self._told = NOTHING
         self._sequence = 0
+        self._sent_at = 0  # the index of the last assignment
 
     def poke(self) -> None:
         self.poked.set()
@@ -54,7 +55,10 @@ class Session:
         plan = assignments.of(self.node)
         parcels = assignments.parcels(self._told, plan)
         self._told = plan
-        if not parcels and not full:
+        # A rotation waits until the node has acknowledged the cluster's record, also a change of it
+        # that is not for nodes, such as a new token.
+        is_awaited = cluster is not None and self._sent_at < cluster.version <= index
+        if not (parcels or full or is_awaited):
             self.position.told = index
             return
         pieces = list(in_pieces(parcels, attrgetter("bytes_max"), lambda one: len(one.keys)))
@@ -72,7 +76,9 @@ class Session:
             removes = _joined([parcel for parcel in piece if not parcel.bodies])
             record = pack_with(assign, {"puts": puts, "removes": removes})
             await self.stream.send_bodies([wire.enclose(Assign, record)])
-        self.position.told = self.position.changed = index
+        self.position.told = self._sent_at = index
+        if parcels or full:
+            self.position.changed = index
 
 
 def _joined(parcels: list[Parcel]) -> tuple[int, bytes]:

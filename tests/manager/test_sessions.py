@@ -52,6 +52,19 @@ async def test_a_node_is_told_of_more_images_than_a_frame_holds(monkeypatch) -> 
     assert receiver.current.needed_images == digests
 
 
+async def test_a_change_of_the_clusters_record_is_told_once_though_it_has_no_news():
+    assignments = Assignments(World(1).view, {})
+    ours, theirs = (FrameStream(end, PEER, wire) for end in memory_stream_pair())
+    session = Session(NodeId("n1"), ours)
+    # The record may be newer than the state from which the assignments were made.
+    for version, index in (1, 1), (1, 2), (4, 3), (4, 4), (4, 5):
+        cluster = Mock(version=version, epoch=1, past_epochs=())
+        await session.tell(assignments, cluster=cluster, index=index)
+    await ours.aclose()
+    assert [(piece.index, bool(piece.puts)) async for piece in theirs] == [(1, True), (4, False)]
+    assert session.position.has_passed(5)  # no drain waits for it
+
+
 def test_what_a_node_acknowledged_does_not_count_in_its_next_session() -> None:
     """Else a task that its Hello had no room for would be taken for one that never started."""
     world, node = World(1), NodeId("n1")

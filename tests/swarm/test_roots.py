@@ -6,6 +6,7 @@ import json
 import signal
 
 import pytest
+import trio
 
 from tests.lab import Host, eventually
 from tests.swarm.cluster import swarm
@@ -92,3 +93,17 @@ async def test_a_compromised_root_is_trusted_by_nobody_any_more() -> None:
         assert refused.code == 1
         assert "token" in refused.stderr
         await s.join(h2, "worker")
+
+
+async def test_a_new_token_does_not_hold_up_a_new_root():
+    async with swarm(1, 1, image=False) as s:
+        h1, h2 = s.hosts
+        await trio.sleep(2)  # any news of the join would help the rotation on
+        h2.pause()  # the rotation waits for it
+        await h1.run("swarmlet", "ca", "--rotate", "--detach")
+        await h1.run("swarmlet", "token", "worker", "--rotate")
+        h2.resume()
+        await eventually(
+            lambda: h1.api("GET", "/swarm"),
+            until=lambda answer: not json.loads(answer.body)["RootRotationInProgress"],
+        )
