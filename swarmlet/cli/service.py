@@ -301,7 +301,7 @@ def _update(
     rollback: bool = False,
     headers: Mapping[str, str] | None = None,
 ) -> None:
-    """A *rollback* is not for change(): after another's update it would undo the wrong one."""
+    """A *rollback* must not be tried again: it would undo the update that came first."""
     query = {
         **(resolution or {}),
         "version": current["Version"]["Index"],

@@ -106,7 +106,7 @@ def next_change(
         return Promote(managers[standby].id, standby)
     if len(voters) > wanted:
         return Demote(max({*voters} - {own_server}, key=lambda s: (s not in alive, s)))
-    # That is one voter too many, so the lost one is demoted next.
+    # A lost voter is replaced in two steps: with the standby there is one too many, see above.
     if lost and (heard := alive.intersection(learners, managers)):
         return Promote(managers[min(heard)].id, min(heard))
     return None

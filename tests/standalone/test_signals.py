@@ -16,6 +16,9 @@ pytestmark = pytest.mark.level5
 async def test_it_goes_on_after_sighup_and_logs_its_stacks_at_sigusr1():
     async with box() as story:
         host = story.host
+        await host.stop_daemon()  # the tests may run under nohup
+        await host.start_daemon(command=("env", "--default-signal=HUP", *host.daemon_argv()))
+        await host.wait_ready()
         await story.docker("run", "-d", "--name", "idle", "-e", "A=hush", "busybox", "sleep", "999")
         assert host.daemon is not None
 
