@@ -243,7 +243,6 @@ class Belonging:
             fault
             or removed_text(node.agent, node.id)
             or missing_quorum(node.manager, node.gossip.alive)
-            or (node.manager.rivals.warning if node.manager is not None else "")
             or ("" if in_touch else node.agent.link.last_error)
         )
         return replace(
@@ -263,7 +262,7 @@ class Belonging:
                 for m in node.managers()
             ),
             address=node.address,
-            error=error,
+            error=error or (node.manager.rivals.warning if node.manager is not None else ""),
         )
 
     @property

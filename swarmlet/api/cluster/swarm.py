@@ -61,7 +61,8 @@ async def update_swarm(call: Call) -> None:
 
 async def unlock_key(call: Call) -> Answer:
     """Also without a leader: there is none while most managers wait for this key."""
-    return json_response({"UnlockKey": shown_key(_cluster(call.view))})
+    key = call.control.unlock_key() if call.known is None else shown_key(_cluster(call.known))
+    return json_response({"UnlockKey": key})
 
 
 async def inspect_cluster(call: Call) -> Answer:
