@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import time
 
-from swarmlet.api.client import Refused
-
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,6 +22,8 @@ def change(app: App, path: str, send: Callable[[Any], None], document: Any = Non
 
     Flags say what is to differ, so if another client came first they apply to what that has left.
     """
+    from swarmlet.api.client import Refused  # not for --help and completion
+
     tries = 1
     while True:
         document = document or app.client.get(path)
