@@ -159,6 +159,7 @@ MOVES = (
     ("manager.allocator", "manager.scheduler", "nodes_without_ingress"),
     ("manager.assignments", "manager.keptlogs", "JOB_TASKS_KEPT"),
     ("manager.clock", "manager.firstrelease", "ForwardClock"),
+    ("manager.dispatcher", "manager.confirming", "ROUNDS WITNESSES"),
     ("manager.dispatcher", "session", "TEXT_CHARACTERS_MAX"),
     ("manager.orchestrator", "manager.places", "HELD_AFTER TRIES_ELSEWHERE"),
     ("manager.placement", "manager.firstrelease", "parse unmet_constraint"),

@@ -34,8 +34,9 @@ from swarmlet.daemon.rivals import Rivals
 from swarmlet.identity import Vault, new_key
 from swarmlet.identity.certificates import digest_of
 from swarmlet.manager import autolock
+from swarmlet.manager.confirming import ReachNode
 from swarmlet.manager.control import Control, PinImage
-from swarmlet.manager.dispatcher import Dispatcher, ReachNode, ReportCopy
+from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
 from swarmlet.manager.gossipkeys import first_key
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.membership import (

@@ -12,7 +12,6 @@ import logging
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from functools import partial
 
 import trio
@@ -21,6 +20,7 @@ from swarmlet.codec import BadMessage, pack
 from swarmlet.identity import NodeCertificate
 from swarmlet.manager.assignments import Assignments, managers_of
 from swarmlet.manager.attempts import Attempts
+from swarmlet.manager.confirming import ROUND_TRIES, Confirmer, ReachNode
 from swarmlet.manager.draining import Draining
 from swarmlet.manager.hosts import usable_host
 from swarmlet.manager.leadership import Leadership, in_turns
@@ -65,7 +65,6 @@ from swarmlet.session import (
     Heartbeat,
     Hello,
     Images,
-    Probe,
     Probed,
     Reach,
     Redirect,
@@ -87,12 +86,6 @@ PUSH_INTERVAL = 0.05
 PUSH_PAUSE = 4.0
 #: Seconds for a Hello to begin. The rest has the time of any frame: the line may be slow.
 HELLO_PATIENCE = 10.0
-#: Nodes that are asked to reach one that this leader cannot hear.
-WITNESSES = 3
-#: A confirmation is two rounds, of a second each on a LAN.
-ROUNDS = 2
-#: A round in times of one try to reach the node: the witnesses' word has its way to go, too.
-ROUND_TRIES = 1.25
 #: Seconds for which a node counts as connected after its session was ended for a new heartbeat.
 REOPEN_PATIENCE = 5.0
 #: Sessions whose last word was longer ago than this many heartbeats are closed by the leader.
@@ -106,8 +99,6 @@ FACTS_BYTES_MAX = 16 * 1024
 #: Starts of a node's agent that are remembered, to tell two that run at once.
 LIVES_MAX = 4
 
-#: Tries to reach a node from here: a ping over UDP and a TCP connection.
-ReachNode = Callable[[NodeId, str, int], Awaitable[Reach]]
 #: Reports that a node's identity runs twice, once on the host at this address.
 ReportCopy = Callable[[NodeId, str], None]
 
@@ -127,12 +118,8 @@ class Dispatcher:
         rng: random.Random,
     ) -> None:
         self._leadership = leadership
-        self._own = own
-        self._reach = reach
-        self._reach_within = reach_within
         self._report_copy = report_copy
         self._wait_current = wait_current
-        self._rng = rng
         self._sessions: dict[NodeId, Session] = {}
         self._lives: dict[NodeId, list[int]] = {}  # starts of each agent, the latest last
         self._over = False
@@ -142,8 +129,7 @@ class Dispatcher:
         self._followed = Bell()  # rings when a node's load balancers have followed
         self._setting: set[NodeId] = set()  # whose state is being written
         self._unwritten: set[SetNodeState] = set()  # what could not be written
-        self._probes: dict[int, tuple[NodeId, trio.MemorySendChannel[Reach]]] = {}
-        self._probe_number = 0
+        self._confirmer = Confirmer(own, self._sessions, reach, reach_within, rng)
         # One step may have an action for each node, and a lost Confirm is not asked for again.
         self._actions_send, self._actions = trio.open_memory_channel[Action](math.inf)
         self._liveness = Liveness(own, _liveness_config(self._settings))
@@ -298,7 +284,7 @@ class Dispatcher:
                 case Images(images, only):
                     observations.hold_images(node, images, only)
                 case Probed(number, reach):
-                    self._probed(node, number, reach)
+                    self._confirmer.probed(node, number, reach)
                 case Farewell(seconds):
                     if not seconds:
                         self._step(Parted(node))
@@ -532,62 +518,12 @@ class Dispatcher:
         verdicts = {Reach.SILENT}
         try:
             if row is not None and row.facts.address:
-                await self._try_to_reach(row, verdicts)
+                await self._confirmer.try_to_reach(row, verdicts)
         except Exception as exc:
             self._leadership.boundary.explain(f"node/{node}", exc)
         # REFUSED by one host tells more than the silence of others: they may be cut off from it.
         found = next(reach for reach in Reach if reach in verdicts)
         self._step(Confirmed(node, found))
-
-    async def _try_to_reach(self, row: Node, verdicts: set[Reach]) -> None:
-        for _ in range(ROUNDS):
-            with trio.move_on_after(ROUND_TRIES * self._reach_within(row.id)):
-                await self._reach_from_anywhere(row, verdicts)
-                if verdicts == {Reach.SILENT}:
-                    await trio.sleep_forever()  # the rest of this round
-            if verdicts != {Reach.SILENT}:
-                break
-
-    async def _reach_from_anywhere(self, row: Node, verdicts: set[Reach]) -> None:
-        """Add what this leader and a few witnesses find; the first that reaches it ends this."""
-        witnesses = [n for n in self._sessions if n not in (row.id, self._own)]
-        chosen = self._rng.sample(sorted(witnesses), k=min(WITNESSES, len(witnesses)))
-        async with trio.open_nursery() as nursery:
-
-            async def take(ask: Callable[[], Awaitable[Reach]]) -> None:
-                verdict = await ask()
-                verdicts.add(verdict)
-                if verdict is Reach.ALIVE:
-                    nursery.cancel_scope.cancel()
-
-            facts = row.facts
-            nursery.start_soon(take, partial(self._reach, row.id, facts.address, facts.port))
-            for witness in chosen:
-                nursery.start_soon(take, partial(self._ask, witness, row))
-
-    async def _ask(self, witness: NodeId, row: Node) -> Reach:
-        """Let *witness* try to reach a node, and return what it found."""
-        session = self._sessions.get(witness)
-        if session is None:
-            return Reach.SILENT
-        self._probe_number += 1
-        number = self._probe_number
-        send, receive = trio.open_memory_channel[Reach](1)
-        self._probes[number] = (witness, send)
-        session.probes[number] = Probe(number, row.id, row.facts.address, row.facts.port)
-        session.has_probes.ring()
-        try:
-            with send, receive:
-                return await receive.receive()
-        finally:
-            session.probes.pop(number, None)
-            del self._probes[number]
-
-    def _probed(self, witness: NodeId, number: int, reach: Reach) -> None:
-        asked, send = self._probes.get(number, (None, None))
-        if asked == witness and send is not None:
-            with suppress(trio.WouldBlock, trio.BrokenResourceError):  # twice, or too late
-                send.send_nowait(reach)
 
 
 def _liveness_config(settings: ClusterSpec) -> LivenessConfig:
