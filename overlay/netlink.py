@@ -82,7 +82,7 @@ IFLA_VXLAN_ID, IFLA_VXLAN_LOCAL, IFLA_VXLAN_LEARNING = 1, 4, 7
 IFLA_VXLAN_PORT_RANGE, IFLA_VXLAN_PROXY, IFLA_VXLAN_PORT, IFLA_VXLAN_LOCAL6 = 10, 11, 15, 17
 VETH_INFO_PEER = IFLA_SUBLINK_MODE = 1
 IFLA_IPVLAN_FLAGS = 2
-IFF_UP = 1
+IFF_UP, IFF_LOWER_UP = 1, 1 << 16
 # linux/if_addr.h, linux/neighbour.h, linux/fib_rules.h
 IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST, IFA_CACHEINFO = 1, 2, 4, 6
 IFA_F_NODAD = 2
@@ -192,6 +192,12 @@ def mtu_bytes_of(sock: NetlinkSocket, address: IPAddress) -> int | None:
             links = read_links(sock, HOST).values()
             return next((link.settings.mtu_bytes for link in links if link.index == index), None)
     return None
+
+
+def has_carrier(sock: NetlinkSocket, index: int) -> bool:
+    """Whether the link has a signal on its cable, or an access point. Raises NetlinkError."""
+    answer = sock.ask(Message(RTM_GETLINK, 0, IFINFO.pack(socket.AF_UNSPEC, 0, index, 0, 0)))
+    return bool(IFINFO.unpack_from(answer)[3] & IFF_LOWER_UP)
 
 
 def read_addresses(

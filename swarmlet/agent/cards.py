@@ -1,4 +1,4 @@
-"""Which addresses the interfaces of this host have."""
+"""Which addresses the interfaces of this host have, and where they lead."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import ipaddress
 import socket
 from contextlib import suppress
 
+from overlay import netlink
+from overlay.rtnetlink import NetlinkSocket
 from overlay.topology import IPAddress
 
 #: IP_MTU of linux/in.h and IPV6_MTU of linux/in6.h, by the version of IP.
@@ -39,6 +41,20 @@ def source_toward(address: IPAddress) -> IPAddress | None:
         probe.connect((str(address), 9))  # of UDP: no packet is sent
         return ipaddress.ip_address(probe.getsockname()[0])
     return None
+
+
+def is_unplugged(toward: str) -> bool:
+    """Whether the link toward an address is down; in doubt it is not. May wait for the kernel.
+
+    Network managers take the address and routes of a card without a carrier away.
+    """
+    with suppress(OSError, ValueError), NetlinkSocket() as sock:
+        if (source := source_toward(ipaddress.ip_address(toward))) is None:
+            return True
+        for card, _, address, _ in netlink.read_addresses(sock, netlink.family_of(source)):
+            if address == source:
+                return not netlink.has_carrier(sock, card)
+    return False
 
 
 def mtu_toward(address: IPAddress) -> int:

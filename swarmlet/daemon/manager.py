@@ -23,6 +23,7 @@ from raft.machine import ChangeRefused, NotLeader, ReadTimedOut, ReplicaStatus, 
 from raft.membership import Change, ChangeKind, ServerChange
 from raft.messages import ServerId
 from raft.replica import Replica
+from swarmlet.agent.cards import is_unplugged
 from swarmlet.boundary import Boundary
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.daemon.autoscaling import Autoscaler, Dial
@@ -235,6 +236,7 @@ class Manager:
                 report_copy=self._report_copy,
                 wait_current=self.wait_current,
                 rng=self._rng,
+                is_unplugged=lambda toward: trio.to_thread.run_sync(is_unplugged, toward),
             )
             await nursery.start(dispatcher.run)
             self.term = Term(leadership, control, dispatcher)

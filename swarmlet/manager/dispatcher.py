@@ -32,6 +32,7 @@ from swarmlet.manager.liveness import (
     Confirm,
     Confirmed,
     Event,
+    Excused,
     Heard,
     HeldBack,
     Listed,
@@ -116,7 +117,10 @@ class Dispatcher:
         report_copy: ReportCopy,
         wait_current: Callable[[], Awaitable[object]],
         rng: random.Random,
+        is_unplugged: Callable[[str], Awaitable[bool]] | None = None,
     ) -> None:
+        """*is_unplugged* tells whether this host's link toward an address is down."""
+        self._is_unplugged = is_unplugged
         self._leadership = leadership
         self._report_copy = report_copy
         self._wait_current = wait_current
@@ -473,6 +477,8 @@ class Dispatcher:
                     case SetNodeState(node) if node not in self._setting:
                         self._setting.add(node)
                         nursery.start_soon(self._set_node_state, action)
+                    case Excused(node):
+                        logger.warning("own link is down, node keeps its tasks node=%s", node)
                     case HeldBack(nodes):
                         logger.warning(
                             "mass disconnect nodes=%d: this leader waits before it gives up any",
@@ -515,15 +521,17 @@ class Dispatcher:
     async def _confirm(self, node: NodeId) -> None:
         """Try to reach *node* from here and from others: one success anywhere is life."""
         row = self._leadership.store.state.nodes.get(node)
-        verdicts = {Reach.SILENT}
+        verdicts, unplugged = {Reach.SILENT}, False
         try:
             if row is not None and row.facts.address:
                 await self._confirmer.try_to_reach(row, verdicts)
+                if verdicts == {Reach.SILENT} and self._is_unplugged is not None:
+                    unplugged = await self._is_unplugged(row.facts.address)
         except Exception as exc:
             self._leadership.boundary.explain(f"node/{node}", exc)
         # REFUSED by one host tells more than the silence of others: they may be cut off from it.
         found = next(reach for reach in Reach if reach in verdicts)
-        self._step(Confirmed(node, found))
+        self._step(Confirmed(node, found, unplugged))
 
 
 def _liveness_config(settings: ClusterSpec) -> LivenessConfig:

@@ -20,6 +20,8 @@ minutes apart, and how long a node is waited for would be a matter of luck.
 
 Guards: this leader's own node is never DOWN; after ticks that this process slept through, every
 node is asked again; if many nodes go away together the leader suspects itself and holds back.
+While its own link is down it gives up no node: it would start all tasks on itself, where nobody
+reaches them, and stop those that have served on when the switch is back.
 """
 
 from __future__ import annotations
@@ -45,6 +47,11 @@ MASS_PART = 0.4
 MASS_NODES_MIN = 4
 MASS_WINDOW = round(30 / TICK_SECONDS)
 MASS_HOLD = round(60 / TICK_SECONDS)
+#: Ticks for which a node is waited for that went missing with this leader's link: a switch may boot
+#: for minutes. And those that it has left once another node is heard again.
+UNPLUGGED_HOLD, REPLUGGED_HOLD = round(300 / TICK_SECONDS), round(15 / TICK_SECONDS)
+#: Two hosts may be joined by a cable, which has no carrier when the other one is off.
+UNPLUGGED_NODES_MIN = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -99,10 +106,14 @@ class Suspected:
 
 @dataclass(frozen=True, slots=True)
 class Confirmed:
-    """A confirmation ended: the best that any node found."""
+    """A confirmation ended: the best that any node found.
+
+    *unplugged*: this leader's own link toward the node is down.
+    """
 
     node: NodeId
     reached: Reach | bool  # the first release told only whether it is alive
+    unplugged: bool = False
 
     @property
     def found(self) -> Reach:
@@ -144,7 +155,14 @@ class HeldBack:
     nodes: int
 
 
-Action: TypeAlias = Confirm | SetNodeState | HeldBack
+@dataclass(frozen=True, slots=True)
+class Excused:
+    """*node* is waited for, since this leader's own link is down."""
+
+    node: NodeId
+
+
+Action: TypeAlias = Confirm | SetNodeState | HeldBack | Excused
 
 
 @dataclass(slots=True)
@@ -163,6 +181,7 @@ class _Watch:
     found: Reach = Reach.ALIVE  # by the last confirmation, or since it was heard
     planned_until: int = 0
     parted: bool = False  # it has said that it leaves for good
+    excused_until: int = 0  # set once in an absence
 
 
 class Liveness:
@@ -174,6 +193,7 @@ class Liveness:
         self._now = 0
         self._nodes: dict[NodeId, _Watch] = {}
         self._hold_until = 0
+        self._unplugged: list[_Watch] = []  # excused since another node was last heard
 
     @property
     def config(self) -> LivenessConfig:
@@ -207,8 +227,9 @@ class Liveness:
                 return []
             case Suspected(node):
                 return self._confirm(self._watch(node), node)
-            case Confirmed(node, found=found):
-                return self._confirmed(self._watch(node), found)
+            case Confirmed(node, found=found, unplugged=unplugged):
+                self._confirmed(self._watch(node), found)
+                return self._excuse(self._watch(node), node) if unplugged else []
             case Listed(nodes):
                 return self._listed(nodes)
             case _:
@@ -222,6 +243,10 @@ class Liveness:
 
     def _hear(self, watch: _Watch) -> None:
         watch.heard, watch.found, watch.missing = self._now, Reach.ALIVE, None
+        watch.excused_until = 0
+        while self._unplugged and watch is not self._nodes.get(self._own):
+            other = self._unplugged.pop()
+            other.excused_until = min(other.excused_until, self._now + REPLUGGED_HOLD)
 
     def _miss(self, watch: _Watch) -> None:
         if watch.missing is None:
@@ -271,7 +296,7 @@ class Liveness:
         self._miss(watch)
         return [Confirm(node)]
 
-    def _confirmed(self, watch: _Watch, found: Reach) -> list[Action]:
+    def _confirmed(self, watch: _Watch, found: Reach) -> None:
         watch.confirming = False
         watch.next_confirm = self._now + CONFIRM_AGAIN
         watch.found = found
@@ -280,7 +305,13 @@ class Liveness:
         else:
             watch.known = True
             self._miss(watch)
-        return []
+
+    def _excuse(self, watch: _Watch, node: NodeId) -> list[Action]:
+        if watch.excused_until or len(self._nodes) < UNPLUGGED_NODES_MIN:
+            return []
+        watch.excused_until = self._now + UNPLUGGED_HOLD
+        self._unplugged.append(watch)
+        return [Excused(node)]
 
     def _tick(self, missed: int) -> list[Action]:
         self._now += 1
@@ -313,9 +344,9 @@ class Liveness:
             return [SetNodeState(node, NodeState.DOWN)]
         missing_for = 0 if watch.missing is None else self._now - watch.missing
         has_listened = silent >= min(SILENCE_MIN, self._config.down_after)
-        if has_listened and missing_for >= self._patience(watch.found):
-            if self._now < self._hold_until:
-                return []
+        # One that is held is asked again meanwhile: the last answer must not be a minute old.
+        is_held = self._now < max(self._hold_until, watch.excused_until)
+        if has_listened and not is_held and missing_for >= self._patience(watch.found):
             return [SetNodeState(node, NodeState.DOWN)]
         if self._now >= watch.next_confirm:
             return self._confirm(watch, node)

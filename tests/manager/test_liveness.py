@@ -6,6 +6,8 @@ import pytest
 
 from swarmlet.manager.liveness import (
     MASS_HOLD,
+    REPLUGGED_HOLD,
+    UNPLUGGED_HOLD,
     Action,
     Closed,
     Confirm,
@@ -25,7 +27,7 @@ from swarmlet.manager.liveness import (
 from swarmlet.model import Connection, NodeId, NodeState
 from swarmlet.session import Reach
 
-OWN, A = NodeId("own"), NodeId("a")
+OWN, A, B = NodeId("own"), NodeId("a"), NodeId("b")
 CONFIG = LivenessConfig(silent_after=10, down_after=16, daemon_grace=120)
 
 
@@ -240,3 +242,51 @@ def test_nothing_that_comes_after_a_farewell_takes_it_back(core: Liveness, late:
     for event in (Parted(A), Closed(A), late):
         core.step(event)
     assert tick(core, 1) == [SetNodeState(A, NodeState.DOWN)]
+
+
+def given_up(core, ticks, *, unplugged, heard=(), found=Reach.SILENT):
+    """The nodes that are DOWN within *ticks*, while each confirmation ends as is said."""
+    down = set()
+    for _ in range(ticks):
+        for node in heard:
+            core.step(Heard(node))
+        for action in tick(core, 1):
+            if isinstance(action, Confirm):
+                core.step(Confirmed(action.node, found, unplugged))
+            elif isinstance(action, SetNodeState):
+                down.add(action.node)
+    return down
+
+
+def test_a_leader_without_its_link_waits_long_but_not_for_ever():
+    core = start(A, B)
+    assert not given_up(core, 100, unplugged=True)
+    # A port of a switch has a carrier long before it forwards.
+    assert not given_up(core, UNPLUGGED_HOLD - 100, unplugged=False)
+    assert given_up(core, CONFIG.down_after, unplugged=True) == {A, B}
+
+
+@pytest.mark.parametrize("unplugged", [False, True], ids=["it is back", "by another card"])
+def test_once_the_leader_hears_a_node_the_rest_have_a_short_while(unplugged):
+    core = start(A, B)
+    assert not given_up(core, 100, unplugged=True)
+    assert not given_up(core, REPLUGGED_HOLD - 1, unplugged=unplugged, heard=[A])
+    assert given_up(core, 2, unplugged=unplugged, heard=[A]) == {B}
+
+
+def test_an_excuse_is_for_one_absence():
+    core = start(A, B)
+    for _ in range(2):
+        assert not given_up(core, UNPLUGGED_HOLD, unplugged=True)
+        assert not given_up(core, 1, unplugged=False, heard=[A, B])
+    assert given_up(core, CONFIG.down_after, unplugged=False) == {A, B}
+
+
+def test_of_two_hosts_the_other_may_have_taken_the_carrier_with_it(core):
+    assert given_up(core, CONFIG.down_after, unplugged=True) == {A}
+
+
+def test_nodes_that_answer_again_while_they_are_held_are_not_given_up():
+    core = start(*(NodeId(f"n{number}") for number in range(6)))
+    assert not given_up(core, MASS_HOLD - 10, unplugged=False)
+    assert not given_up(core, 100, unplugged=False, found=Reach.ALIVE)

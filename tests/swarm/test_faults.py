@@ -79,6 +79,22 @@ async def test_a_host_that_is_cut_off_and_back_has_restarted_nothing() -> None:
         assert await _lives(s, "line") == {"line": before["line"]}
 
 
+@pytest.mark.parametrize("loses", in_turns("unplugged", ["carrier", "address"], 1))
+async def test_a_manager_without_its_cable_takes_no_tasks_from_the_others(loses):
+    async with swarm(1, 2) as s:
+        h1 = s.first
+        await s.create("web", "--replicas", "3", command=("sleep", "1000"))
+        before = await _lives(s, "web")
+        await (h1.cut() if loses == "carrier" else h1.run("ip", "address", "flush", "dev", "eth0"))
+        await eventually(h1.log.read_text, until=lambda log: log.count("own link is down") == 2)
+        await trio.sleep(4)  # by now they would be down
+        await (h1.heal() if loses == "carrier" else h1.renumber(h1.address))
+        await s.wait_nodes_ready()
+        await s.wait_running("web", 3)
+        assert await _lives(s, "web") == before
+        assert "node down" not in h1.log.read_text()
+
+
 @pytest.mark.parametrize(("managers", "workers"), in_turns("renumber", [(1, 1), (3, 0)], 1))
 async def test_hosts_that_get_other_addresses_are_the_same_nodes(
     managers: int, workers: int
