@@ -7,10 +7,11 @@ extraction: Debian 12's Python has none of its filters.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from posixpath import join
 
 from swarmlet.cli.app import Failure, progress
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 
 FILE = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
 FOLDER = FILE | os.O_DIRECTORY
+NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
+LINK_TRIES = 10
 #: Seconds for a thread to notice that nobody reads what it writes.
 FEED_PATIENCE = 1.0
 
@@ -48,18 +51,16 @@ def unpack(file: IO[bytes], folder: str, name: str, *, keep_owners: bool) -> int
                 if member.ischr() or member.isblk():
                     progress(f"swarmlet: left out {path}: it is a device node")
                     continue
-                _place(tar, member, root, path)
-                if keep_owners and not member.islnk():
-                    os.lchown(path, member.uid, member.gid)
+                owner = (member.uid, member.gid) if keep_owners else None
                 if member.isdir():
+                    _make_folder(path, owner)
                     folders.append((path, member))
-                elif member.isfile():
-                    # Last: a change of owner takes these bits away.
-                    _dress(os.open(path, FILE), member)
+                else:
+                    _place(tar, member, root, path, owner)
                 size += member.size
             for path, member in reversed(folders):
                 with suppress(OSError):
-                    _dress(os.open(path, FOLDER), member)
+                    _dress_folder(path, member)
     except tarfile.TarError as exc:
         raise Failure(f"the archive cannot be read: {exc}") from None
     except OSError as exc:
@@ -67,32 +68,66 @@ def unpack(file: IO[bytes], folder: str, name: str, *, keep_owners: bool) -> int
     return size
 
 
-def _make_room(path: str) -> None:
-    """Remove what a copy may replace; of this side's folders, devices and sockets it may none."""
-    with suppress(FileNotFoundError):
-        mode = os.lstat(path).st_mode
-        if stat.S_ISREG(mode) or stat.S_ISLNK(mode) or stat.S_ISFIFO(mode):
-            os.unlink(path)
+def _make_folder(path: str, owner: tuple[int, int] | None) -> None:
+    os.makedirs(path, 0o700, exist_ok=True)
+    if owner:
+        os.lchown(path, *owner)
 
 
-def _place(tar: tarfile.TarFile, member: tarfile.TarInfo, root: str, path: str) -> None:
-    if member.isdir():
-        if not os.path.isdir(path):
-            os.mkdir(path, 0o700)
-        return
-    _make_room(path)
-    if member.issym():
-        os.symlink(member.linkname, path)
-    elif member.islnk():
-        os.link(_inside(root, member.linkname), path, follow_symlinks=False)
-    elif member.isfifo():
-        os.mkfifo(path, member.mode & 0o777)
-    else:
-        reader = tar.extractfile(member)
-        assert reader is not None
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-        with os.fdopen(os.open(path, flags, 0o600), "wb") as out:
+def _place(
+    tar: tarfile.TarFile,
+    member: tarfile.TarInfo,
+    root: str,
+    path: str,
+    owner: tuple[int, int] | None,
+) -> None:
+    out = None
+    with ExitStack() as stack:
+        with _replacing(path) as draft:
+            if member.issym():
+                os.symlink(member.linkname, draft)
+            elif member.islnk():
+                _link(_inside(root, member.linkname), draft)
+            elif member.isfifo():
+                os.mkfifo(draft, member.mode & 0o777)
+            else:
+                out = stack.enter_context(os.fdopen(os.open(draft, NEW_FILE, 0o600), "wb"))
+            if owner and not member.islnk():
+                os.lchown(draft, *owner)
+        if out is not None:  # only now: the disk may not have room for the old file and the new
+            reader = tar.extractfile(member)
+            assert reader is not None
             _copy_with_holes(reader, out)
+            out.flush()
+            _dress(out.fileno(), member)  # last: a write or another owner takes setuid away
+
+
+@contextmanager
+def _replacing(path: str) -> Iterator[str]:
+    """Give a free name, which becomes *path* in one step: other copies may write there, too.
+
+    Of this side's folders, devices and sockets a copy may replace none.
+    """
+    with suppress(FileNotFoundError):
+        if stat.S_IFMT(os.lstat(path).st_mode) not in (stat.S_IFREG, stat.S_IFLNK, stat.S_IFIFO):
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
+    draft = join(os.path.dirname(path), f".swarmlet-{os.urandom(6).hex()}")
+    try:
+        yield draft
+        os.replace(draft, path)
+    except OSError as exc:
+        raise OSError(exc.errno, exc.strerror, path) from None
+    finally:
+        with suppress(OSError):  # a rename between two names of one file leaves both
+            os.unlink(draft)
+
+
+def _link(target: str, path: str) -> None:
+    """The kernel refuses a target that another copy replaces during the call."""
+    for _ in range(LINK_TRIES - 1):
+        with suppress(FileNotFoundError):
+            return os.link(target, path, follow_symlinks=False)
+    return os.link(target, path, follow_symlinks=False)
 
 
 def _copy_with_holes(reader: IO[bytes], out: IO[bytes]) -> None:
@@ -108,12 +143,17 @@ def _copy_with_holes(reader: IO[bytes], out: IO[bytes]) -> None:
 
 
 def _dress(file: int, member: tarfile.TarInfo) -> None:
-    """By descriptor, which is closed: a later entry may have made a link of the name."""
+    os.fchmod(file, member.mode & 0o7777)
+    os.utime(file, (member.mtime, member.mtime))
+
+
+def _dress_folder(path: str, member: tarfile.TarInfo) -> None:
+    """By descriptor: the name may be a link."""
+    folder = os.open(path, FOLDER)
     try:
-        os.fchmod(file, member.mode & 0o7777)
-        os.utime(file, (member.mtime, member.mtime))
+        _dress(folder, member)
     finally:
-        os.close(file)
+        os.close(folder)
 
 
 def _renamed(path: str, name: str) -> str:

@@ -6,6 +6,7 @@ import io
 import os
 import tarfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from unittest.mock import Mock
@@ -230,3 +231,29 @@ def test_zeros_are_unpacked_as_holes(tmp_path: Path, end: bytes) -> None:
     unpack(io.BytesIO(info.tobuf() + data + bytes(2048)), str(tmp_path), "", keep_owners=False)
     assert (tmp_path / "disk").read_bytes() == data
     assert (tmp_path / "disk").stat().st_blocks * 512 < len(data) // 4
+
+
+def test_many_copies_may_go_into_one_folder_at_once(tmp_path):
+    entries = [
+        entry
+        for n in range(60)
+        for entry in (
+            (f"{n}", tarfile.DIRTYPE, ""),
+            (f"{n}/file", tarfile.REGTYPE, ""),
+            (f"{n}/hard", tarfile.LNKTYPE, f"{n}/file"),
+            (f"{n}/soft", tarfile.SYMTYPE, "file"),
+            (f"{n}/pipe", tarfile.FIFOTYPE, ""),
+        )
+    ]
+    archives = [archive(*entries) for _ in range(12)]
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(lambda one: unpack(one, str(tmp_path), "", keep_owners=True), archives))
+    found = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*")}
+    assert found == {name for name, _, _ in entries}
+
+
+def test_an_entry_that_cannot_be_made_leaves_the_old_file(tmp_path):
+    (tmp_path / "kept").write_text("old")
+    with pytest.raises(Failure, match="/kept: No such file"):
+        unpack(archive(("kept", tarfile.LNKTYPE, "none")), str(tmp_path), "", keep_owners=False)
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"kept": "old"}
