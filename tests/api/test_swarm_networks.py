@@ -6,6 +6,7 @@ from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.api.backend import LocalState
@@ -85,3 +86,16 @@ async def test_a_prune_goes_on_when_the_swarm_refuses_its_part(api: Api, monkeyp
     reply = await api.call("POST", "/networks/prune")
     assert (reply.status, reply.json) == (200, {"NetworksDeleted": None})
     assert "networks stay: no manager leads" in reply.headers["warning"]
+
+
+async def test_a_bridge_and_an_overlay_that_are_made_at_once_do_not_share_a_name(api):
+    statuses = []
+
+    async def create(driver):
+        body = {"Name": "shop", "Driver": driver}
+        statuses.append((await api.call("POST", "/networks/create", body)).status)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(create, "bridge")
+        nursery.start_soon(create, "overlay")
+    assert sorted(statuses) == [201, 409]

@@ -73,6 +73,7 @@ from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
 from swarmlet.numerals import SHORT_ID
 from swarmlet.session import Kind, NetworkView
+from swarmlet.waiting import Turns
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 VALUES = {"type": "builtin|custom"}
@@ -82,6 +83,9 @@ LEADER_SECONDS = 5.0
 LEADER_BYTES_MAX = 256 << 20
 ONLY_KNOWN = "the leader's list did not arrive: these are the networks that this node knows"
 ONLY_ASSIGNED = "no leader answers: the network is shown without its labels, options and peers"
+
+#: By name. The host and the swarm each look at the other's names before they take one.
+_creating = Turns()
 
 
 async def list_networks(call: Call) -> Answer:
@@ -293,25 +297,34 @@ async def _containers_on(node: LocalNode, network: str, *subnets: str) -> dict[s
 
 async def create_network(call: Call) -> Answer:
     text = await call.request.body.read()
-    again = replace(call.request, body=Body.of(text))
     body = await Body.of(text).json()
-    call = replace(call, request=again)
-    source = config_source(body) if call.request.peer is None else ""
+    call = replace(call, request=replace(call.request, body=Body.of(text)))
+    if call.request.peer is not None:
+        return await _create_in_swarm(call)
+    async with _creating.take(Fields(body).text("Name")):
+        return await _create(call, body)
+
+
+async def _create_in_swarm(call: Call) -> Answer:
+    from swarmlet.api.cluster import networks as swarm
+
+    return await answer_as(call, Right.MANAGE, swarm.CREATE)
+
+
+async def _create(call: Call, body: Any) -> Answer:
+    source = config_source(body)
     if source:
         config = call.node.standalone.networks.find_config(source)
         if config is None:
             raise ApiError(404, f"configuration network {source} not found")
         body = with_config(body, config.name, config.document)
         call = replace(call, request=replace(call.request, body=Body.of(json.dumps(body).encode())))
-    asked = read_local_network(body) if call.request.peer is None else None
+    asked = read_local_network(body)
     if asked is not None and is_config_only(body):
         return await _create_config(call, asked.name, body)
     if asked is None:
-        if call.request.peer is None:
-            _refuse_taken(Fields(body).text("Name"), _local_rows(call.node))
-        from swarmlet.api.cluster import networks as swarm
-
-        return await answer_as(call, Right.MANAGE, swarm.CREATE)
+        _refuse_taken(Fields(body).text("Name"), _local_rows(call.node))
+        return await _create_in_swarm(call)
     _refuse_taken(asked.name, await _rows_of_cluster(call))
     network = await call.node.standalone.networks.create(
         asked.name,
