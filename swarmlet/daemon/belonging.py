@@ -262,7 +262,7 @@ class Belonging:
                 for m in node.managers()
             ),
             address=node.address,
-            error=error or (node.manager.rivals.warning if node.manager is not None else ""),
+            error=error or (node.manager.warning if node.manager is not None else ""),
         )
 
     @property

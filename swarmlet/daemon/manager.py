@@ -91,10 +91,17 @@ GIVE_WAY_PAUSE = 30.0
 class Term:
     """What exists while this node leads."""
 
-    def __init__(self, leadership: Leadership, control: Control, dispatcher: Dispatcher) -> None:
+    def __init__(
+        self,
+        leadership: Leadership,
+        control: Control,
+        dispatcher: Dispatcher,
+        rivals: Rivals | None = None,
+    ) -> None:
         self.leadership = leadership
         self.control = control
         self.dispatcher = dispatcher
+        self.rivals = rivals
 
 
 class Manager:
@@ -150,7 +157,6 @@ class Manager:
         self.store.attach(self.replica)
         self.log_key = LogKeyKeeper(vault)
         self.term: Term | None = None
-        self.rivals = Rivals(self._silent_managers, dial_api)
         self.founding: Founding | None = None
         self._folder = state_dir / RAFT_FOLDER
         self._started = False
@@ -239,17 +245,23 @@ class Manager:
                 is_unplugged=lambda toward: trio.to_thread.run_sync(is_unplugged, toward),
             )
             await nursery.start(dispatcher.run)
-            self.term = Term(leadership, control, dispatcher)
+            rivals = Rivals(self._silent_managers, self._dial_api)
+            self.term = Term(leadership, control, dispatcher, rivals)
             logger.info("leadership began term=%d index=%d", status.term, self.store.state.index)
             try:
                 nursery.start_soon(leadership.run_roles)
                 nursery.start_soon(self._give_way)
-                nursery.start_soon(self._boundary.keep_up, self.rivals.run)
+                nursery.start_soon(self._boundary.keep_up, rivals.run)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
                 await self._keep_membership(leadership)
             finally:
-                self.term, self.rivals.warning = None, ""
+                self.term = None
                 logger.info("leadership ended term=%d", status.term)
+
+    @property
+    def warning(self) -> str:
+        """What an operator has to know of a second leader; else ""."""
+        return self.term.rivals.warning if self.term and self.term.rivals else ""
 
     def _silent_managers(self) -> dict[NodeId, str]:
         silent = {one.server for one in self.replica.status.progress if one.silent}

@@ -143,6 +143,7 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
             until=lambda done: "two swarms now" in done.stderr,
         )
         assert "h2 went on alone" in said.stderr
+        assert "two swarms now" in (await info(h1))["Error"]
         assert not (await info(h2))["Error"]
         await h1.run("swarmlet", "leave", "--force")
         token = await s.token("worker", h2)
