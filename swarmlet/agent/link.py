@@ -135,8 +135,10 @@ class Link:
         self._applied_told = 0
         self.connected = False
         self.lost_at = -math.inf  # when the last session ended
+        self.heard_at = -math.inf  # when a leader last said something
         self._has_parted = False
         self.last_error = ""
+        self._refusals: dict[str, str] = {}  # by managers that answer, and know no leader
         self._changed = Bell()
 
     async def wait_connected(self) -> None:
@@ -149,6 +151,11 @@ class Link:
     def leader(self) -> NodeId | None:
         """The manager of the session that is open."""
         return self._hint.node if self.connected and self._hint is not None else None
+
+    @property
+    def why_no_session(self) -> str:
+        """What a manager has said, if one answers: the last error is mostly of one that is off."""
+        return max(self._refusals.values(), key=len, default=self.last_error)
 
     def report(self, task: TaskId, observation: Observation) -> None:
         """Tell the leader soon; several reports of one task become the last."""
@@ -277,6 +284,7 @@ class Link:
             asked.add((target.address, target.port))
             where = f"manager {target.address}:{target.port}"
             stream = await self._dial(target, rung)
+            self._refusals.pop(where, None)
             if stream is None:
                 return None
             keep = False
@@ -290,6 +298,7 @@ class Link:
                     return stream, hello, answer
                 self._complain(f"{where}: {answer.reason}")
                 if answer.leader is None:  # it may know one soon, or be it
+                    self._refusals[where] = self.last_error
                     asked.remove((target.address, target.port))
                 target = answer.leader
             except (OSError, EndOfStream, BadMessage) as exc:
@@ -323,7 +332,7 @@ class Link:
         address, port = stream.peer.address
         self._hint = ManagerView(node=NodeId(stream.peer.node or ""), address=address, port=port)
         self._stream, self.connected = stream, True
-        self.last_error = ""
+        self.last_error, self.heard_at = "", trio.current_time()
         try:
             async with stream:
                 self._open(stream, hello, welcome)
@@ -335,6 +344,7 @@ class Link:
         finally:
             self._stream, self.connected = None, False
             self.lost_at = trio.current_time()
+            self._refusals.clear()
             self._changed.ring()
             logger.info("session closed manager=%s reason=%s", stream.peer, self.last_error)
 
@@ -393,6 +403,7 @@ class Link:
             limit = trio.CapacityLimiter(PROBES_MAX)
             while True:
                 message = await stream.receive()
+                self.heard_at = trio.current_time()
                 match message:
                     case Assign():
                         index = await self._assign(message)

@@ -42,7 +42,7 @@ from swarmlet.daemon.joining import (
     join_cluster,
 )
 from swarmlet.daemon.node import Node
-from swarmlet.daemon.quorum import missing_quorum
+from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.daemon.taskcontainers import containers_of
@@ -242,8 +242,8 @@ class Belonging:
         error = (
             fault
             or removed_text(node.agent, node.id)
-            or missing_quorum(node.manager, node.gossip.alive)
-            or ("" if in_touch else node.agent.link.last_error)
+            or votes_missed_by(node)
+            or ("" if in_touch else node.agent.link.why_no_session)
         )
         return replace(
             of_host,
@@ -282,7 +282,7 @@ class Belonging:
             return None
         if trio.current_time() < self._node_since + HEARING_SECONDS:
             return None
-        reason = missing_quorum(node.manager, node.gossip.alive)
+        reason = votes_missed_by(node)
         if not reason:
             return None
         from swarmlet.manager.view import remember
@@ -370,7 +370,7 @@ class Belonging:
 
         manager = node.manager
         # Without a leader it is made all the same: that is when one is wanted most.
-        doubt = missing_quorum(manager, node.gossip.alive)
+        doubt = votes_missed_by(node)
         if not doubt:
             try:
                 await manager.wait_current()

@@ -46,7 +46,8 @@ class Calls(Kept):
         node = self._node
         target = to or node.leader
         if target is None:
-            why = why_no_leader(node.manager, node.gossip.alive)
+            told = node.agent.link.why_no_session if node.manager is None else ""
+            why = told or why_no_leader(node.manager, node.gossip.alive)
             raise Unavailable(f"The swarm does not have a leader; {why}")
         row = node.manager.store.state.nodes.get(target) if node.manager is not None else None
         place = row.facts if row is not None else node.agent.find_node(target)

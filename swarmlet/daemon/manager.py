@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import dataclasses
 import logging
+import math
 import random
 import secrets
 import time
@@ -125,7 +126,9 @@ class Manager:
         boundary: Boundary,
         rng: random.Random,
         least_round_trips: Callable[[], Collection[float]] = tuple,
+        missing_quorum: Callable[[], str] = str,
     ) -> None:
+        self._missing_quorum = missing_quorum
         self.store = Store()
         self._node = node
         self._cluster = cluster
@@ -162,6 +165,8 @@ class Manager:
         self._started = False
         #: Why this manager takes no part, and what to do; "" while it does.
         self.fault = ""
+        #: Until when Raft here last knew of a leader.
+        self.led_until = -math.inf
 
     # Life.
 
@@ -199,11 +204,14 @@ class Manager:
     async def _lead_forever(self) -> None:
         status = self.replica.status
         while True:
+            is_led = status.leader is not None
             if status.leads:
                 await self._lead(status)
                 status = self.replica.status
             else:
                 status = await self.replica.wait_for_change(status)
+            if is_led:
+                self.led_until = trio.current_time()
 
     async def _lead(self, status: ReplicaStatus) -> None:
         """Lead for one term: until this server leads no more, or leads another term."""
@@ -525,7 +533,8 @@ class Manager:
         if leader is not None and leader.node == self._node:
             leader = None  # elected just now: not ready yet
         await stream.receive()  # its Hello
-        await stream.send(Redirect(reason="this manager does not lead", leader=leader))
+        reason = self._missing_quorum() or "this manager does not lead"
+        await stream.send(Redirect(reason=reason, leader=leader))
 
 
 def new_epoch() -> int:

@@ -36,6 +36,7 @@ from swarmlet.daemon.doors import Doors, follow_detour, open_doors, open_when_po
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.daemon.joining import open_journal
 from swarmlet.daemon.machine import machine_facts
+from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
 from swarmlet.daemon.removal import give_up_if_removed
 from swarmlet.daemon.roots import RootFollower
@@ -418,6 +419,7 @@ class Node:
             reach_within=self.gossip.reach_within,
             round_trips=self.gossip.round_trips,
             least_round_trips=self.gossip.least_round_trips,
+            missing_quorum=partial(votes_missed_by, self),
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.choose,
             dial_api=partial(self.calls.dial, looks=True),

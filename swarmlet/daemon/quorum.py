@@ -10,6 +10,7 @@ from swarmlet.model import NodeId
 
 if TYPE_CHECKING:
     from swarmlet.daemon.manager import Manager
+    from swarmlet.daemon.node import Node
 
 #: Entries that a manager may be behind and still count as caught up.
 CAUGHT_UP = 1000
@@ -43,6 +44,17 @@ def why_no_leader(manager: Manager | None, alive: Callable[[], Collection[NodeId
         return f"no manager leads just now, and this one takes no part: {manager.fault}"
     missing = missing_quorum(manager, alive)
     return missing or "no manager leads just now: they are electing one; try again in a moment"
+
+
+def votes_missed_by(node: Node) -> str:
+    """As missing_quorum(), unless the session has found a leader before Raft has.
+
+    Changes go to that leader already, so reads must not be answered from this manager's copy.
+    """
+    manager, link = node.manager, node.agent.link
+    if manager is not None and link.connected and link.heard_at > manager.led_until:
+        return ""
+    return missing_quorum(manager, node.gossip.alive)
 
 
 def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeId]]) -> str:
@@ -88,7 +100,7 @@ def lack_of_votes(voters: int, away: list[str], idle: list[str], *, may_be_locke
     if voters == 1:  # this one is the second of two
         return (
             f"no manager leads: {lacks[0]}, and it is the only one with a vote. Tasks go on. {hint}"
-            "Bring it back; if it is lost for good, run `swarmlet recover` here"
+            "Bring it back; if it is lost for good, run `swarmlet recover` on the other manager"
         )
     return (
         f"no manager leads: {needed} of the {voters} managers are needed, and "

@@ -531,3 +531,33 @@ async def test_only_changed_replicas_are_told_within_a_session(autojump_clock):
         here.clear()
         assert await count_told(await welcome()) == 0
         nursery.cancel_scope.cancel()
+
+
+async def test_the_word_of_a_manager_counts_for_as_long_as_it_answers(autojump_clock):
+    managers, off = Managers(), {LEADER}
+    connect = managers.connect
+
+    async def dial(manager):
+        if manager in off:
+            await trio.sleep(1)
+            raise OSError("no route")
+        return await connect(manager)
+
+    async def refuse():
+        while True:
+            _, stream = await managers.next()
+            await stream.receive()
+            await stream.send(Redirect(reason="m1 is needed"))
+
+    managers.connect = dial
+    link = make_link(managers, dict)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(link.run)
+        nursery.start_soon(refuse)
+        for _ in range(20):
+            await trio.sleep(0.777)
+            assert link.why_no_session == "manager m2:1: m1 is needed"
+        off.add(OTHER)
+        await trio.sleep(30)
+        assert link.why_no_session.endswith("no route")
+        nursery.cancel_scope.cancel()

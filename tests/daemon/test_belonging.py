@@ -22,7 +22,7 @@ from swarmlet.manager.errors import Conflicting
 def node_without_session(**given: Any) -> Mock:
     node = Mock(manager=None, lock="", credentials=given["credentials"], managers=tuple)
     node.session = trio.Event()
-    node.agent.link = Mock(connected=False, last_error="away", wait_connected=node.session.wait)
+    node.agent.link = Mock(connected=False, why_no_session="away", wait_connected=node.session.wait)
     node.agent.link.lost_at = float("-inf")
 
     async def run(*, task_status: trio.TaskStatus[None], **_: object) -> None:
@@ -97,7 +97,7 @@ async def test_a_worker_is_active_between_two_leaders(
 async def test_only_a_manager_that_misses_no_majority_counts_on_a_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, manager: Any, missing: str, has_majority: bool
 ) -> None:
-    monkeypatch.setattr(belonging, "missing_quorum", lambda *_: missing)
+    monkeypatch.setattr(belonging, "votes_missed_by", lambda *_: missing)
     async with changing_role(tmp_path, monkeypatch) as host:
         host.node.manager = manager
         status = host.status(LocalStatus(state=LocalState.INACTIVE, name="h1", version=""))

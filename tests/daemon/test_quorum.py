@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from unittest.mock import Mock
 
+import pytest
+
 from raft.messages import Configuration
-from swarmlet.daemon.quorum import lack_of_votes, missing_quorum
+from swarmlet.daemon.quorum import lack_of_votes, votes_missed_by
 
 
 def test_a_majority_lacks_nothing() -> None:
@@ -28,8 +30,26 @@ def test_the_key_is_named_only_if_it_can_help() -> None:
     assert "unlock" not in lack_of_votes(3, ["h2", "h3"], [], may_be_locked=True)
 
 
+def without_leader(**link):
+    """The second of two managers, whose Raft lost the first at second 10."""
+    own = Mock()
+    own.agent.link, own.gossip.alive = Mock(**link), set
+    own.manager.status.leader, own.manager.led_until = None, 10.0
+    own.manager.status.configuration.all_voters.return_value = {1}
+    own.manager.store.state.nodes = {"h1": Mock(facts=Mock(raft_server=1, hostname="h1"))}
+    return own
+
+
 def test_a_manager_that_has_no_log_yet_counts_no_votes() -> None:
-    manager = Mock()
-    manager.status.leader, manager.status.configuration = None, Configuration()
-    manager.store.state.nodes = {}
-    assert missing_quorum(manager, set) == ""
+    own = without_leader(connected=False)
+    own.manager.status.configuration = Configuration()
+    assert votes_missed_by(own) == ""
+
+
+@pytest.mark.parametrize(
+    ("connected", "heard_at", "is_missed"), [(True, 11, False), (True, 9, True), (False, 11, True)]
+)
+def test_a_leader_that_the_session_has_heard_since_is_not_missed(connected, heard_at, is_missed):
+    """Else a change would go to that leader, and the next read to this manager's old copy."""
+    own = without_leader(connected=connected, heard_at=heard_at)
+    assert ("h1 cannot be reached" in votes_missed_by(own)) is is_missed
