@@ -585,3 +585,10 @@ async def test_options_is_answered_and_allows_a_web_page_nothing(api: Api) -> No
         reply = await api.call("OPTIONS", target)
         assert reply.status == 200
         assert not any(name.startswith("access-control") for name in reply.headers)
+
+
+@pytest.mark.parametrize("kind", ["service", "secret", "node"])
+async def test_a_worker_is_told_that_it_does_not_see_all(api, kind):
+    said = await api.call("GET", f"/{kind}s/nosuch", node=H3)
+    assert (said.status, "ask a manager" in said.message) == (404, kind != "node")
+    assert (await api.call("GET", f"/{kind}s/nosuch")).message == f"{kind} nosuch not found"

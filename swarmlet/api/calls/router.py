@@ -96,6 +96,8 @@ IMAGE_STATUS: tuple[tuple[type[ImageError], int], ...] = (
 
 #: Resources that only a swarm has.
 OF_SWARM = frozenset({"configs", "nodes", "secrets", "services", "tasks"})
+#: Those of which a worker is not shown all (View.for_node).
+SEEN_IN_PART = "/configs/", "/secrets/", "/services/", "/tasks/"
 #: Docker's calls that are not supported, which say so by name.
 UNSUPPORTED = re.compile(r"/(plugins)(?:/.*)?|/containers/.+/(checkpoints)(?:/[^/]*)?")
 #: What a client asks for whose address of the daemon ends with a slash. Docker redirects it.
@@ -215,7 +217,7 @@ async def answer_as(call: Call, right: Right, handler: Handler) -> Answer:
             raise ApiError(status, message)
         case Serve(masked):
             if tries is None:
-                return await handler(replace(call, masked=masked))
+                return await _serve(handler, replace(call, masked=masked))
             try:
                 return await handler(replace(call, masked=masked, request=await tries.next()))
             except Unavailable as exc:
@@ -228,6 +230,17 @@ async def answer_as(call: Call, right: Right, handler: Handler) -> Answer:
                 with suppress(NotFound):
                     return await handler(call)
     return await _ask_leader(call, handler, tries)
+
+
+async def _serve(handler: Handler, call: Call) -> Answer:
+    try:
+        return await handler(call)
+    except NotFound as exc:
+        if not (call.masked and call.request.path.startswith(SEEN_IN_PART)):
+            raise
+        # The same whether it exists or not: a worker must not learn that.
+        text = f"{exc}; a worker sees only the services that it runs, so ask a manager"
+        raise ApiError(exc.status, text) from exc
 
 
 async def _ask_leader(call: Call, handler: Handler, tries: Tries | None) -> Answer:
