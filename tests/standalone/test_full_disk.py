@@ -38,7 +38,8 @@ async def test_containers_end_start_and_go_on_a_full_disk() -> None:
         running = set(host.main_pids())  # the next one comes and goes
         assert len(running) == 3
         await b.docker("run", "-d", "--name", "again", "--restart", "always", "busybox", "cat")
-        fill = f"dd if=/dev/zero of={host.state_dir}/ballast bs=4k 2>/dev/null; true"
+        await b.docker("network", "create", "yard")
+        fill = f"cat /dev/zero >> {host.state_dir}/ballast; true"
         await host.run("sh", "-c", fill)
         await b.restart_daemon()
         assert running <= set(host.main_pids())
@@ -46,10 +47,16 @@ async def test_containers_end_start_and_go_on_a_full_disk() -> None:
         await b.wait_state("short", "exited")
         await b.docker("rm", "-f", "short", "before", "again")
         await eventually(lambda: b.names("-a"), until=lambda names: names == ["hog"])
-        # What it is told meanwhile is stored once there is room.
-        for words in (("stop", "-t0", "hog"), ("rename", "hog", "culprit")):
+        for words in (("stop", "-t0", "hog"), ("rename", "hog", "pig"), ("network", "rm", "yard")):
             await host.run("sh", "-c", fill)
             await b.docker(*words)
+        await host.run("sh", "-c", fill)
+        await b.restart_daemon()
+        assert (await b.names("-a"), await b.names()) == (["pig"], [])
+        assert (await host.api("GET", "/networks/yard")).status == 404
+        # Without spare files it is stored once there is room.
+        await host.run("sh", "-c", f"rm {host.state_dir}/local/spares/*; {fill}")
+        await b.docker("rename", "pig", "culprit")
         await host.run("rm", f"{host.state_dir}/ballast")
         await b.docker("run", "--rm", "busybox", "true")
         stored = f"grep -l culprit {host.state_dir}/local/containers/*/record; true"

@@ -77,6 +77,7 @@ class Engine(Holdings):
 
     async def load(self) -> None:
         """Take over what an earlier daemon left. Before the network is opened."""
+        await trio.to_thread.run_sync(self.spares.refill)
         await self.loops.load()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -235,7 +236,7 @@ class Engine(Holdings):
                 if container.stage is Stage.WAITING:
                     await self.loops.rest(container)
                 else:
-                    await self.starter.store(container.record)
+                    await self.starter.store(container.record, asked=True)
                 return True
 
     async def restart(
@@ -451,7 +452,7 @@ class Engine(Holdings):
             before = container.name
             self.check_name(name, before=before)
             self.table.rename(container, name)
-            await self.starter.store(container.record)
+            await self.starter.store(container.record, asked=True)
             if container.is_up:
                 await self.overlays.rename(container.record)
             self.sandboxes.show()
@@ -469,7 +470,7 @@ class Engine(Holdings):
             if links == config.links:
                 raise NoSuch("container", f"{container.name}/{alias}")
             container.record = container.record.changed(config=replace(config, links=links))
-            await self.starter.store(container.record)
+            await self.starter.store(container.record, asked=True)
 
     async def update(
         self, container: Container, *, limits: Limits | None, restart: RestartPolicy | None
@@ -487,7 +488,7 @@ class Engine(Holdings):
                 await self._limit(container, limits)
                 config = replace(config, limits=limits)
             container.record = container.record.changed(config=config)
-            await self.starter.store(container.record)
+            await self.starter.store(container.record, asked=True)
             if container.is_up and nets.has_sandbox(container.record):
                 self.sandboxes.show()
                 await self.network.wait_attached(container.id)

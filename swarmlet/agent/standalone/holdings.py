@@ -43,6 +43,7 @@ from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, VolumeUsers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.boundary import UNMARKED, Boundary
+from swarmlet.files.spares import Spares
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -81,6 +82,7 @@ class Holdings:
         self.publish = publish
         self.rng = rng
         self.boundary = boundary
+        self.spares = Spares(state_dir / "local" / "spares")
         self.table = Table()
         self.left = Bell()  # a user has left a volume
         self.volumes = Volumes(state_dir / "volumes", self.left.ring)
@@ -94,6 +96,7 @@ class Holdings:
             rng,
             pools,
             lambda store: self.starter.unstored.add("networks", store),
+            self.spares,
         )
         self.overlays = Overlays(
             network, self.table, swarm or NoSwarm(), lambda: self.amendments.records()
@@ -123,6 +126,7 @@ class Holdings:
             find_task=self.find_task,
             program_of=supervisor.programs.find,
             users_refused=supervisor.users_refused,
+            spares=self.spares,
         )
         self.image_mounts = ImageMounts(state_dir / "local" / "mounts", self.starter.layers)
 
@@ -201,7 +205,7 @@ class Holdings:
             record = self.sandboxes.with_ports(record, container.record)
         with self.sandboxes.taking_over(container, record):
             container.record = record
-            await self.starter.store(container.record)
+            await self.starter.store(container.record, asked=True)
             if container.is_up:
                 self.sandboxes.show()
                 if nets.has_sandbox(record):

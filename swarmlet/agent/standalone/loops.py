@@ -231,7 +231,7 @@ class Loops:
                 with suppress(NoSuch):
                     async with self.hold(other):
                         other.record = renamed(other.record, before, name)
-                        await self._own.starter.store(other.record)
+                        await self._own.starter.store(other.record, asked=True)
 
     # Starting.
 
@@ -489,7 +489,7 @@ class Loops:
         await self._own.sandboxes.disconnect(container)
         await self._own.overlays.leave(container)
         container.record = container.record.changed(wanted=False)
-        await self._own.starter.store(container.record)
+        await self._own.starter.store(container.record, asked=container.record.stopped)
         await self._own.supervisor.table.remove_groups(container.id)
         container.move(Stage.RESTING)
         self._own.sandboxes.tell_partners(container)

@@ -58,6 +58,7 @@ from swarmlet.agent.standalone.records import (
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.standalone.unstored import Store
 from swarmlet.files.durable import is_disk_full
+from swarmlet.files.spares import Spares
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION
 from swarmlet.model.subnets import hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
@@ -86,7 +87,9 @@ class NetworkTable:
         rng: random.Random,
         pools: Sequence[nets.SubnetPool] = nets.POOLS,
         store_later: Callable[[Store], None] | None = None,
+        spares: Spares | None = None,
     ) -> None:
+        self._spares = spares
         self._store_later = store_later
         self._path = path
         self.pools = pools
@@ -129,7 +132,9 @@ class NetworkTable:
             with suppress(FileNotFoundError):
                 await trio.to_thread.run_sync(self._path.replace, f"{self._path}.damaged")
             self.damage = ""
-        await trio.to_thread.run_sync(write_record, self._path, record)
+        await trio.to_thread.run_sync(
+            partial(write_record, self._path, record, spares=self._spares)
+        )
         self.table, self.configs = table, configs
         self._show()
 

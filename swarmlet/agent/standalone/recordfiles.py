@@ -13,6 +13,7 @@ from pathlib import Path
 
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.files.spares import Spares
 from swarmlet.texts import shared_labels, shared_texts
 
 #: Files in the folder of a container, which has one of them.
@@ -27,11 +28,11 @@ def is_fleeting(record: ContainerRecord) -> bool:
     return passes and not any(point.anonymous for point in config.mounts)
 
 
-def keep(place: Path, record: ContainerRecord) -> None:
+def keep(place: Path, record: ContainerRecord, spares: Spares | None = None) -> None:
     """Leave *record* in *place*. Raises OSError."""
     passing = is_fleeting(record)
     name, other = (FLEETING, KEPT) if passing else (KEPT, FLEETING)
-    write_record(place / name, record, sync=not passing)
+    write_record(place / name, record, sync=not passing, spares=None if passing else spares)
     # A disk that has become read-only refuses to remove also what is not there.
     if (place / other).exists():
         (place / other).unlink()

@@ -77,6 +77,7 @@ from swarmlet.agent.standalone.volumefill import (
 )
 from swarmlet.agent.standalone.volumes import Volumes, check_name
 from swarmlet.fields.paths import plain_path
+from swarmlet.files.spares import Spares
 from swarmlet.files.trees import remove_all
 from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
@@ -116,6 +117,7 @@ class Starter:
         find_task: Callable[[str], ContainerState | None],
         program_of: Callable[[str], str],
         users_refused: Callable[[str], str],
+        spares: Spares | None = None,
     ) -> None:
         self._images = images
         self._volumes = volumes
@@ -130,6 +132,7 @@ class Starter:
         self._find_task = find_task
         self._program_of = program_of  # of a runtime by its name
         self._users_refused = users_refused  # why its containers have no users of their own
+        self._spares = spares
         self.unstored = Unstored(table, self.write)
 
     def place(self, record: ContainerRecord) -> Path:
@@ -446,17 +449,20 @@ class Starter:
             record.id, self.place(record) / LOG_FOLDER, self._runtime_folder / record.id
         )
 
-    async def store(self, record: ContainerRecord) -> None:
-        """Keep the record: now, or when the disk has room for it."""
+    async def store(self, record: ContainerRecord, *, asked: bool = False) -> None:
+        """Keep the record: now, or when the disk has room for it.
+
+        Only what a user has *asked* for gets a spare: a crash loop would use them all up.
+        """
         try:
-            await self.write(record)
+            await self.write(record, self._spares if asked else None)
         except OSError as exc:
             logger.warning("local container not stored id=%s reason=%s", record.id, exc)
             self.unstored.add(record.id)
 
-    async def write(self, record: ContainerRecord) -> None:
+    async def write(self, record: ContainerRecord, spares: Spares | None = None) -> None:
         """Raises OSError."""
-        await trio.to_thread.run_sync(recordfiles.keep, self.place(record), record)
+        await trio.to_thread.run_sync(recordfiles.keep, self.place(record), record, spares)
 
     async def follow_networks(self, container: Container, before: Sequence[str]) -> None:
         """Bring the files of a running container up to its networks; it had the addresses *before*.

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.files.durable import is_damage, write_atomically
+from swarmlet.files.spares import Spares
 from swarmlet.files.trees import remove_all
 
 R = TypeVar("R")
@@ -24,18 +25,21 @@ class DamagedRecord(ValueError):
     """A file is there and cannot be read; the text says what to do."""
 
 
-def write_record(path: Path, record: object, *, sync: bool = True) -> None:
+def write_record(
+    path: Path, record: object, *, sync: bool = True, spares: Spares | None = None
+) -> None:
     """Leave *record* at *path*, on the disk for good when this returns. Raises OSError.
 
     Without *sync* a power cut may take it back: for what would not survive one anyway.
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     contents = _HEAD + pack(record)
+    write = spares.write if spares else write_atomically
     try:
-        write_atomically(path, contents, sync=sync)
+        write(path, contents, sync=sync)
     except IsADirectoryError:  # damage, which is written over as any other
         remove_all(path)
-        write_atomically(path, contents, sync=sync)
+        write(path, contents, sync=sync)
 
 
 def read_record(path: Path, cls: type[R]) -> R | None:

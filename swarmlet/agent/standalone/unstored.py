@@ -1,7 +1,8 @@
 """Records that the disk has refused are written once it has room.
 
 A full disk must not keep a user from stopping the container that filled it. But the daemon's next
-start goes by the records, and would bring that container back.
+start goes by the records, and would bring that container back. This is for when no spare file is
+left (files/spares.py), or the disk refuses for another reason.
 """
 
 from __future__ import annotations
