@@ -52,7 +52,7 @@ from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.state import SCHEMA
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import ConnectFailed, EnrolmentRefused, enrol
-from swarmlet.transport.enrolment import Unanswered
+from swarmlet.transport.enrolment import BehindRotation, Unanswered
 from swarmlet.transport.errors import TurnedAway
 
 logger = logging.getLogger(__name__)
@@ -195,7 +195,7 @@ async def _enrol(
             try:
                 answer = await enrol(address, token, key, facts)
             except ConnectFailed as exc:
-                may_pass = may_pass or isinstance(exc, Unanswered | TurnedAway)
+                may_pass = may_pass or isinstance(exc, Unanswered | TurnedAway | BehindRotation)
                 failures.append(str(exc))
             except EnrolmentRefused as exc:
                 if not exc.may_pass:

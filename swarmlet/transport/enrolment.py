@@ -103,6 +103,10 @@ class Unanswered(Unreachable):
     """A manager was reached and gave no answer. It may have done what was asked."""
 
 
+class BehindRotation(WrongPeer):
+    """It tells of a new root and shows no certificate of that: a manager renews a moment later."""
+
+
 class EnrolmentUnavailable(Exception):
     """This manager cannot decide now (no leader, no quorum): ask again, or one of *managers*."""
 
@@ -200,7 +204,13 @@ async def enrol(
         accept(certificate, floor=0.0, cluster=trusted.cluster, role=Role.MANAGER)
 
     context = joining_context(Protocol.CA, trusted.bundle)
-    stream, certificate = await dial(address, context, Protocol.CA, check=check, within=within)
+    try:
+        stream, certificate = await dial(address, context, Protocol.CA, check=check, within=within)
+    except WrongPeer as exc:
+        if trusted.bundle.version == 1:
+            raise
+        text = f"{exc}. If the root has just been replaced, try again or ask another manager"
+        raise BehindRotation(text) from exc
     async with _framed(stream, address, certificate, codec) as frames:
         request = JoinRequest(token=str(token), csr=key.request(), facts=facts)
         answer = await _ask(frames, request, address)

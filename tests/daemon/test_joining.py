@@ -57,6 +57,11 @@ async def test_a_crowd_and_a_restart_are_waited_for(
     assert await ask(FIRST) is ISSUED
 
 
+async def test_a_manager_that_has_yet_to_renew_is_waited_for(answering, autojump_clock):
+    answering([joining.BehindRotation("its certificate is of the old root"), ISSUED])
+    assert await ask(FIRST) is ISSUED
+
+
 async def test_the_wait_for_a_leader_ends(
     answering: Answering, autojump_clock: trio.abc.Clock
 ) -> None:

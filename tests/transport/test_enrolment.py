@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 import trio
@@ -257,6 +257,17 @@ async def test_man_in_the_middle_with_the_true_roots_gets_nothing(registry: Regi
         with pytest.raises(WrongPeer, match="belongs to another cluster"):
             await enrol(address, registry.token(), KeyPair.generate(), FACTS)
     assert questions == [TrustRequest()]
+
+
+async def test_manager_whose_root_was_just_retired_may_be_asked_again(registry, monkeypatch):
+    old = registry.cluster.trust
+    new = CertificateAuthority.create(registry.cluster.id, now=0.0)
+    bundle = replace(old, roots=(new.certificate,), retired=old.roots, version=3)
+    monkeypatch.setattr(enrolment, "pinned_untrusted", lambda *_: bundle)
+    async with serving(manager_of(registry.cluster), door(registry)) as address:
+        with pytest.raises(enrolment.BehindRotation, match="just been replaced"):
+            await enrol(address, registry.token(), KeyPair.generate(), FACTS)
+    assert not registry.joined
 
 
 async def test_worker_cannot_pose_as_the_ca(registry: Registry) -> None:
