@@ -146,21 +146,26 @@ class Store:
         if change.term == self._unsettled:
             # Both may take the same name, address or slot, which no guard notices. The log keeps
             # its order: after an empty change the state has the earlier one, or never will.
-            await self._commit(COMMAND_FORMAT + pack(Change(term=change.term)), patience)
+            await self._commit(
+                COMMAND_FORMAT + pack(Change(term=change.term)), change.term, patience
+            )
             self._unsettled = None
             raise ChangeConflict("an earlier change may have come late")
         try:
-            return await self._commit(command, patience)
+            return await self._commit(command, change.term, patience)
         except (OutcomeUnknown, trio.Cancelled):
             self._unsettled = change.term
             raise
 
-    async def _commit(self, command: bytes, patience: float) -> int:
+    async def _commit(self, command: bytes, term: int, patience: float) -> int:
         assert self._log is not None, "no log is attached"
         outcome = await self._log.propose(command, timeout=patience)
         match outcome:
             case Committed(result=Applied(index)):
                 return index
+            case Committed(result=Conflict()) if term and outcome.term != term:
+                # To compute it again would not help: its writer belongs to that term.
+                raise NotLeader("a new leader was elected meanwhile", None)
             case Committed(result=Conflict(reason)):
                 raise ChangeConflict(reason)
             case Dropped():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import replace
 
 import pytest
@@ -19,12 +20,12 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     Upgraded,
 )
-from swarmlet.api.calls.proxy import forward
+from swarmlet.api.calls.proxy import RETRY_SECONDS, forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Broken, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
-from tests.api.fake import H2
+from tests.api.fake import H1, H2
 from tests.api.serving import Api
 from tests.api.test_services import SPEC
 
@@ -193,3 +194,17 @@ async def _read(raw: RawStream, count: int) -> bytes:
         while len(data) < count:
             data += await raw.receive_some()
     return data
+
+
+@pytest.mark.parametrize("node", [H1, H2], ids=["elected again", "after a long wait"])
+async def test_a_change_whose_term_ends_goes_to_the_next(api, monkeypatch, autojump_clock, node):
+    create = type(api.fake.cluster).create_service
+
+    async def lose_the_term(*_, **__):
+        await trio.sleep(2 * RETRY_SECONDS)
+        monkeypatch.setattr(type(api.fake.cluster), "create_service", create)
+        api.fake.cluster = copy(api.fake.cluster)
+        raise Unavailable("a new leader was elected meanwhile")
+
+    monkeypatch.setattr(type(api.fake.cluster), "create_service", lose_the_term)
+    assert (await api.call("POST", "/services/create", SPEC, node=node)).status == 201

@@ -13,7 +13,9 @@ from trio.testing import MockClock
 from swarmlet.api.calls.call import Call
 from swarmlet.api.cluster.whereabouts import look_for
 from swarmlet.manager import reaper
+from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.leadership import REPORTS_PATIENCE
+from swarmlet.manager.writing import Writer
 from swarmlet.model import (
     ContainerTemplate,
     Desired,
@@ -36,6 +38,7 @@ from swarmlet.model import (
     UpdatePhase,
 )
 from swarmlet.session import HostView, Report, Status, Surrounding
+from tests.manager.leading import lead
 from tests.manager.test_control import control_of
 from tests.manager.test_dispatcher import hello, leading, session
 from tests.manager.world import World, service_spec, with_task
@@ -286,3 +289,10 @@ def test_an_early_failure_that_the_last_leader_only_wrote_down_counts(state, hel
     world.change_leader(looks_first=True)
     world.look()
     assert (world.phase(web), world.images(web)) == (UpdatePhase.PAUSED, ["busybox:1"] * 2)
+
+
+async def test_a_writer_of_an_earlier_term_does_not_blame_other_clients():
+    leadership = lead(World())
+    leadership.term += 1  # not the log's
+    with pytest.raises(Unavailable, match="not made: a new leader was elected"):
+        await Writer(leadership, "request").write(lambda state, draft: "")

@@ -92,6 +92,7 @@ async def forward(
     looks = _only_looks(request) and not {"content-length", "transfer-encoding"} & {
         *request.headers
     }
+    refused = False
     while True:
         if tries is not None:
             request = await tries.next()
@@ -114,6 +115,9 @@ async def forward(
         try:
             ask = partial(_ask, request, node, upstream, _for_any_node(request, target), patience)
             head = await (_while_it_leads(node, ask) if to is None and repeatable else ask())
+            if to is None and head.status == Unavailable.status and not refused:
+                # The wait for this leader may have used the time up, and now it hands over.
+                refused, deadline = True, trio.current_time() + RETRY_SECONDS
             is_late = trio.current_time() >= deadline
             # The node that was asked does not lead any more.
             if not repeatable or is_late or head.status not in (Unavailable.status, Unclear.status):

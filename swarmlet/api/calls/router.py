@@ -218,12 +218,13 @@ async def answer_as(call: Call, right: Right, handler: Handler) -> Answer:
         case Serve(masked):
             if tries is None:
                 return await _serve(handler, replace(call, masked=masked))
+            control = node.control
             try:
                 return await handler(replace(call, masked=masked, request=await tries.next()))
             except Unavailable as exc:
-                if request.peer is not None or node.status.is_leader:
+                if request.peer is not None or node.control is control:
                     raise
-                # It led until now. The next leader knows whether the change was made.
+                # The next leader knows whether the change was made. It may be this node again.
                 tries.unclear = str(exc) if isinstance(exc, Unclear) else ""
         case Forward():
             if isinstance(handler, OnAnyManager) and await node.catch_up():
