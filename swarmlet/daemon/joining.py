@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import os
 import random
 from collections.abc import Sequence
 from contextlib import suppress
@@ -18,6 +19,7 @@ import trio
 
 from swarmlet import VERSION
 from swarmlet.agent.container import TASK_ID
+from swarmlet.agent.disk import advice_for
 from swarmlet.agent.journal import Journal, files_of
 from swarmlet.api.backend import JoinRequest
 from swarmlet.daemon.config import (
@@ -60,6 +62,8 @@ logger = logging.getLogger(__name__)
 JOURNAL_KEY_PURPOSE = b"agent journal"
 #: Seconds for which managers that are busy or have no leader are asked again, and the least pause.
 JOIN_PATIENCE, JOIN_PAUSE = 40.0, 1.0
+#: For an identity, a journal and the first file of Raft's log: a token does not show its role.
+ROOM_MIB = 5
 
 
 def open_journal(state_dir: Path, vault: Vault) -> Journal:
@@ -84,6 +88,7 @@ async def join_cluster(
     reach = await find_reach(settings, request.listen, request.advertise, managers[0][0])
     data_address = await find_data_address(request.data_path, reach)
     await _check_port(reach)
+    await trio.to_thread.run_sync(_check_room, settings.state_dir)
     vault.begin()
     key = await trio.to_thread.run_sync(vault.pending_key)
     facts = JoinFacts(
@@ -179,6 +184,16 @@ async def _check_port(reach: Reach) -> None:
     except OSError as exc:
         raise BadRequest(exc.strerror or str(exc)) from exc
     doors.close()
+
+
+def _check_room(state_dir: Path) -> None:
+    """Before a manager is asked, too. Reserved blocks count, since the daemon is root."""
+    disk = os.statvfs(state_dir)
+    if disk.f_blocks and disk.f_bfree * disk.f_frsize < ROOM_MIB << 20:
+        raise BadRequest(
+            f"the disk of {state_dir} is full, and a node needs {ROOM_MIB} MiB there: "
+            + advice_for("full")
+        )
 
 
 async def _enrol(

@@ -11,6 +11,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
+from raft.wal import SEGMENT_BYTES
 from swarmlet.api.backend import JoinRequest
 from swarmlet.daemon import joining
 from swarmlet.daemon.config import Settings
@@ -115,6 +116,17 @@ async def test_a_host_whose_port_is_in_use_does_not_become_a_node(tmp_path: Path
     registry = Registry(Cluster())
     with socket.create_server(("127.0.0.1", 0)) as other, pytest.raises(BadRequest, match="in use"):
         await join_at(registry, tmp_path, other.getsockname())
+    assert not registry.joined
+
+
+async def test_a_host_whose_disk_is_full_does_not_become_a_node(tmp_path, monkeypatch):
+    registry = Registry(Cluster())
+    disk = Mock(f_blocks=1000, f_bfree=SEGMENT_BYTES // 4096, f_frsize=4096)
+    monkeypatch.setattr(joining.os, "statvfs", lambda _: disk)
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        free = probe.getsockname()
+    with pytest.raises(BadRequest, match="is full"):
+        await join_at(registry, tmp_path, free)
     assert not registry.joined
 
 
