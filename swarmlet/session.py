@@ -260,6 +260,7 @@ class HostView:
     devices: tuple[str, ...] = ()  # that its vendors' files name, and how many: model/devices.py
     lacks: tuple[str, ...] = ()  # protocols that its kernel does not speak
     bridge_ports: int = 0  # of SANDBOXES_MAX, those that tasks cannot have
+    lacks_address: bool = False  # the one that it advertises
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,6 +7,7 @@ import socket
 from contextlib import suppress
 
 from overlay import netlink
+from overlay.naming import DETOURS
 from overlay.rtnetlink import NetlinkSocket
 from overlay.topology import IPAddress
 
@@ -22,6 +23,24 @@ def is_own(address: str) -> bool:
         except OSError:
             return False
     return True
+
+
+def is_lost(address: str) -> bool:
+    """Whether the *address* that this host advertises no longer leads here.
+
+    No card need have one of the internet, and that of a detour comes with its tunnel.
+    """
+    with suppress(OSError, ValueError):
+        parsed = ipaddress.ip_address(address)
+        return not (parsed.is_global or parsed in DETOURS or is_own(address))
+    return False
+
+
+def advice_for_lost(address: str) -> str:
+    return (
+        f"other nodes know this one as {address}, which its host no longer has: give it that "
+        "address again, or set `advertise` to its interface in the daemon's settings and restart it"
+    )
 
 
 def card_toward(address: IPAddress) -> IPAddress | None:

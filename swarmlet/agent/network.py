@@ -101,7 +101,12 @@ class HostNetwork:
         self._encryption = Encryption(run_dir, state_dir, self.poke)
         self.detour = Detour(state_dir, self.poke)
         self._paths = PathMtus(lambda: self._tell_leader())
-        self.surroundings = Surroundings(self._gateway, state_dir, self._six_ports.inodes)
+        self.surroundings = Surroundings(
+            self._gateway,
+            state_dir,
+            self._six_ports.inodes,
+            lambda: self._needs.address() if self._in_cluster else "",
+        )
         #: To be held while a new sandbox is asked for, and descriptors are opened for it. Each
         #: service is a group, and so are the containers that are run by hand.
         self.turns = FairTurns(ATTACH_AT_ONCE)

@@ -21,6 +21,7 @@ from overlay.naming import Naming
 from overlay.sockets import read_listeners
 from overlay.surroundings import Surrounding, read_links_ipv6, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
+from swarmlet.agent.cards import is_lost
 from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.gateways import ports_without_address
 from swarmlet.agent.listeners import RELEASE, Memory
@@ -56,11 +57,13 @@ class Surroundings:
         gateway: IPNetwork,
         state_dir: Path,
         own: Callable[[], frozenset[int]] = frozenset,
+        advertised: Callable[[], str] = str,
     ) -> None:
         """*gateway* is where the containers have their way out: taken as well. *own* gives the
         inodes of sockets that are ours: no other program has those ports."""
         self._gateway = gateway
         self._state_dir = str(state_dir)
+        self._advertised = advertised  # "" outside of a swarm
         self._disk_fault = ""
         self.own_sockets = own
         self._yielding: frozenset[Listener] = frozenset()
@@ -218,6 +221,7 @@ class Surroundings:
             devices=self._devices,
             lacks=self._lacks,
             bridge_ports=self.sandboxes + ports_without_address(self._gateway),
+            lacks_address=is_lost(self._advertised()),
         )
         if view != self.view:
             self.view = view

@@ -18,6 +18,7 @@ from heapq import heappop, heappush, heapreplace
 from typing import TypeAlias
 
 from swarmlet.manager.fitting import Load, Needs, Version, why_away, why_full, why_unfit
+from swarmlet.manager.hosts import is_ailing
 from swarmlet.manager.placement import NodeIndex, attribute
 from swarmlet.manager.view import View
 from swarmlet.model import Availability, NodeId, NodeState
@@ -74,7 +75,15 @@ class Pool:
                 self.able[load.node.id] = load
             else:
                 self.refused[reason] += 1
-        self.nodes = _arrange(self.able.values(), needs.placement.spread)
+        spread = needs.placement.spread
+        self.nodes = _arrange(self.able.values(), spread)
+        #: Each gets tasks only when those before it are full. A node on which tasks fail has the
+        #: fewest, so it would get the next of every service, and stop every update.
+        self.tiers = [self.nodes]
+        ailing = {id_: load for id_, load in self.able.items() if is_ailing(view, id_)}
+        if 0 < len(ailing) < len(self.able):
+            sound = [load for id_, load in self.able.items() if id_ not in ailing]
+            self.tiers = [_arrange(sound, spread), _arrange(ailing.values(), spread)]
 
     def beyond_share(self, nodes: Sequence[NodeId], total: int) -> Iterator[int]:
         """Which of some tasks must move for an even spread of *total*: as few as can be.
@@ -138,24 +147,25 @@ class Candidates:
         """
         self.version = version
         self.has_able_nodes = bool(pool.able)
-        self._all: _GroupChoice | _NodeChoice | None = None  # None: all are full
+        self._open: list[_GroupChoice | _NodeChoice] = []  # the tiers that are not full
         self._refused: Counter[str] = pool.refused
         self._explanation = ""  # once it was asked for
         if not pool.able:
             return
-        if like is not None and like._all is None:
+        if like is not None and not like._open:
             self._refused, self._explanation = like._refused, like._explanation
             return
         self._refused = pool.refused.copy()
         loads = [load for load in used if load.node.id in pool.able or _is_paused(load)]
-        self._all = _choice_of(pool.nodes, version, loads, self._give)
+        self._open = [_choice_of(tier, version, loads, self._give) for tier in pool.tiers]
 
     def take(self) -> Load | None:
         """Give the best node one more task, and return it; None: none can take it."""
-        load = self._all.take() if self._all else None
-        if load is None:
-            self._all = None
-        return load
+        while self._open:
+            if (load := self._open[0].take()) is not None:
+                return load
+            del self._open[0]
+        return None
 
     @property
     def explanation(self) -> str:

@@ -61,6 +61,7 @@ def usable_host(host: HostView) -> HostView:
         devices=tuple(one for one in host.devices[:DEVICES_MAX] if REQUEST.match(one)),
         lacks=tuple(protocol.value for protocol in Protocol if protocol.value in host.lacks),
         bridge_ports=max(0, host.bridge_ports),
+        lacks_address=host.lacks_address,
     )
 
 
@@ -186,6 +187,16 @@ def faults_by_task(
 def disk_fault(view: View, node: NodeId) -> str:
     """Why the disk of *node* takes nothing more; "" if it does."""
     return view.hosts.get(node, _UNTOLD).disk_fault
+
+
+def lacks_address(view: View, node: NodeId) -> bool:
+    """Whether the host of *node* no longer has the address by which the others know it."""
+    return view.hosts.get(node, _UNTOLD).lacks_address
+
+
+def is_ailing(view: View, node: NodeId) -> bool:
+    """Whether a new task would most likely fail on *node*, or not be reached there."""
+    return bool(disk_fault(view, node)) or lacks_address(view, node)
 
 
 def devices_of(view: View, node: NodeId) -> tuple[str, ...]:

@@ -287,3 +287,25 @@ def test_a_second_replica_goes_to_the_other_zone(key: str, availability: Availab
     world.update(web, with_task(service_spec(replicas=2), placement=placement))
     world.tick(5)
     assert world.nodes_of(web) == ["n1", "n3"]
+
+
+@pytest.mark.parametrize("ailing", [HostView(disk_fault="read-only"), HostView(lacks_address=True)])
+@pytest.mark.parametrize("spread", [(), ("node.labels.floor",)])
+def test_an_ailing_node_gets_only_what_fits_nowhere_else(ailing, spread):
+    world = World(3)
+    for floor, node in enumerate(list(world.state.nodes.values())):
+        spec = dataclasses.replace(node.spec, labels={"floor": str(floor)})
+        world.write(dataclasses.replace(node, spec=spec))
+    first, second, third = world.state.nodes
+    world.hosts = {first: usable_host(ailing)}
+
+    def nodes_of(name, replicas, **placement):
+        placed = Placement(spread=spread, **placement)
+        id_ = world.add_service(with_task(service_spec(name, replicas=replicas), placement=placed))
+        world.tick(3)
+        return sorted(world.nodes_of(id_))
+
+    assert nodes_of("web", 4) == [second, second, third, third]
+    assert nodes_of("apart", 3, max_replicas_per_node=1) == [first, second, third]
+    world.hosts = dict.fromkeys(world.state.nodes, ailing)
+    assert nodes_of("anyway", 3) == [first, second, third]

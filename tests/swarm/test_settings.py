@@ -55,3 +55,26 @@ async def test_a_task_reaches_its_host_as_host_gateway_and_has_a_size() -> None:
         await eventually(lambda: host.run(*fetch), until=bool)
         listed = json.loads((await host.api("GET", "/containers/json?size=1&limit=1")).body)
         assert [(row["Names"][0][:6], row["SizeRw"]) for row in listed] == [("/web.1", 5)]
+
+
+async def test_a_node_whose_fixed_address_is_gone_says_so_and_the_advice_works():
+    listen = "--listen", "0.0.0.0:7947"
+    async with swarm(1, 1, options=listen) as s:
+        h1, h2 = s.hosts
+        lost = f"as {h2.address}, which its host no longer has"
+        await h2.renumber(f"{h2.address}2")
+
+        def listed():
+            return h1.run("swarmlet", "node", "ls", "--format", "{{.Status}}")
+
+        await eventually(listed, until=lambda said: said.stdout == "Ready\nReady (address lost)\n")
+        assert lost in (await s.nodes())["h2"]["Status"]["Message"]
+        await s.create("web", "--replicas", "2", "--publish", "8080:80")
+        assert await s.hosts_of("web") == ["h1", "h1"]
+        for words in (["info"], ["net", "check"]):
+            said = await h2.run("swarmlet", *words, check=False)
+            assert lost in said.stdout + said.stderr
+        await h2.stop_daemon()
+        await h2.start_daemon(*listen, "--advertise", "eth0")
+        await eventually(lambda: s.ask(h2, within=2))
+        await eventually(listed, until=lambda said: said.stdout == "Ready\nReady\n")

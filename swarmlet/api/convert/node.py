@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from swarmlet.agent.cards import advice_for_lost
 from swarmlet.agent.disk import advice_for
 from swarmlet.api.convert.cluster import write_tls_info
 from swarmlet.api.convert.plugins import PLUGINS
@@ -16,7 +17,7 @@ from swarmlet.docker.ages import human_age
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.hosts import disk_fault
+from swarmlet.manager.hosts import disk_fault, lacks_address
 from swarmlet.manager.rootrotation import roots_of_node
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -105,6 +106,9 @@ def write_node(
     if disk := disk_fault(view, node.id):
         document["Status"]["Disk"] = disk
         reasons.append(f"its disk is {disk}: {advice_for(disk)}")
+    if lacks_address(view, node.id):
+        document["Status"]["Address"] = "lost"
+        reasons.append(advice_for_lost(facts.address))
     if message := "; ".join(filter(None, reasons)):
         document["Status"]["Message"] = message
     return document

@@ -11,10 +11,12 @@ A manager hands on what is asked of another node.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from ipaddress import IPv6Address
 from urllib.parse import urlencode
 
+from swarmlet.agent.cards import advice_for_lost
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
@@ -59,7 +61,7 @@ def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) 
 
 async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
     from swarmlet.agent.netcheck import check, check_by_ipv6  # rarely asked for
-    from swarmlet.agent.netprobes import write_checked
+    from swarmlet.agent.netprobes import Fault, write_checked
 
     if asked["ipv6"]:
         try:
@@ -70,6 +72,10 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
     records = list(node.standalone.table.records())
     attached = set(asked["attached"].split(","))
     checked = await check(node.standalone.network, asked["network"], records, attached)
+    if checked.faults and node.standalone.network.surroundings.view.lacks_address:
+        # Nothing from other hosts arrives then, and each way would blame a firewall.
+        cause = Fault("", "this host", "underlay", advice_for_lost(node.status.address))
+        checked = replace(checked, faults=(cause,))
     return {**write_checked(checked), "NodeID": node.status.node_id}
 
 

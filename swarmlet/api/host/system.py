@@ -11,6 +11,7 @@ from typing import Any
 
 import trio
 
+from swarmlet.agent.cards import advice_for_lost
 from swarmlet.agent.container import LABEL_PREFIX, TASK_ID
 from swarmlet.agent.disk import advice_for, disk_fault
 from swarmlet.agent.ids import dotted, is_by_key
@@ -215,6 +216,8 @@ async def info(call: Call) -> Answer:
     document["DiscoveredDevices"] = [{"Source": "cdi", "ID": name} for name in names]
     disk = await trio.to_thread.run_sync(disk_fault, here.state_dir)
     faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
+    if node.standalone.network.surroundings.view.lacks_address and here.in_swarm:
+        faults.append(advice_for_lost(here.address))
     faults += filter(None, (here.registry_fault, node.standalone.networks.damage))
     containers = node.standalone.containers.values()
     faults += (f"container {one.name} cannot run: {one.damage}" for one in containers if one.damage)
