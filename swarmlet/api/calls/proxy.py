@@ -179,15 +179,22 @@ async def _while_it_leads(node: LocalNode, ask: Callable[[], Awaitable[T]]) -> T
 
     Raises _AnswerLost, and what *ask* does.
     """
-    asked = node.status.leader
+    asked = _way_to_leader(node.status)
 
     def is_replaced() -> bool:
-        return asked is not None and node.status.leader not in (asked, None)
+        return asked is not None and _way_to_leader(node.status) not in (asked, None)
 
     try:
         return await run_unless(ask, is_replaced, every=RETRY_PAUSE, after=REPLACED_AFTER)
     except Stopped:
-        raise _AnswerLost("another manager leads now") from None
+        raise _AnswerLost("another manager leads now, or an address has changed") from None
+
+
+def _way_to_leader(here: LocalStatus) -> tuple[str, ...] | None:
+    """The leader and both addresses: a connection from or to an old one is dead, and silent."""
+    if here.leader is None:
+        return None
+    return here.leader, here.address, *(m.address for m in here.managers if m.node == here.leader)
 
 
 class _AnswerLost(Exception):
