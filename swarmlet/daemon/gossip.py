@@ -401,6 +401,10 @@ class NodeGossip:
         # The caller has a reason: a session that closed or fell silent. So gossip looks as well.
         if (verdict is Reach.ALIVE) is not self._is_alive(node):
             self.look_at(node)
+        view = self.members.get(MemberId(node))
+        if verdict is Reach.REFUSED and view is not None and view.state is State.LEFT:
+            # Its tasks have ended. It is not a daemon that restarts, but its farewell was lost.
+            return Reach.SILENT
         return verdict
 
     def look_at(self, node: NodeId) -> None:

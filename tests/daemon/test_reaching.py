@@ -189,3 +189,13 @@ async def test_a_daemon_is_unheard_whether_or_not_its_host_answers(autojump_cloc
         a.hold(state)
         await trio.sleep(20)
         assert a.node.unheard == unheard
+
+
+@pytest.mark.parametrize(
+    ("state", "found"), [(State.DEAD, Reach.REFUSED), (State.LEFT, Reach.SILENT)]
+)
+async def test_a_node_that_has_left_is_not_taken_for_a_restart(autojump_clock, a, state, found):
+    a.answer = Reachability.REFUSED
+    a.hold(state)
+    await trio.sleep(1)
+    assert await a.node.reach(B.id, B.address, B.port) is found
