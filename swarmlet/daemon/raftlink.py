@@ -39,6 +39,11 @@ RETRY = 0.1
 PAUSE_MAX = 1.0
 #: Seconds in which a manager that takes part makes a stream to one that asks for its vote.
 SILENCE = 5.0
+#: A stream is made anew after so many of TCP's timeouts in a row: six seconds on a LAN, more on a
+#: long line. Else, after an outage, the kernel's next try could be as long away as the outage was.
+TIMEOUTS_MAX = 5
+#: Seconds between two looks at that.
+TIMEOUTS_LOOK = 1.0
 #: Seconds of a snapshot's whole transfer.
 SNAPSHOT_PATIENCE = 600.0
 
@@ -52,6 +57,7 @@ class _Peer:
         self.stream: FrameStream | None = None  # while there is one
         self.scope = trio.CancelScope()  # of that stream
         self.sent = 0  # messages on it
+        self.looked_at = 0.0  # for its timeouts
 
 
 class RaftLink:
@@ -129,6 +135,11 @@ class RaftLink:
         if peer.stream is not None and not peer.sent % MEASURE_AFTER:
             assert self._replica is not None
             self._replica.report_round_trip(to, peer.stream.round_trip(lately=True))
+        if peer.stream is not None and trio.current_time() - peer.looked_at >= TIMEOUTS_LOOK:
+            peer.looked_at = trio.current_time()
+            if peer.stream.timeouts() >= TIMEOUTS_MAX:
+                logger.info("raft stream stalled server=%x", to)
+                peer.scope.cancel()
         if not peer.queue and peer.stream is not None and peer.stream.send_now(message):
             if peer.stream.unsent:
                 peer.bell.ring()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import struct
+import sys
 
 import trio
 
@@ -21,6 +22,12 @@ def round_trip(stream: trio.SocketStream, *, lately: bool = False) -> float:
     """
     measured = _read(stream, _RTT if lately else _MIN_RTT)
     return 0.0 if measured == 0xFFFFFFFF else min(measured / 1e6, ROUND_TRIP_MAX)
+
+
+def timeouts(stream: trio.SocketStream) -> int:
+    """How often in a row the kernel has sent again in vain. It waits twice as long each time."""
+    # The first four fields are bytes: state, ca_state, retransmits, probes.
+    return _read(stream, 0).to_bytes(4, sys.byteorder)[2]
 
 
 def has_arrived(stream: trio.SocketStream) -> bool:

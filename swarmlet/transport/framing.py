@@ -117,6 +117,12 @@ class FrameStream:
             return 0.0
         return tcpinfo.round_trip(self._stream.transport_stream, lately=lately)
 
+    def timeouts(self) -> int:
+        """As tcpinfo.timeouts()."""
+        if not isinstance(self._stream, TlsStream):
+            return 0
+        return tcpinfo.timeouts(self._stream.transport_stream)
+
     def _framed(self, bodies: Iterable[bytes]) -> list[bytes]:
         pieces: list[bytes] = []
         for body in bodies:

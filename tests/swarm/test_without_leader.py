@@ -83,3 +83,12 @@ async def test_dockers_client_follows_a_log_while_the_leader_hands_over() -> Non
         await eventually(shown.read_text, until=lambda text: len(text) > len(so_far) + 20)
         lines = shown.read_text().split("\n")[:-1]
         assert lines == [str(n + 1) for n in range(len(lines))]
+
+
+async def test_managers_do_not_wait_for_tcp_to_try_again_after_an_outage():
+    async with swarm(3, 0, image=False) as s:
+        await s.lab.partition(*([host] for host in s.hosts))
+        for host in s.hosts:
+            await eventually(host.log.read_text, until=lambda log: "raft stream stalled" in log)
+        await s.lab.mend()
+        await eventually(lambda: s.first.run("swarmlet", "update", "--task-history-limit", "7"))
