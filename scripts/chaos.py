@@ -5,6 +5,7 @@ scripts/chaos --servers 5 --minutes 60
 scripts/chaos --faults loss full_disk     only these, of tests/raft/chaos.py
 scripts/chaos --seed 4711                 the same faults in the same order (not the same timing)
 scripts/chaos users --servers 5           a whole swarm and its users' mistakes
+scripts/chaos upkeep                      a whole swarm that is changed while its hosts fail
 
 raft: the clients keep registers and lists. At the end the whole history must be linearizable, all
 that was answered must be there, and all servers must have the same state.
@@ -12,6 +13,9 @@ that was answered must be there, and all servers must have the same state.
 users: wrong services, taken ports, containers that end while somebody works on them, failed
 updates and power cuts (tests/swarm/baddays.py), beside a good service. It may lose no request but
 those of a host without power, no daemon may end, and all that was made must be removable.
+
+upkeep: roles, keys, secrets, networks and images change during crashes, power cuts and faults of
+the network (tests/swarm/upkeep.py). Afterwards the swarm must become what was asked for by itself.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ import trio
 
 from tests.raft.chaos import FAULTS, cluster
 from tests.raft.nodes import PRESETS
+from tests.swarm import upkeep
 from tests.swarm.baddays import ROWS, bad_days
 
 SERVERS = (3, 5)
@@ -74,6 +79,18 @@ async def blunder(options: argparse.Namespace, seed: int) -> None:
     )
 
 
+async def keep_up(options: argparse.Namespace, seed: int) -> None:
+    end = time.monotonic() + options.minutes * 60
+    async with upkeep.upkeep(options.servers, seed=seed) as swarm:
+        while time.monotonic() < end:
+            chores, faults = swarm.draw(options.faults)
+            began = time.monotonic()
+            await swarm.play(chores, faults)
+            seconds = time.monotonic() - began
+            print(f"{seconds:5.1f} s  {', '.join(chores)} during {', '.join(faults)}", flush=True)
+    print("after each round the swarm was as asked for")
+
+
 def parse(arguments: list[str] | None = None) -> argparse.Namespace:
     summary, _, rest = (__doc__ or "").partition("\n")
     parser = argparse.ArgumentParser(
@@ -101,6 +118,7 @@ Story = Callable[[argparse.Namespace, int], Awaitable[None]]
 PARTS: dict[str, tuple[Story, Collection[str]]] = {
     "raft": (rage, FAULTS),
     "users": (blunder, ROWS),
+    "upkeep": (keep_up, upkeep.FAULTS),
 }
 
 

@@ -198,7 +198,7 @@ class Host:
                 os.kill(self._pid, signal.SIGKILL)
             # The first process is only reaped when its whole namespace is empty.
             await eventually(self._is_dead, within=DEATH_SECONDS, every=0.01)
-            for process in self._started:
+            for process in list(self._started):
                 await process.wait()
             await self.network.unplug(self.number)
             await eventually(
@@ -285,7 +285,8 @@ class Host:
         finally:
             with trio.CancelScope(shield=True):
                 await process.kill()
-            self._started.remove(process)
+            if process in self._started:  # not after a power cut
+                self._started.remove(process)
         stdout, stderr = (bytes(output).decode(errors="replace") for output in outputs)
         code = process.code
         assert code is not None
