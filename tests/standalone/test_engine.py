@@ -24,7 +24,6 @@ from swarmlet.agent.standalone.lifecycle import Stage, Tie
 from swarmlet.agent.standalone.records import (
     Attachment,
     ContainerConfig,
-    ContainerRecord,
     Limits,
     MountKind,
     MountPoint,
@@ -140,7 +139,7 @@ async def test_a_container_is_whole_before_anything_else_is_done_to_it(
     """Its name is found at once; a disk that refuses it takes it back from who did."""
     begun, refuse = threading.Event(), threading.Event()
 
-    def keep(place: Path, record: ContainerRecord) -> None:
+    def keep(*_: object) -> None:
         begun.set()
         refuse.wait()
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -152,7 +151,7 @@ async def test_a_container_is_whole_before_anything_else_is_done_to_it(
     monkeypatch.setattr(recordfiles, "keep", keep)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(fail_to_create, engine)
-        await trio.to_thread.run_sync(begun.wait)
+        await eventually(begun.is_set)
         nursery.start_soon(start)
         await wait_all_tasks_blocked()
         refuse.set()
