@@ -397,7 +397,8 @@ class Dispatcher:
                 before, holders = self._assignments, leadership.observations.holders
                 lacks = leadership.observations.lacks
                 roster = await in_turns(roster_of(view, before.roster if before else None))
-                positions = [session.position for session in self._sessions.values()]
+                reported = {node: session.position for node, session in self._sessions.items()}
+                positions = draining.positions(view, reported)
                 draining.step(view, roster.stopping.values(), positions, trio.current_time())
                 assignments = Assignments(
                     view, holders, attempts, before, draining.leaving, roster, lacks

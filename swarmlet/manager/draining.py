@@ -3,7 +3,8 @@
 Pure. The leader takes a task that is to stop out of all load balancers first. Each agent
 says how far its own have followed what it was told, so the task's node hears of the stop as soon as
 all have, and no connection meets a program that has ended. A busy node is waited for. One that
-hangs is waited for once, and then not again until it has caught up.
+hangs is waited for once, and then not again until it has caught up. So is one whose daemon
+restarts: its kernel goes on balancing as it was last told.
 """
 
 from __future__ import annotations
@@ -14,7 +15,8 @@ from dataclasses import dataclass
 from functools import cache, partial
 
 from swarmlet.manager.view import View
-from swarmlet.model import Task, TaskId
+from swarmlet.model import NodeId, Task, TaskId
+from swarmlet.state import SCHEMA
 
 #: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
 HELD_SECONDS_MAX = 15.0
@@ -45,6 +47,17 @@ class Draining:
     def __init__(self) -> None:
         self.leaving: Mapping[TaskId, bool] = {}
         self._deadlines: dict[TaskId, float] = {}
+        self._unheard: dict[NodeId, Position] = {}
+
+    def positions(self, view: View, sessions: Mapping[NodeId, Position]) -> list[Position]:
+        """Those of the *sessions*, and one far behind for each live node that is yet to report."""
+        before, self._unheard = self._unheard, {}
+        for id_, node in view.state.nodes.items():
+            own = sessions.get(id_)
+            will_report = own is None or (not own.applied and node.facts.schema >= SCHEMA)
+            if will_report and view.is_up(id_):
+                self._unheard[id_] = before.get(id_) or Position(applied=1)
+        return list({**sessions, **self._unheard}.values())
 
     @property
     def is_waiting(self) -> bool:

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
+
+import pytest
 
 from swarmlet.codec import unpack_untrusted
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import at_once
 from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining, Position
 from swarmlet.manager.roster import roster_of
-from swarmlet.model import Desired, Task
+from swarmlet.model import Desired, NodeState, Task
 from swarmlet.session import ItemKey, Kind, TaskAssignment
+from swarmlet.state import SCHEMA
 from tests.manager.world import World, on_network, service_spec
 
 
@@ -94,3 +98,30 @@ def test_one_that_hangs_is_waited_for_once_until_it_has_caught_up() -> None:
     third = Draining()
     step(third, world, [hangs, slow], 30.0)
     assert third.is_waiting
+
+
+@pytest.mark.parametrize("end", ["it follows", "it is down", "it is late", "an older release"])
+def test_a_node_whose_daemon_restarts_is_waited_for(end):
+    world, task = leaving()
+    draining, version = Draining(), task.version
+    away = next(node for node in world.state.nodes.values() if node.id != task.node)
+    world.write(replace(away, facts=replace(away.facts, schema=SCHEMA)))
+    followed = Position(told=version, changed=version, applied=version)
+    sessions = dict.fromkeys(world.state.nodes.keys() - {away.id}, followed)
+
+    def waits(now=0.0):
+        step(draining, world, draining.positions(world.view, sessions), now)
+        return draining.is_waiting
+
+    assert waits()
+    sessions[away.id] = Position()  # it is back, and has said nothing yet
+    assert waits()
+    if end == "it follows":
+        sessions[away.id] = followed
+    elif end == "it is down":
+        del sessions[away.id]
+        world.write(replace(away, state=NodeState.DOWN))
+    elif end == "an older release":
+        world.write(replace(away, facts=replace(away.facts, schema=7)))
+    assert not waits(HELD_SECONDS_MAX if end == "it is late" else 1.0)
+    assert told(world, task, draining).drained is (end in ("it follows", "it is down"))
