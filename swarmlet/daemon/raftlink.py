@@ -39,7 +39,7 @@ RETRY = 0.1
 PAUSE_MAX = 1.0
 #: Seconds in which a manager that takes part makes a stream to one that asks for its vote.
 SILENCE = 5.0
-#: A stream is made anew after so many of TCP's timeouts in a row: six seconds on a LAN, more on a
+#: A stream is replaced after so many of TCP's timeouts in a row: six seconds on a LAN, more on a
 #: long line. Else, after an outage, the kernel's next try could be as long away as the outage was.
 TIMEOUTS_MAX = 5
 #: Seconds between two looks at that.

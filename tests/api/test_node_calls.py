@@ -22,7 +22,6 @@ from swarmlet.api.backend import NO_NODE
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.once import Once
-from swarmlet.api.calls.proxy import ANSWER_SECONDS
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.manager.errors import Unclear
@@ -145,25 +144,6 @@ async def test_a_change_is_asked_for_again_at_the_next_leader(api: Api) -> None:
     assert reply.status == 201
     (request,) = api.fake.cluster.state.rows(Table.REQUEST).values()
     assert (len(request.id), request.made) == (32, reply.json["ID"])
-
-
-@pytest.mark.parametrize("moves", ["this node", "the leader"])
-async def test_a_call_is_sent_again_when_an_address_changes(api, moves):
-    node = api.fake.nodes[H2]
-
-    async def move():
-        await eventually(lambda: api.fake.unserved)
-        await trio.testing.wait_all_tasks_blocked()
-        api.fake.silent.clear()
-        moved = [dataclasses.replace(one, address="192.0.2.99") for one in node.status.managers]
-        change = {"address": "192.0.2.99"} if moves == "this node" else {"managers": moved}
-        node.status = dataclasses.replace(node.status, **change)
-
-    api.fake.silent.add(H1)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(move)
-        with trio.fail_after(ANSWER_SECONDS / 2):
-            assert (await api.call("POST", "/services/create", SPEC, node=H2)).status == 201
 
 
 async def test_a_leader_that_is_replaced_in_the_middle_of_a_change_asks_the_next(api: Api) -> None:

@@ -20,7 +20,7 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     Upgraded,
 )
-from swarmlet.api.calls.proxy import RETRY_SECONDS, forward
+from swarmlet.api.calls.proxy import ANSWER_SECONDS, RETRY_SECONDS, forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.upstream import Broken, Upstream
 from swarmlet.manager.errors import Unavailable
@@ -28,6 +28,7 @@ from swarmlet.model import NodeId
 from tests.api.fake import H1, H2
 from tests.api.serving import Api
 from tests.api.test_services import SPEC
+from tests.lab import eventually
 
 
 @pytest.fixture
@@ -208,3 +209,22 @@ async def test_a_change_whose_term_ends_goes_to_the_next(api, monkeypatch, autoj
 
     monkeypatch.setattr(type(api.fake.cluster), "create_service", lose_the_term)
     assert (await api.call("POST", "/services/create", SPEC, node=node)).status == 201
+
+
+@pytest.mark.parametrize("moves", ["this node", "the leader"])
+async def test_a_call_is_sent_again_when_an_address_changes(api, moves):
+    node = api.fake.nodes[H2]
+
+    async def move():
+        await eventually(lambda: api.fake.unserved)
+        await trio.testing.wait_all_tasks_blocked()
+        api.fake.silent.clear()
+        moved = [replace(one, address="192.0.2.99") for one in node.status.managers]
+        change = {"address": "192.0.2.99"} if moves == "this node" else {"managers": moved}
+        node.status = replace(node.status, **change)
+
+    api.fake.silent.add(H1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(move)
+        with trio.fail_after(ANSWER_SECONDS / 2):
+            assert (await api.call("POST", "/services/create", SPEC, node=H2)).status == 201
