@@ -12,7 +12,7 @@ The life of an assignment
        imaging.py brings the image from a node that has it, network.py the task's place on its
        networks (needs.py, topology.py, discovery.py, lans.py), container.py says what is to run.
        remains.py keeps how its last containers ended, and what they wrote.
-       endings.py lets tasks that end do so a few at a time.
+       stopping.py ends a task's containers, and endings.py lets that happen a few at a time.
     5. watching.py follows it, and health.py asks how it is. Only a task that is ready gets traffic.
     6. surroundings.py looks at what the host has of its own: ports that its programs listen on
        (listeners.py) are left to them, and the leader hears of those and of the host's addresses.

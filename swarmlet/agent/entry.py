@@ -91,6 +91,12 @@ class Entry:
         return f"task/{self.id}"
 
     @property
+    def containers(self) -> list[str]:
+        """Its own, and the latest of each companion, as far as they are made."""
+        ids = self.container, *(part.container for part in self.parts.values())
+        return [id_ for id_ in ids if id_]
+
+    @property
     def is_log_only(self) -> bool:
         """Whether it has ended and keeps no files, nor an image under them."""
         return self.progress.phase is Phase.ENDED and not self.has_files

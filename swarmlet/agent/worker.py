@@ -20,11 +20,11 @@ from swarmlet.agent import filling
 from swarmlet.agent.adoption import Adoption
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.companions import Companions
-from swarmlet.agent.endings import Endings, let_clients_leave
+from swarmlet.agent.endings import Endings
 from swarmlet.agent.entry import Entry, newer
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.health import HealthLog
-from swarmlet.agent.hooks import is_running, is_signalled, run_after_start, stop_politely
+from swarmlet.agent.hooks import is_running, run_after_start
 from swarmlet.agent.ids import companion_of, container_id
 from swarmlet.agent.imaging import Images, UnpackedImage
 from swarmlet.agent.lifecycle import (
@@ -50,6 +50,7 @@ from swarmlet.agent.remains import Remains, recall_failure
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.errors import command_failure
 from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.agent.stopping import Stopping
 from swarmlet.agent.templates import Place
 from swarmlet.agent.watching import Watching
 from swarmlet.boundary import Boundary
@@ -62,7 +63,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
-from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
 from swarmlet.session import Kind, ServiceView, TaskAssignment
@@ -125,6 +126,9 @@ class Worker:
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
         self._endings = Endings(network)
+        self._stopping = Stopping(
+            supervisor=supervisor, companions=self._companions, endings=self._endings
+        )
         self._assignment = Assignment()
         self._nursery: trio.Nursery | None = None
         self._is_leaving = False
@@ -282,7 +286,7 @@ class Worker:
             await entry.bell.wait_beyond(rung)
             return
         if entry.cause_of(entry.container).fault:
-            await self._stop_container(entry, task)
+            await self._stopping.stop(entry, task)
             await self._note_exit(entry, entry.container)
             return
         if entry.owes_hooks and is_running(self._supervisor, entry.container):
@@ -420,28 +424,9 @@ class Worker:
         was_ready, entry.stopping = entry.ready, True
         self._tell(entry)
         service = self._assignment.find(Kind.SERVICE, task.service, ServiceView)
-        container = self._supervisor.state_of(entry.container)
-        if not is_signalled(self._supervisor, entry.container):
-            pids = partial(self._pids_of, entry)
-            await let_clients_leave(task, service, container, was_ready=was_ready, pids=pids)
-        await self._stop_container(entry, task)
+        await self._stopping.drain(entry, task, service, was_ready=was_ready)
+        await self._stopping.stop(entry, task)
         await self._endings.note(task.service, partial(self._note_exit, entry, entry.container))
-
-    def _pids_of(self, entry: Entry) -> list[int]:
-        ids = entry.container, *(part.container for part in entry.parts.values())
-        return [pid for id_ in ids if id_ for pid in self._supervisor.driver.processes(id_)]
-
-    async def _stop_container(self, entry: Entry, task: TaskAssignment) -> None:
-        own = task.template.container
-
-        async def stop() -> None:
-            try:
-                await stop_politely(self._supervisor, entry.container, own.pre_stop, own.stop_grace)
-            except* NoSuchContainer:
-                logger.warning("container vanished id=%s", entry.container)
-
-        await self._companions.end_dependent(entry, task)
-        await self._endings.stop(task.service, stop)
 
     async def _restart(self, entry: Entry, at: float, attempt: int) -> None:
         if entry.container:
@@ -554,7 +539,7 @@ class Worker:
             if self._is_leaving:  # if the daemon ends now, the next one has the task still
                 await self._remains.blame(entry, entry.container, "its node began to leave")
             try:
-                await self._stop_container(entry, task)
+                await self._stopping.stop(entry, task)
             except* Exception as failures:
                 reason = self._why(entry.key, failures)
                 logger.warning("container not stopped id=%s reason=%s", entry.container, reason)
