@@ -17,8 +17,8 @@ import trio
 
 from swarmlet.agent.building import MARK
 from swarmlet.agent.health import Health, HealthLog
+from swarmlet.agent.standalone import finding
 from swarmlet.agent.standalone import networks as nets
-from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.checks import ask_after, has_check, recall_health
 from swarmlet.agent.standalone.container import Container, Phase
 from swarmlet.agent.standalone.errors import FAILED, LocalError, NoSuch, StartFailed
@@ -37,18 +37,13 @@ from swarmlet.agent.standalone.lifecycle import (
 from swarmlet.agent.standalone.links import renamed
 from swarmlet.agent.standalone.mounting import may_wait, unmount_idle
 from swarmlet.agent.standalone.records import (
-    NO_NETWORK,
-    ContainerConfig,
     ContainerRecord,
     Ended,
     MountPoint,
 )
 from swarmlet.agent.standalone.startfailures import start_failure
-from swarmlet.agent.standalone.store import DamagedRecord
-from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
-from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.waiting import wait_any
 
@@ -61,8 +56,6 @@ LOOK_AGAIN = 10.0
 #: Seconds from its start that a container with `--rm` stays if nobody was attached. Clients that
 #: ask for its log and exit code only after the start count on the time that Docker takes.
 SHORTEST_STAY = 0.2
-#: Of a container whose record is damaged: a digest that no image has.
-NO_IMAGE = "sha256:" + "0" * 64
 
 
 class Loops:
@@ -81,7 +74,7 @@ class Loops:
         await trio.to_thread.run_sync(self._own.image_mounts.recover)
         await self._own.networks.load()
         await self._own.amendments.load()
-        records, damaged = await trio.to_thread.run_sync(self._read_all)
+        records, damaged = await trio.to_thread.run_sync(finding.read_all, self._own)
         for record in records:
             if record.config.of_build:  # its build ended with the daemon before
                 record = record.changed(removing=True)
@@ -95,7 +88,7 @@ class Loops:
             elif _rests_on(container):
                 container.stage = Stage.RESTING
         for id_, damage in damaged.items():
-            await self._stand_in(id_, damage)
+            await finding.stand_in(self._own, id_, damage)
         for state in list(self._own.supervisor.containers.values()):
             if state.status is Status.REMOVING:
                 continue  # it hangs, and the supervisor removes it when it can
@@ -146,52 +139,6 @@ class Loops:
         if kills > container.oom_kills_told:
             self._own.tell(container, "oom")
         container.oom_kills_told = kills
-
-    def _read_all(self) -> tuple[list[ContainerRecord], dict[str, str]]:
-        """The records, and what is wrong with the others, by the ids of their containers."""
-        if not self._own.folder.is_dir():
-            return [], {}
-        found, damaged = [], {}
-        for place in sorted(p for p in self._own.folder.iterdir() if is_container_id(p.name)):
-            try:
-                record = recordfiles.find(place)
-            except DamagedRecord as exc:
-                logger.error("container not read reason=%s", exc)
-                if place.is_dir():
-                    damaged[place.name] = str(exc)
-                continue
-            if record is None:
-                # The record is removed last, or was never written: no container has what is left.
-                self._own.starter.remove_remains(place)
-            else:
-                found.append(recordfiles.sharing(record))
-        return found, damaged
-
-    async def _stand_in(self, id_: str, damage: str) -> None:
-        """List a container whose record is damaged, for its user to see, and to remove.
-
-        Its process is ended, for nobody knows its networks and ports. Its files and its log stay.
-        """
-        state = self._own.supervisor.state_of(id_)
-        if state is not None and state.status.alive:
-            with suppress(RuntimeFailure, OSError):
-                await self._own.supervisor.kill(id_, "SIGKILL")
-        name = state.spec.annotations.get(MARK, "") if state is not None else ""
-        if not name or self._own.holder_of(name):
-            name = f"damaged-{id_[:SHORT_ID]}"
-        now = time.time()
-        record = ContainerRecord(
-            id=id_,
-            name=name,
-            created_at=state.created_at if state is not None else now,
-            config=ContainerConfig(image="unknown", command=("unknown",), network=NO_NETWORK),
-            image=NO_IMAGE,
-            image_id=NO_IMAGE,
-            started_at=now,
-            ended=Ended(code=FAILED, at=now),
-        )
-        container = self._own.table[id_] = self._own.new(record, Stage.RESTING)
-        container.damage = f"{damage}; `swarmlet rm {name}` removes the container"
 
     # Who may change a container.
 
