@@ -261,6 +261,7 @@ class HostView:
     lacks: tuple[str, ...] = ()  # protocols that its kernel does not speak
     bridge_ports: int = 0  # of SANDBOXES_MAX, those that tasks cannot have
     lacks_address: bool = False  # the one that it advertises
+    shuts_down: bool = False  # for a reboot, or to be off: it starts no task any more
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

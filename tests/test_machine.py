@@ -16,6 +16,7 @@ import pytest
 from tests.lab import Host, Lab, eventually
 from tests.lab.machine import IMAGES, MACHINE, SLOWNESS, Machine
 from tests.swarm.cluster import SERVE_NAME, STOPS_SOON, Swarm, swarm
+from tests.swarm.test_shutdown import DATABASE, ITS_STOP
 
 pytestmark = [
     pytest.mark.level6,
@@ -92,6 +93,24 @@ async def test_a_machine_alone_serves_again_after_a_restart_and_a_power_cut() ->
         assert {limit for _, limit in again.values()} == {str(64 << 20)}
         assert await eventually(lambda: ask(lab, machine), within=PATIENCE)
         print(f"a task ran {await seconds_until_running(machine):.1f} s after the daemon's start")
+
+
+async def test_a_machine_that_is_switched_off_stops_its_containers_first() -> None:
+    async with Machine(alone=True, told=tell) as machine:
+        await machine.run("swarmlet", "install")
+        await machine.run("python3", "-c", IMPORT)
+        options = "--detach", "--name=db", "--restart=on-failure", *ITS_STOP
+        await machine.run("swarmlet", "run", *options, "busybox", "sh", "-c", DATABASE)
+        await machine.run("swarmlet", "run", "--detach", "--name=deaf", "busybox", "sleep", "9999")
+        await machine.shut_down_and_boot()
+        await eventually(
+            lambda: machine.run("swarmlet", "logs", "db"),
+            until=lambda said: said.stdout.split() == ["open", "closed", "open"],
+            within=PATIENCE,
+            every=LOOK_EVERY,
+        )
+        deaf = await machine.run("swarmlet", "inspect", "-f", "{{.State.ExitCode}}", "deaf")
+        assert deaf.stdout == "137\n", "a power cut gives 255"
 
 
 async def test_a_worker_whose_power_was_cut_works_with_no_manager_in_reach() -> None:

@@ -14,7 +14,7 @@ from swarmlet.agent.doors import NOT_KNOWN
 from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.hooks import is_signalled
 from swarmlet.agent.ids import attempt_of, companion_of, container_id
-from swarmlet.agent.lifecycle import Phase, Progress
+from swarmlet.agent.lifecycle import Exit, Phase, Progress
 from swarmlet.agent.making import Making
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.readiness import recall_checks
@@ -73,7 +73,7 @@ class Adoption:
                 recall_checks(self.supervisor, part, state)
         own = [state for state in states if not companion_of(state.id)]
         running = [state for state in states if state.status.running]
-        if own and _is_lost_unstarted(own[-1]):
+        if own and _is_lost_unstarted(entry, own[-1]):
             states = [state for state in states if state is not own[-1]]
             await self.remains.remove(own.pop().id)
         self.remains.recall_ends(entry, states)
@@ -102,7 +102,7 @@ class Adoption:
         phase, last = _how_far(
             state,
             self.companions.failed(entry, task),
-            has_succeeded=entry.exit_of(state).succeeded,
+            exit_of=entry.exit_of,
             others_began=self.companions.have_begun(entry, attempt),
             others_go_on=self.companions.go_on(entry, task, state.id),
         )
@@ -159,7 +159,7 @@ def _how_far(
     own: ContainerState,
     failed: ContainerState | None,
     *,
-    has_succeeded: bool,
+    exit_of: Callable[[ContainerState], Exit],
     others_began: bool,
     others_go_on: bool,
 ) -> tuple[Phase, ContainerState]:
@@ -168,15 +168,15 @@ def _how_far(
         return Phase.RUNNING, own
     is_beginning = own.status is Status.CREATED and others_began
     # Before the own container runs, and after it has ended well, others can fail the task.
-    last = failed if failed is not None and (is_beginning or has_succeeded) else own
-    if last.status is Status.EXITED and last.exit is not None and not last.exit.lost:
+    last = failed if failed is not None and (is_beginning or exit_of(own).succeeded) else own
+    if last.status is Status.EXITED and last.exit is not None and not exit_of(last).lost:
         return Phase.EXITED, last
-    # Half made, or lost in a power cut: a new one is made, which is not a failure.
+    # Half made, or gone down with its host: a new one is made, which is not a failure.
     return Phase.CREATED if is_beginning else Phase.NEW, own
 
 
-def _is_lost_unstarted(state: ContainerState) -> bool:
-    return state.exit is not None and state.exit.lost and not state.started_at
+def _is_lost_unstarted(entry: Entry, state: ContainerState) -> bool:
+    return entry.exit_of(state).lost and not state.started_at
 
 
 def _restarts_of(entry: Entry) -> tuple[float, ...]:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import trio
 
+from swarmlet.agent.causes import NO_CAUSE, Cause
 from swarmlet.agent.doors import Doors
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.imaging import UnpackedImage
@@ -19,17 +20,6 @@ from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
 from swarmlet.session import TaskAssignment
 from swarmlet.waiting import Bell
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Cause:
-    """Why a container was ended, which its exit status does not tell. The fields are Exit's."""
-
-    fault: str = ""
-    by_hand: bool = False
-
-
-NO_CAUSE = Cause()
 
 
 @dataclass(slots=True)
@@ -137,9 +127,10 @@ class Entry:
             signal=exited.signal,
             oom_killed=exited.oom_killed,
             at=exited.finished_at,
-            lost=exited.lost,
+            lost=exited.lost or cause.with_host,
             by_hand=cause.by_hand,
             fault=cause.fault,
+            with_host=cause.with_host,
         )
 
     def _time_readiness(self, ready: bool, now: float) -> None:

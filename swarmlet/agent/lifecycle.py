@@ -45,18 +45,21 @@ class Exit:
     signal: int | None = None
     oom_killed: bool = False
     at: float = 0.0
-    lost: bool = False  # it was not observed
+    lost: bool = False  # it was not observed, or went with its host: the code says nothing
     by_hand: bool = False  # a user ended it, as with `docker stop`
     fault: str = ""  # for which it was stopped. Many programs end with 0 at their signal
+    with_host: bool = False  # it was stopped because its host shut down
 
     @property
     def succeeded(self) -> bool:
-        return self.code == 0 and not self.fault
+        return self.code == 0 and not (self.fault or self.lost)
 
     @property
     def text(self) -> str:
         if self.fault:
             return f"task: {self.fault}"
+        if self.with_host:
+            return "its host was shut down while it ran"
         if self.lost:
             return "its host went down while it ran"
         if self.oom_killed and self.code == 0:

@@ -16,8 +16,9 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent import filling, imagevolumes
+from swarmlet.agent.causes import Cause, leave_cause, read_cause
 from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.entry import Cause, Entry
+from swarmlet.agent.entry import Entry
 from swarmlet.agent.ids import attempt_of
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.notes import leave_note, read_note
@@ -38,8 +39,6 @@ from swarmlet.runtime.supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
 
-#: Beside the log of a container that did not end by itself, and kept as long.
-CAUSE_NOTE = "cause"
 #: Beside the log of each container of a task, from its second attempt on.
 EARLIER_NOTE = "earlier"
 
@@ -73,25 +72,25 @@ class Remains:
         there = self._supervisor.state_of
         entry.causes = {id_: one for id_, one in entry.causes.items() if there(id_)}
         entry.causes[container] = cause
-        await trio.to_thread.run_sync(leave_note, self._note(container, CAUSE_NOTE), cause)
+        await leave_cause(self._supervisor, container, cause)
 
     def recall_cause(self, entry: Entry, container: str) -> None:
-        if cause := read_note(self._note(container, CAUSE_NOTE), Cause):
+        if cause := read_cause(self._supervisor, container):
             entry.causes[container] = cause
 
     async def note_ends(self, entry: Entry, container: str) -> None:
         """Keep with a new *container* how earlier attempts ended: their containers may not stay."""
         if entry.ends:
-            note = self._note(container, EARLIER_NOTE)
+            note = self._note(container)
             await trio.to_thread.run_sync(leave_note, note, Earlier(entry.ends))
 
     def recall_ends(self, entry: Entry, states: Sequence[ContainerState]) -> None:
         """From the newest of the task's containers that has the note."""
-        notes = (read_note(self._note(one.id, EARLIER_NOTE), Earlier) for one in reversed(states))
+        notes = (read_note(self._note(one.id), Earlier) for one in reversed(states))
         entry.ends = next((note.ends for note in notes if note), ())
 
-    def _note(self, container: str, name: str) -> Path:
-        return Path(self._supervisor.table.place_of(container).state, name)
+    def _note(self, container: str) -> Path:
+        return Path(self._supervisor.table.place_of(container).state, EARLIER_NOTE)
 
     async def lay_aside(self, entry: Entry, exited: Exit) -> None:
         """The entry's container has ended, and another one is to take its place."""

@@ -185,6 +185,9 @@ class Surroundings:
             self.overlap = found
             self.changed.ring()
 
+    def note_shutdown(self) -> None:
+        self.view = replace(self.view, shuts_down=True)
+
     async def _tell(self) -> None:
         """Make the leader's view of this host, with the names of programs that are in the way."""
         in_the_way = {self._inodes[one] for one in self.disputed}
@@ -222,6 +225,7 @@ class Surroundings:
             lacks=self._lacks,
             bridge_ports=self.sandboxes + ports_without_address(self._gateway),
             lacks_address=is_lost(self._advertised()),
+            shuts_down=self.view.shuts_down,
         )
         if view != self.view:
             self.view = view

@@ -127,11 +127,16 @@ class Worker:
         self._cleared = Bell()
         self._endings = Endings(network)
         self._stopping = Stopping(
-            supervisor=supervisor, companions=self._companions, endings=self._endings
+            supervisor=supervisor,
+            companions=self._companions,
+            endings=self._endings,
+            remains=self._remains,
+            tell=self._tell,
         )
         self._assignment = Assignment()
         self._nursery: trio.Nursery | None = None
         self._is_leaving = False
+        self._halted: set[TaskId] | None = None  # once the host shuts down
 
     @property
     def observations(self) -> Mapping[TaskId, Observation]:
@@ -220,6 +225,16 @@ class Worker:
                 # They take turns: as long as one after the other ends, none hangs.
                 patience.deadline = max(patience.deadline, trio.current_time() + HANGS_AFTER)
 
+    async def halt(self) -> None:
+        """The host shuts down: stop the containers of all tasks, and start none any more."""
+        self._halted = set()
+        for entry in self._entries.values():
+            if entry.interrupt is not None:
+                entry.interrupt.cancel()
+            entry.bell.ring()
+        while self._nursery and any(id_ not in self._halted for id_ in self._entries):
+            await self._cleared.wait()
+
     # One task.
 
     async def _run_task(self, entry: Entry) -> None:
@@ -262,7 +277,13 @@ class Worker:
             now=time.time(),
             connected=self._connected(),
         )
-        if operation is None:
+        if self._halted is not None and (operation is None or task.desired <= Desired.RUNNING):
+            with self._boundary.contained(entry.key):
+                await self._stopping.halt(entry, task, self._service_of(task))
+            self._halted.add(entry.id)
+            self._cleared.ring()
+            await entry.bell.wait_beyond(rung)
+        elif operation is None:
             await self._wait(entry, task, rung)
         elif not isinstance(operation, SUSPECT):
             await self._perform(entry, task, operation)
@@ -327,6 +348,8 @@ class Worker:
 
     async def _interruptible(self, entry: Entry, work: Callable[[], Awaitable[None]]) -> bool:
         """Do *work*; False if the task was to stop before it was done."""
+        if self._halted is not None:
+            return False
         with trio.CancelScope() as entry.interrupt:
             await work()
         cut_off, entry.interrupt = entry.interrupt.cancelled_caught, None
@@ -423,16 +446,18 @@ class Worker:
     async def _stop(self, entry: Entry, task: TaskAssignment) -> None:
         was_ready, entry.stopping = entry.ready, True
         self._tell(entry)
-        service = self._assignment.find(Kind.SERVICE, task.service, ServiceView)
-        await self._stopping.drain(entry, task, service, was_ready=was_ready)
+        await self._stopping.drain(entry, task, self._service_of(task), was_ready=was_ready)
         await self._stopping.stop(entry, task)
         await self._endings.note(task.service, partial(self._note_exit, entry, entry.container))
+
+    def _service_of(self, task: TaskAssignment) -> ServiceView | None:
+        return self._assignment.find(Kind.SERVICE, task.service, ServiceView)
 
     async def _restart(self, entry: Entry, at: float, attempt: int) -> None:
         if entry.container:
             assert entry.progress.exit is not None, "an exited container has an exit"
             await self._remains.lay_aside(entry, entry.progress.exit)
-        if entry.task is None or entry.task.desired > Desired.RUNNING:
+        if entry.task is None or entry.task.desired > Desired.RUNNING or self._halted is not None:
             return
         entry.restarts_at = at
         self._tell(entry)

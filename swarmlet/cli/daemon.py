@@ -333,7 +333,8 @@ def daemon(config: str | None, tlsverify: bool, **options: Any) -> None:
     """Run the daemon in the foreground, until SIGTERM.
 
     `swarmlet install` lets systemd run it. The options can also stand in the file of --config,
-    with the same names.
+    with the same names. Containers run on when it ends, unless systemd is shutting the host down.
+    SIGPWR ends it and stops them.
 
     swarmlet daemon --advertise 10.0.0.5
     """

@@ -13,6 +13,7 @@ The life of a daemon
        (manager.py). While that leads, the loops of swarmlet.manager run inside of it.
     5. A change of role, `leave` and `recover` end the Node, or the manager in it, and begin
        another.
+    6. When the daemon ends, containers run on; unless the host shuts down (hostdown.py).
 
 What always holds
     - Nesting is dependency: what is inside is ended first, and never outlives what it needs.

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.entry import Cause, Entry
+from swarmlet.agent.causes import Cause
+from swarmlet.agent.entry import Entry
 from swarmlet.agent.ids import task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
@@ -159,6 +160,13 @@ class Belonging:
         except (BadState, DamagedIdentity, Locked, OSError) as exc:
             self._error = str(exc)
             logger.error("node not started reason=%s", exc)
+
+    async def halt(self) -> None:
+        """The host shuts down: stop the tasks."""
+        await self._changing.acquire()  # for good: in another role the node would start them again
+        if self.node is not None:
+            self.node.agent.link.poke()
+            await self.node.agent.worker.halt()
 
     async def stop(self) -> None:
         """Before the cancellation: say goodbye where it helps."""

@@ -28,6 +28,7 @@ from swarmlet.api.backend import (
 )
 from swarmlet.api.server import client_context, make_router, serve_tcp, serve_unix
 from swarmlet.boundary import UNMARKED, Boundary
+from swarmlet.daemon import hostdown
 from swarmlet.daemon.collecting import collect_images
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
 from swarmlet.daemon.events import EventBus, TaskEvents
@@ -102,6 +103,7 @@ class Daemon:
         self.images.in_use = self.needed_images
         self._belonging: Belonging | None = None
         self._nursery: trio.Nursery | None = None
+        self._has_started = trio.Event()
 
     # Life.
 
@@ -147,6 +149,7 @@ class Daemon:
                 await work.start(self.registry.run)
                 if self.settings.listen_api:
                     await work.start(self._serve_tcp)
+                self._has_started.set()
                 task_status.started()
                 await trio.sleep_forever()
 
@@ -157,6 +160,26 @@ class Daemon:
         context = client_context(*files) if any(files) else None
         host, port = parse_address(settings.listen_api.removeprefix("tcp://"))
         await serve_tcp(host, port, context, self._respond, task_status=task_status)
+
+    async def halt(self) -> None:
+        """Before stop(), if the host shuts down: stop every container."""
+
+        async def stop_standalone() -> None:
+            await self._has_started.wait()
+            await hostdown.stop_standalone(self.standalone)
+
+        async def stop_tasks() -> None:
+            await self._has_started.wait()
+            if self._belonging is not None:
+                await self._belonging.halt()
+            # Those of a node that is locked, and those that were made and never started.
+            left = self.supervisor.containers.values()
+            of_tasks = (one for one in left if one.id not in self.standalone.table)
+            await hostdown.stop_each(self.supervisor, of_tasks)
+
+        self.network.surroundings.note_shutdown()
+        with self.boundary.contained("shutdown"):
+            await hostdown.stop_all(self.supervisor, stop_standalone, stop_tasks)
 
     async def stop(self) -> None:
         """Before the cancellation: say goodbye where it helps."""

@@ -16,7 +16,7 @@ from typing import IO
 import trio
 
 from swarmlet.boundary import Boundary
-from swarmlet.daemon import malloc, sdnotify
+from swarmlet.daemon import hostdown, malloc, sdnotify
 from swarmlet.daemon.config import Settings
 from swarmlet.daemon.copies import check_copy
 from swarmlet.daemon.daemon import IMAGES_FOLDER, Daemon
@@ -169,11 +169,15 @@ async def _wait_for_signal(
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGPWR) as signals:
         task_status.started()
         async for number in signals:
             logger.info("daemon stopping signal=%s", signal.Signals(number).name)
             systemd.stopping()
+            if number == signal.SIGPWR or await hostdown.is_systemd_stopping():
+                logger.info("host shuts down, containers are stopped")
+                systemd.extend(hostdown.SECONDS_MAX + 2 * GRACE)
+                await daemon.halt()
             with trio.move_on_after(GRACE):
                 await daemon.stop()
             scope.cancel()

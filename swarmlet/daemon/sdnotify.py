@@ -57,6 +57,10 @@ class Supervisor:
     def stopping(self) -> bool:
         return self.notify("STOPPING=1")
 
+    def extend(self, seconds: float) -> bool:
+        """Ask not to be killed for so long, whatever the unit allows for a start or a stop."""
+        return self.notify(f"EXTEND_TIMEOUT_USEC={int(seconds * 1e6)}")
+
     def alive(self) -> bool:
         return self.notify("WATCHDOG=1")
 

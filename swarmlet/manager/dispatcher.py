@@ -22,7 +22,7 @@ from swarmlet.manager.assignments import Assignments, managers_of
 from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.confirming import ROUND_TRIES, Confirmer, ReachNode
 from swarmlet.manager.draining import Draining
-from swarmlet.manager.hosts import usable_host
+from swarmlet.manager.hosts import shuts_down, usable_host
 from swarmlet.manager.leadership import Leadership, in_turns
 from swarmlet.manager.liveness import (
     SILENCE_MIN,
@@ -122,6 +122,7 @@ class Dispatcher:
         """*is_unplugged* tells whether this host's link toward an address is down."""
         self._is_unplugged = is_unplugged
         self._leadership = leadership
+        self._own = own
         self._report_copy = report_copy
         self._wait_current = wait_current
         self._sessions: dict[NodeId, Session] = {}
@@ -506,6 +507,12 @@ class Dispatcher:
             row: Node | None = state.find(Table.NODE, action.node)
             if row is None or row.state is action.state:
                 return True
+            if action.state is NodeState.DOWN and shuts_down(leadership.view, self._own):
+                # A whole site may be switched off: tomorrow each host is to have its own tasks.
+                if action not in self._unwritten:
+                    self._unwritten.add(action)
+                    logger.info("own host shuts down, node is kept node=%s", action.node)
+                return False
             now = leadership.now()
             draft = Draft(state)
             draft.put(dataclasses.replace(row, state=action.state, state_since=now, updated_at=now))

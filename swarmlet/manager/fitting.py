@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 
 from swarmlet.manager import levels
 from swarmlet.manager.encrypting import can_encrypt
-from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use
+from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use, shuts_down
 from swarmlet.manager.orders import starts_first
 from swarmlet.manager.placement import first_unmet
 from swarmlet.manager.view import View
@@ -196,6 +196,8 @@ def why_away(view: View, node: Node) -> str | None:
         return "down"
     if view.connections.get(node.id) is Connection.DISCONNECTED:
         return "disconnected"
+    if shuts_down(view, node.id):
+        return "shutting down"
     if node.spec.availability is not Availability.ACTIVE:
         return f"availability {node.spec.availability}"
     return None

@@ -62,6 +62,7 @@ def usable_host(host: HostView) -> HostView:
         lacks=tuple(protocol.value for protocol in Protocol if protocol.value in host.lacks),
         bridge_ports=max(0, host.bridge_ports),
         lacks_address=host.lacks_address,
+        shuts_down=host.shuts_down,
     )
 
 
@@ -192,6 +193,11 @@ def disk_fault(view: View, node: NodeId) -> str:
 def lacks_address(view: View, node: NodeId) -> bool:
     """Whether the host of *node* no longer has the address by which the others know it."""
     return view.hosts.get(node, _UNTOLD).lacks_address
+
+
+def shuts_down(view: View, node: NodeId) -> bool:
+    """Whether the last that *node* has said is that its host shuts down."""
+    return view.hosts.get(node, _UNTOLD).shuts_down
 
 
 def is_ailing(view: View, node: NodeId) -> bool:

@@ -207,7 +207,8 @@ def install(
             "this machine does not run systemd, so there is no unit to install.\n"
             "Let its own init run this at boot and again whenever it ends, as root:\n"
             f"  {shlex.join(command)}\n"
-            "It stays in the foreground, logs to standard error, and ends on SIGTERM."
+            "It stays in the foreground, logs to standard error, and ends on SIGTERM.\n"
+            "When the host shuts down, send it SIGPWR instead: it then stops the containers, too."
         )
     text = unit(command)
     if UNIT.exists() and text_of(UNIT) != text and not force:

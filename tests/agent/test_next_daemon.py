@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.entry import Cause
+from swarmlet.agent.causes import Cause
 from swarmlet.agent.ids import companion_of
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (

@@ -226,6 +226,15 @@ class Host:
         if self._first is not None:
             let_go(self._first)
 
+    async def shut_down(self) -> None:
+        """Off in order, as by an init that tells the daemon first."""
+        code = await self.stop_daemon(signal.SIGPWR)
+        if code or self.main_pids():
+            raise LabError(
+                f"{self.name}: exit {code}, left {self.main_pids()}\n{self.last_words()}"
+            )
+        await self.kill()
+
     async def reboot(self) -> None:
         """Power cut, and on again. No daemon is started: that is the caller's next line."""
         await self.kill()

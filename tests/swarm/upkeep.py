@@ -18,7 +18,7 @@ from functools import partial
 import trio
 
 from swarmlet.manager.membership import voters_wanted
-from tests.lab import eventually
+from tests.lab import Host, eventually
 from tests.lab.host import PORT
 from tests.swarm.cluster import swarm
 
@@ -325,8 +325,8 @@ async def without_daemon(number, u, host):
 
 
 @asynccontextmanager
-async def without_power(u, host):
-    await host.kill()
+async def without_power(switch_off, u, host):
+    await switch_off(host)
     yield
     await host.boot()
     await host.start_daemon(*DAEMON)
@@ -397,7 +397,8 @@ async def lossy(u, host):
 FAULTS = {
     "restart": partial(without_daemon, signal.SIGTERM),
     "crash": partial(without_daemon, signal.SIGKILL),
-    "power": without_power,
+    "power": partial(without_power, Host.kill),
+    "reboot": partial(without_power, Host.shut_down),
     "freeze": frozen,
     "cable": without_cable,
     "partition": parted,

@@ -243,6 +243,7 @@ class Engine(Holdings):
         self, container: Container, *, signal: str = "", grace: float | None = None
     ) -> None:
         """Stop it if it runs, and start it."""
+        self.loops.refuse_if_halted()  # stopped by hand, it might not come back after the boot
         with container.restarted():
             with container.returning():
                 await self.stop(container, signal=signal, grace=grace)

@@ -16,12 +16,13 @@ from signal import SIGKILL
 import trio
 
 from swarmlet.agent.building import MARK
+from swarmlet.agent.causes import WITH_HOST, read_cause
 from swarmlet.agent.health import Health, HealthLog
 from swarmlet.agent.standalone import finding
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.checks import ask_after, has_check, recall_health
 from swarmlet.agent.standalone.container import Container, Phase
-from swarmlet.agent.standalone.errors import FAILED, LocalError, NoSuch, StartFailed
+from swarmlet.agent.standalone.errors import FAILED, Conflict, LocalError, NoSuch, StartFailed
 from swarmlet.agent.standalone.holdings import Holdings
 from swarmlet.agent.standalone.lifecycle import (
     Again,
@@ -65,6 +66,8 @@ class Loops:
         self._own = own
         self._nursery: trio.Nursery | None = None
         self._starts = trio.Semaphore(STARTS_MAX)
+        #: The host shuts down: no container is started any more.
+        self.is_halted = False
 
     # Life.
 
@@ -182,8 +185,13 @@ class Loops:
 
     # Starting.
 
+    def refuse_if_halted(self) -> None:
+        if self.is_halted:
+            raise Conflict("no container can be started: this host is shutting down")
+
     async def start(self, container: Container) -> None:
         """The caller has the lock."""
+        self.refuse_if_halted()
         before = container.record
         try:
             container.move(Stage.STARTING)
@@ -331,7 +339,9 @@ class Loops:
 
     def _next(self, container: Container) -> Operation:
         tie = self._own.sandboxes.tie_of(container)
-        return next_operation(container.stage, runs=container.runs, tie=tie)
+        operation = next_operation(container.stage, runs=container.runs, tie=tie)
+        starts = operation in (Operation.START, Operation.REJOIN)
+        return Operation.WAIT if starts and self.is_halted else operation
 
     async def _resume(self, container: Container) -> None:
         """Decide what becomes of one that has no process when the daemon starts."""
@@ -343,14 +353,16 @@ class Loops:
             await self._remove_run(record)  # cut off between making and starting
             state = None
         end = state.exit if state is not None else None
-        if record.wanted and end is not None and not end.lost:
+        with_host = record.wanted and self._went_with_host(container)
+        if record.wanted and end is not None and not (end.lost or with_host):
             # It ended while the daemon was away.
             container.is_up = True
             container.move(Stage.RUNNING)
             await self._note_end(container)
             return
         code = end.code if end is not None else container.code
-        follows = _after_boot(record, code if record.wanted else container.code)
+        judged = FAILED if with_host else code if record.wanted else container.code
+        follows = _after_boot(record, judged)
         if record.wanted:
             at = end.finished_at if end is not None else time.time()
             record = nets.detach(record).changed(
@@ -360,6 +372,10 @@ class Loops:
         if isinstance(follows, Again):  # the stop was of an earlier run: its policy holds again
             container.record = record.changed(stopped=False)
         await self._follow(container, follows)
+
+    def _went_with_host(self, container: Container) -> bool:
+        """Then its work is not done, though it may have ended with 0."""
+        return read_cause(self._own.supervisor, container.id) == WITH_HOST
 
     async def _watch(self, container: Container, rung: int) -> None:
         """While it runs: wait for a change, and ask after its health."""
@@ -399,7 +415,7 @@ class Loops:
         follows = after_exit(
             record.config.restart,
             container.streak,
-            code=code,
+            code=FAILED if self.is_halted and self._went_with_host(container) else code,
             ran_seconds=at - started_at,
             stopped=record.stopped,
             auto_remove=record.config.auto_remove,

@@ -17,7 +17,7 @@ from swarmlet.docker.ages import human_age
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.hosts import disk_fault, lacks_address
+from swarmlet.manager.hosts import disk_fault, lacks_address, shuts_down
 from swarmlet.manager.rootrotation import roots_of_node
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -109,6 +109,9 @@ def write_node(
     if lacks_address(view, node.id):
         document["Status"]["Address"] = "lost"
         reasons.append(advice_for_lost(facts.address))
+    if shuts_down(view, node.id):
+        document["Status"]["Host"] = "shut down"
+        reasons.append("its host was told to reboot or to power off")
     if message := "; ".join(filter(None, reasons)):
         document["Status"]["Message"] = message
     return document

@@ -1,0 +1,89 @@
+"""The host shuts down: its containers are stopped in order, while it still has network and disks.
+
+Else they would get the init's last SIGTERM, whatever their stop signal, and one that ignores it
+would hold the host up for a minute and a half. The next daemon starts them as after a power cut.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+
+import trio
+
+from swarmlet.agent.causes import WITH_HOST, leave_cause, read_cause
+from swarmlet.agent.standalone.container import Container
+from swarmlet.agent.standalone.engine import Engine
+from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.supervisor import Supervisor
+
+logger = logging.getLogger(__name__)
+
+#: Seconds that containers have to end in their own ways: a reboot must not wait for ever. Those
+#: that are left then get their signal, and so long to heed it.
+ORDERLY_SECONDS, LAST_GRACE = 300.0, 5.0
+#: For all of it. What was killed and does not end waits for a disk or a server.
+SECONDS_MAX = ORDERLY_SECONDS + 3 * LAST_GRACE
+#: For systemd's answer. With GRACE of main.py it is less than the unit's TimeoutStopSec.
+ASKING_SECONDS = 15.0
+
+
+async def is_systemd_stopping() -> bool:
+    """It sends the same SIGTERM as for a restart of the daemon, under which containers run on."""
+    if await trio.Path("/run/systemd/system").is_dir():  # sd_booted(3)
+        with trio.move_on_after(ASKING_SECONDS), suppress(OSError):
+            asked = ["systemctl", "is-system-running"]
+            said = await trio.run_process(asked, capture_stdout=True, check=False)
+            return said.stdout.strip() == b"stopping"
+    return False
+
+
+async def stop_all(supervisor: Supervisor, *owners: Callable[[], Awaitable[None]]) -> None:
+    """Let the *owners* of containers stop theirs, side by side, and then end what is left."""
+    with trio.move_on_after(SECONDS_MAX):
+        with trio.move_on_after(ORDERLY_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for owner in owners:
+                    nursery.start_soon(owner)
+        await stop_each(supervisor, supervisor.containers.values(), LAST_GRACE)
+
+
+async def stop_standalone(engine: Engine) -> None:
+    """Their loops note each end as ever, and remove those with `--rm`, but start none again."""
+
+    async def stop(container: Container) -> None:
+        with container.stopping():
+            await container.wait_until(lambda: container.stage is not Stage.STARTING)
+        if container.runs:
+            await _stop(engine.supervisor, container.id, None)
+        await container.wait_until(
+            lambda: container.runs or container.stage not in (Stage.RUNNING, Stage.REMOVING)
+        )
+
+    engine.loops.is_halted = True
+    async with trio.open_nursery() as nursery:
+        for container in engine.table.values():
+            if container.stage in (Stage.STARTING, Stage.RUNNING):
+                nursery.start_soon(stop, container)
+
+
+async def stop_each(
+    supervisor: Supervisor, containers: Iterable[ContainerState], grace: float | None = None
+) -> None:
+    """Stop those that have a process, each with its own signal, and by default its own grace."""
+    async with trio.open_nursery() as nursery:
+        for state in containers:
+            if state.status.alive:
+                nursery.start_soon(_stop, supervisor, state.id, grace)
+
+
+async def _stop(supervisor: Supervisor, container: str, grace: float | None) -> None:
+    if read_cause(supervisor, container) is None:
+        await leave_cause(supervisor, container, WITH_HOST)
+    try:
+        await supervisor.stop(container, grace=grace)
+    except (RuntimeFailure, OSError) as exc:
+        logger.warning("container not stopped id=%s reason=%s", container, exc)
