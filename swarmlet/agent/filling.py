@@ -13,6 +13,7 @@ import trio
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.ids import task_of
 from swarmlet.agent.standalone.errors import LocalError
+from swarmlet.agent.standalone.latedisks import wait_for_disks
 from swarmlet.agent.standalone.mounting import (
     mount_volumes,
     remove_volume,
@@ -49,8 +50,10 @@ VIEW_FOLDER = ".view"
 
 
 async def wait_for_binds(asked: Iterable[Mount]) -> None:
-    """Return once the servers of the host's folders among *asked* have answered."""
-    await wait_for_servers([mount.source for mount in asked if mount.type is MountType.BIND])
+    """Return once the host's folders among *asked* have their disks, and their servers answer."""
+    sources = [mount.source for mount in asked if mount.type is MountType.BIND]
+    await wait_for_disks(sources)
+    await wait_for_servers(sources)
 
 
 async def clear_volumes(volumes: Volumes, task: str) -> None:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
+from functools import partial
 from pathlib import Path
 
+import trio
+
 from overlay import modules
+from swarmlet.agent.standalone.latedisks import FSTAB, missing_disk, wait_for_disks
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.host import HostError, permitted_capabilities
 
@@ -57,3 +62,18 @@ def check_file_systems() -> None:
     if not syscalls.has_file_system("overlay"):
         why = modules.reason() or "take one with CONFIG_OVERLAY_FS, as Debian's has it"
         raise HostError(f"the kernel has no overlayfs, which images are mounted with: {why}")
+
+
+def wait_for_state_disks(state_dir: Path, lock: Path) -> None:
+    """Raise OSError rather than begin an empty state below a disk that is yet to be mounted.
+
+    If a daemon has left its *lock* in the folder as it is, the table of disks may be out of date.
+    """
+    paths = [str(state_dir)]
+    if missing_disk(paths, below=True):
+        trio.run(partial(wait_for_disks, paths, below=True))
+    if place := missing_disk(paths, below=True):
+        text = f"{FSTAB} has a disk for {place}, which is not mounted: mount it, or remove its line"
+        if not lock.exists():
+            raise OSError(errno.ENOMEDIUM, text)
+        logger.warning("state may be missing reason=%s", text)

@@ -22,7 +22,11 @@ from swarmlet.daemon.copies import check_copy
 from swarmlet.daemon.daemon import IMAGES_FOLDER, Daemon
 from swarmlet.daemon.garbage import give_back_free_memory, look_at_all_seldom, look_at_what_is_new
 from swarmlet.daemon.gateway import settle_gateway
-from swarmlet.daemon.ground import check_file_systems, leave_private_namespaces
+from swarmlet.daemon.ground import (
+    check_file_systems,
+    leave_private_namespaces,
+    wait_for_state_disks,
+)
 from swarmlet.daemon.latemodules import keep_late_modules
 from swarmlet.daemon.lookups import Lookups
 from swarmlet.daemon.whereabouts import whereabouts
@@ -44,6 +48,7 @@ def main(settings: Settings) -> None:
     _set_up_log(settings.log_level)
     leave_private_namespaces()
     check_file_systems()
+    wait_for_state_disks(settings.state_dir, settings.state_dir / LOCK)
     make_private(settings.state_dir)
     settings.run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     lock = _take_lock(settings)

@@ -27,6 +27,7 @@ from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import volumemounts
 from swarmlet.agent.standalone.devices import device_paths
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
+from swarmlet.agent.standalone.latedisks import late_disk, wait_for_disks
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.servers import follow, servers_of
 from swarmlet.agent.standalone.volumes import Volumes
@@ -56,6 +57,8 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
             continue
         found = True
         volumes.ask(name)
+        if source.device.startswith("/"):  # a folder of the host, or an image of a disk
+            await wait_for_disks([source.device])
         async with volumes.turn(name):  # a server that does not answer holds up no other volume
             if not volumes.is_mounted(name):
                 try:
@@ -182,13 +185,13 @@ def host_paths(volumes: Volumes, points: Iterable[MountPoint]) -> list[str]:
 
 
 async def may_wait(volumes: Volumes, record: ContainerRecord) -> bool:
-    """Whether the container's start needs a server, or a volume that is more than a folder."""
+    """Whether the container's start needs a server, a late disk, or a volume that is mounted."""
     for name in volumes_of(record):
         with suppress(BadVolume):  # the start will say so
             if await trio.to_thread.run_sync(volumes.file_system, name):
                 return True
-    config = record.config
-    return bool(await servers_of([*host_paths(volumes, config.mounts), *device_paths(config)]))
+    paths = host_paths(volumes, record.config.mounts)
+    return bool(await late_disk(paths) or await servers_of([*paths, *device_paths(record.config)]))
 
 
 @asynccontextmanager

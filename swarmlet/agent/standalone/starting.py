@@ -33,6 +33,7 @@ from swarmlet.agent.standalone.errors import (
     Taken,
 )
 from swarmlet.agent.standalone.imagemounts import as_bind
+from swarmlet.agent.standalone.latedisks import wait_for_disks
 from swarmlet.agent.standalone.links import Linked, find_linked, links_of, variables
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
 from swarmlet.agent.standalone.mounting import (
@@ -167,6 +168,7 @@ class Starter:
             await trio.to_thread.run_sync(self.make_volumes, record)
             is_mounted = await mount_volumes(self._volumes, volumes_of(record), record.id)
             paths = host_paths(self._volumes, record.config.mounts)
+            await wait_for_disks(paths)
             await wait_for_servers(self._volumes.without_mounted(paths))
             work = partial(self._prepare, record, layers)
             await run_stoppable(work, await threads_for(paths, mounted=is_mounted))

@@ -1,0 +1,76 @@
+"""Disks of /etc/fstab that are not mounted yet while the host boots.
+
+The init does not wait for those with `nofail`, as most disks on USB have it, nor does it start us
+after the shares of file servers. Whoever came first would find the empty folder below, and a
+database would begin anew there.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from swarmlet.agent.standalone.servers import follow
+from swarmlet.runtime.mounttable import mounts_around, read_mountinfo
+from swarmlet.runtime.pids import start_ticks
+
+logger = logging.getLogger(__name__)
+
+FSTAB = Path("/etc/fstab")
+#: Seconds after the init's start in which they may still come. systemd waits 90 for a device or
+#: the network, and as long for the mount.
+BOOT_SECONDS = 180.0
+LOOK_EVERY = 0.5
+
+
+def places_in(fstab: str) -> list[str]:
+    """Return where something is mounted at boot: fstab(5). Pure."""
+    found = []
+    for line in fstab.splitlines():
+        match line.split():
+            case [source, place, _, *more] if not source.startswith("#") and place.startswith("/"):
+                options = more[0].split(",") if more else []
+                if "noauto" not in options or "x-systemd.automount" in options:
+                    found.append(re.sub(r"\\([0-7]{3})", lambda it: chr(int(it[1], 8)), place))
+    return found
+
+
+def is_booting() -> bool:
+    with suppress(OSError):
+        began = start_ticks(1) / os.sysconf("SC_CLK_TCK")
+        return time.clock_gettime(time.CLOCK_BOOTTIME) < began + BOOT_SECONDS
+    return False
+
+
+def missing_disk(paths: Sequence[str], *, below: bool = False) -> str:
+    """Return where a disk is missing that holds one of *paths*, or is *below* one; or "". Sync."""
+    with suppress(OSError):  # a host need not have the file
+        listed = places_in(os.fsdecode(FSTAB.read_bytes()))
+        mounts = mounts_around("", read_mountinfo()) if listed else []
+        places = {follow(place, mounts)[0] for place in listed} - {one.target for one in mounts}
+        for place in sorted(places - {"/"}):  # a chroot's table has no root
+            for path in (Path(follow(one, mounts)[0]) for one in paths):
+                if path.is_relative_to(place) or (below and Path(place).is_relative_to(path)):
+                    return place
+    return ""
+
+
+async def late_disk(paths: Sequence[str], *, below: bool = False) -> str:
+    """As missing_disk(), while it may still come."""
+    if not (paths and is_booting()):
+        return ""
+    return await trio.to_thread.run_sync(lambda: missing_disk(paths, below=below))
+
+
+async def wait_for_disks(paths: Sequence[str], *, below: bool = False) -> None:
+    if place := await late_disk(paths, below=below):
+        logger.warning("waiting for a disk of %s place=%s", FSTAB, place)
+        while await late_disk(paths, below=below):  # noqa: ASYNC110 (rare, and short)
+            await trio.sleep(LOOK_EVERY)
