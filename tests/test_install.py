@@ -519,7 +519,7 @@ def test_a_mount_is_seen_though_a_link_leads_to_the_state(tmp_path: Path) -> Non
 def test_more_processes_are_ended_than_files_may_be_open(monkeypatch: pytest.MonkeyPatch) -> None:
     opened: list[int] = []
 
-    def pretend(descriptors: list[int], _: object) -> list[int]:
+    def pretend(descriptors: list[int], *_: object) -> list[int]:
         opened.append(len(descriptors))
         return []
 

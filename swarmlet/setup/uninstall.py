@@ -48,6 +48,8 @@ from swarmlet.setup.netmanagers import DROP_INS
 
 #: Seconds that the daemon gets to end by itself, and a killed process to be gone.
 STOP_SECONDS = 15.0
+#: The same for one that stops its containers first (SECONDS_MAX in daemon/hostdown.py).
+HALT_SECONDS = 330.0
 #: Each process that is waited for takes a descriptor, of which a shell allows 1024.
 ENDED_AT_ONCE = 512
 #: Volumes that are named before they are removed, and files that are named because they stay.
@@ -79,6 +81,7 @@ def uninstall(places: Places, *, purge: bool, report: Report) -> list[str]:
             service.
     """
     check(places)
+    stop_containers(places, report)
     stop_unit(report)
     running = stop_processes(places, report)
     left = remove_mounts(places, report)
@@ -201,6 +204,14 @@ def remove_unit(report: Report) -> None:
 # Processes.
 
 
+def stop_containers(places: Places, report: Report) -> None:
+    """Have a daemon end them as when the host shuts down: their volumes and binds may stay."""
+    daemons = [pid for pid in holders(places) if not is_zygote(pid)]
+    if daemons and pids_in(groups_of(places)):
+        report("stopping the containers, each within its grace period")
+        _end(daemons, signal.SIGPWR, HALT_SECONDS)
+
+
 def stop_processes(places: Places, report: Report) -> list[str]:
     """End the daemon in order, then its containers, then the zygote, which saw them end."""
     daemons = [pid for pid in holders(places) if not is_zygote(pid)]
@@ -313,17 +324,17 @@ def end(targets: Iterable[int], number: signal.Signals) -> None:
     """Signal processes and wait until they are gone; those that do not go are killed."""
     pids = list(targets)
     for start in range(0, len(pids), ENDED_AT_ONCE):
-        _end(pids[start : start + ENDED_AT_ONCE], number)
+        _end(pids[start : start + ENDED_AT_ONCE], number, STOP_SECONDS)
 
 
-def _end(targets: Iterable[int], number: signal.Signals) -> None:
+def _end(targets: Iterable[int], number: signal.Signals, seconds: float) -> None:
     # By descriptor: a pid may come back as somebody else's.
     descriptors = []
     for pid in targets:
         with contextlib.suppress(ProcessLookupError):
             descriptors.append(syscalls.pidfd_open(pid))
     try:
-        rest = signal_and_wait(descriptors, number)
+        rest = signal_and_wait(descriptors, number, seconds)
         if rest and number != signal.SIGKILL:
             signal_and_wait(rest, signal.SIGKILL)
     finally:
@@ -331,15 +342,17 @@ def _end(targets: Iterable[int], number: signal.Signals) -> None:
             os.close(descriptor)
 
 
-def signal_and_wait(descriptors: list[int], number: signal.Signals) -> list[int]:
-    """Return those that were not gone after STOP_SECONDS."""
+def signal_and_wait(
+    descriptors: list[int], number: signal.Signals, within: float = STOP_SECONDS
+) -> list[int]:
+    """Return those that were not gone *within* so many seconds."""
     waiting = select.poll()
     for descriptor in descriptors:
         with contextlib.suppress(ProcessLookupError):
             syscalls.pidfd_send_signal(descriptor, number)
         waiting.register(descriptor, select.POLLIN)
     rest = set(descriptors)
-    deadline = time.monotonic() + STOP_SECONDS
+    deadline = time.monotonic() + within
     while rest and (seconds := deadline - time.monotonic()) > 0:
         for descriptor, _ in waiting.poll(seconds * 1000):
             waiting.unregister(descriptor)

@@ -136,3 +136,14 @@ async def test_systemd_waits_for_the_containers_when_it_shuts_down(tmp_path):
         assert (await init.run(*swarmlet, "logs", "db")).stdout == "open\nclosed\n"
         codes = await init.run(*swarmlet, "inspect", "-f", "{{.State.ExitCode}}", "db", "deaf")
         assert codes.stdout.split() == ["0", "137"]
+
+
+async def test_uninstall_lets_a_container_close_its_files(tmp_path):
+    async with swarm(1, 0) as s:
+        options = "--detach", "--name", "db", "--volume", f"{tmp_path}:/data", *ITS_STOP
+        await s.first.run(
+            "swarmlet", "run", *options, "busybox", "sh", "-c", f"exec >/data/said; {DATABASE}"
+        )
+        await eventually((tmp_path / "said").read_text)
+        await s.first.uninstall()
+        assert (tmp_path / "said").read_text() == "open\nclosed\n"
