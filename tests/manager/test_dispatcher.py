@@ -15,7 +15,8 @@ from trio.testing import MockClock, memory_stream_pair
 from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.dispatcher import Dispatcher, ReachNode, ReportCopy
+from swarmlet.manager.confirming import ReachNode
+from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.rebirth import forget_keys
 from swarmlet.manager.sessions import TOLD_A_STEP

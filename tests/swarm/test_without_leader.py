@@ -43,9 +43,9 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
 
         state = partial(h4.run, "swarmlet", "info", "--format", "{{.Swarm.LocalNodeState}}")
         await eventually(state, until=lambda done: done.stdout == "pending\n")
-        for words in (["info"], ["node", "ls"]):
+        for command in (["info"], ["node", "ls"]):
             await eventually(
-                partial(h4.run, "swarmlet", *words, check=False),
+                partial(h4.run, "swarmlet", *command, check=False),
                 until=lambda said: "h2 and h3 cannot be reached" in said.stdout + said.stderr,
             )
         for host in (h1, h4):
