@@ -2,7 +2,7 @@
 
 The init does not wait for those with `nofail`, as most disks on USB have it, nor does it start us
 after the shares of file servers. Whoever came first would find the empty folder below, and a
-database would begin anew there.
+database would start without its data.
 """
 
 from __future__ import annotations
