@@ -145,9 +145,10 @@ def show(progress: Progress) -> int:
     return bool(bad)
 
 
-def stories() -> int:
+def stories(*arguments: str) -> int:
     """The tests that run here and drive a machine."""
-    return subprocess.run([sys.executable, "-m", "pytest", "-v", "-s", *STORIES]).returncode
+    pytest = sys.executable, "-m", "pytest", "-v", "-s"
+    return subprocess.run([*pytest, *STORIES, *arguments]).returncode
 
 
 async def shell() -> None:
@@ -192,7 +193,7 @@ def main() -> int:
     if options.traffic:
         return trio.run(traffic, arguments)
     if options.stories:
-        return stories()
+        return stories(*arguments)
     results: dict[str, str] = {}
     if options.resume:
         if not RESULTS.exists():
