@@ -25,7 +25,11 @@ class HostFiles:
 
 
 def read_host_files() -> HostFiles:
-    return HostFiles(_read("/etc/hosts"), _read("/etc/resolv.conf"))
+    return HostFiles(_read("/etc/hosts"), read_resolv_conf())
+
+
+def read_resolv_conf() -> str:
+    return _read("/etc/resolv.conf")
 
 
 def _read(path: str) -> str:

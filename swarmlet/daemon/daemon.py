@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from swarmlet import VERSION
+from swarmlet.agent.latenames import LateNames
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.room import make_room
 from swarmlet.agent.standalone.engine import Engine
@@ -131,6 +132,8 @@ class Daemon:
             foundation.start_soon(self.boundary.keep_up, watch_oom_kills, self.supervisor.table)
             await self.standalone.load()
             await foundation.start(self.standalone.run)
+            late_names = LateNames(self.supervisor, self._takes_domains)
+            foundation.start_soon(self.boundary.keep_up, late_names.run)
             foundation.start_soon(
                 collect_images,
                 self.images,
@@ -275,6 +278,12 @@ class Daemon:
         """What an event says of a task's container beside its labels."""
         task = self.task_container(container)
         return {"name": task.name, "image": task.image} if task is not None else {}
+
+    def _takes_domains(self, container: str) -> bool:
+        """Whether it has asked for no search domains of its own, nor for none."""
+        own = self.standalone.table.get(container)
+        found = own.record if own is not None else self.task_container(container)
+        return found is not None and not found.config.dns_search
 
     async def dial_api(self, node: NodeId | None, *, looks: bool = False) -> trio.abc.Stream:
         if self.node is None:
