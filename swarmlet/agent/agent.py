@@ -23,6 +23,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.remains import by_task
 from swarmlet.agent.replicas import Replicas
 from swarmlet.agent.standalone.amendments import Amendments
+from swarmlet.agent.standalone.latedisks import is_booting
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.storing import Storing
 from swarmlet.agent.templates import Place
@@ -129,6 +130,11 @@ class Agent:
     @property
     def assignment(self) -> Assignment:
         return self._receiver.current
+
+    @property
+    def is_after_boot(self) -> bool:
+        """Whether the host has just booted, and no leader has spoken to it since."""
+        return bool(self.assignment.items) and not self.assignment.knows_ready and is_booting()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Carry out the stored assignment, and look for a manager, until cancelled."""

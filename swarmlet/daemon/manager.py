@@ -127,7 +127,9 @@ class Manager:
         rng: random.Random,
         least_round_trips: Callable[[], Collection[float]] = tuple,
         missing_quorum: Callable[[], str] = str,
+        is_after_boot: Callable[[], bool] = bool,
     ) -> None:
+        self._is_after_boot = is_after_boot
         self._missing_quorum = missing_quorum
         self.store = Store()
         self._node = node
@@ -251,6 +253,7 @@ class Manager:
                 wait_current=self.wait_current,
                 rng=self._rng,
                 is_unplugged=lambda toward: trio.to_thread.run_sync(is_unplugged, toward),
+                after_boot=self._is_after_boot(),
             )
             await nursery.start(dispatcher.run)
             rivals = Rivals(self._silent_managers, self._dial_api)

@@ -420,6 +420,7 @@ class Node:
             round_trips=self.gossip.round_trips,
             least_round_trips=self.gossip.least_round_trips,
             missing_quorum=partial(votes_missed_by, self),
+            is_after_boot=lambda: self.agent.is_after_boot,
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.choose,
             dial_api=partial(self.calls.dial, looks=True),

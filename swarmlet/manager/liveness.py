@@ -21,7 +21,8 @@ minutes apart, and how long a node is waited for would be a matter of luck.
 Guards: this leader's own node is never DOWN; after ticks that this process slept through, every
 node is asked again; if many nodes go away together the leader suspects itself and holds back.
 While its own link is down it gives up no node: it would start all tasks on itself, where nobody
-reaches them, and stop those that have served on when the switch is back.
+reaches them, and stop those that have served on when the switch is back. The first leader after a
+boot waits for the hosts that it has not heard: a site gets its power back, and some boot slowly.
 """
 
 from __future__ import annotations
@@ -52,6 +53,8 @@ MASS_HOLD = round(60 / TICK_SECONDS)
 UNPLUGGED_HOLD, REPLUGGED_HOLD = round(300 / TICK_SECONDS), round(15 / TICK_SECONDS)
 #: Two hosts may be joined by a cable, which has no carrier when the other one is off.
 UNPLUGGED_NODES_MIN = 3
+#: Ticks for which the first leader after a boot waits for the others: a server's firmware is slow.
+BOOT_HOLD = round(120 / TICK_SECONDS)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,7 +165,14 @@ class Excused:
     node: NodeId
 
 
-Action: TypeAlias = Confirm | SetNodeState | HeldBack | Excused
+@dataclass(frozen=True, slots=True)
+class Awaited:
+    """The host of *node* is silent and may be booting: its tasks stay, but do not serve."""
+
+    node: NodeId
+
+
+Action: TypeAlias = Confirm | SetNodeState | HeldBack | Excused | Awaited
 
 
 @dataclass(slots=True)
@@ -187,7 +197,9 @@ class _Watch:
 class Liveness:
     """Watches the nodes of the cluster, from the moment that this node leads."""
 
-    def __init__(self, own: NodeId, config: LivenessConfig) -> None:
+    def __init__(self, own: NodeId, config: LivenessConfig, *, after_boot: bool = False) -> None:
+        """*after_boot*: this host has just booted, and has found the swarm without a leader."""
+        self._boots_until = BOOT_HOLD if after_boot else 0
         self._own = own
         self.config = config
         self._now = 0
@@ -228,8 +240,11 @@ class Liveness:
             case Suspected(node):
                 return self._confirm(self._watch(node), node)
             case Confirmed(node, found=found, unplugged=unplugged):
-                self._confirmed(self._watch(node), found)
-                return self._excuse(self._watch(node), node) if unplugged else []
+                watch = self._watch(node)
+                is_off = found is Reach.SILENT and watch.found is not found
+                actions: list[Action] = [Awaited(node)] if is_off and self._may_boot(watch) else []
+                self._confirmed(watch, found)
+                return [*actions, *self._excuse(watch, node)] if unplugged else actions
             case Listed(nodes):
                 return self._listed(nodes)
             case _:
@@ -306,6 +321,9 @@ class Liveness:
             watch.known = True
             self._miss(watch)
 
+    def _may_boot(self, watch: _Watch) -> bool:
+        return self._now < self._boots_until and not watch.served
+
     def _excuse(self, watch: _Watch, node: NodeId) -> list[Action]:
         if watch.excused_until or len(self._nodes) < UNPLUGGED_NODES_MIN:
             return []
@@ -345,7 +363,7 @@ class Liveness:
         missing_for = 0 if watch.missing is None else self._now - watch.missing
         has_listened = silent >= min(SILENCE_MIN, self._config.down_after)
         # One that is held is asked again meanwhile: the last answer must not be a minute old.
-        is_held = self._now < max(self._hold_until, watch.excused_until)
+        is_held = self._now < max(self._hold_until, watch.excused_until) or self._may_boot(watch)
         if has_listened and not is_held and missing_for >= self._patience(watch.found):
             return [SetNodeState(node, NodeState.DOWN)]
         if self._now >= watch.next_confirm:

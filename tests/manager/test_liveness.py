@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 from swarmlet.manager.liveness import (
+    BOOT_HOLD,
     MASS_HOLD,
     REPLUGGED_HOLD,
     UNPLUGGED_HOLD,
     Action,
+    Awaited,
     Closed,
     Confirm,
     Confirmed,
@@ -290,3 +292,22 @@ def test_nodes_that_answer_again_while_they_are_held_are_not_given_up():
     core = start(*(NodeId(f"n{number}") for number in range(6)))
     assert not given_up(core, MASS_HOLD - 10, unplugged=False)
     assert not given_up(core, 100, unplugged=False, found=Reach.ALIVE)
+
+
+def booted(*others):
+    core = Liveness(OWN, CONFIG, after_boot=True)
+    core.step(Listed(tuple((node, NodeState.READY) for node in (OWN, *others))))
+    return core
+
+
+def test_the_first_leader_after_a_boot_waits_for_the_hosts_that_it_has_not_heard():
+    core = booted(A, B)
+    core.step(Opened(B))
+    assert given_up(core, BOOT_HOLD - 1, unplugged=False) == {B}
+    assert A in given_up(core, 2, unplugged=False)
+
+
+def test_only_a_silent_host_is_said_to_boot_and_only_once():
+    core = booted(A)
+    said = [core.step(Confirmed(A, found)) for found in (Reach.REFUSED, Reach.SILENT, Reach.SILENT)]
+    assert said == [[], [Awaited(A)], []]

@@ -6,15 +6,17 @@ import json
 import os
 import signal
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import trio
 
+from swarmlet.manager.liveness import SILENCE_MIN, TICK_SECONDS
 from swarmlet.setup.install import UNIT
 from tests.lab import Lab, eventually, systemd
 from tests.lab.rootfs import write_rootfs
-from tests.swarm.client import Crowd
+from tests.swarm.client import Crowd, failures_of_a_round
 from tests.swarm.cluster import WAITS_FOR_NODE, swarm
 from tests.swarm.test_comings_and_goings import SERVE
 from tests.test_install import words
@@ -147,3 +149,23 @@ async def test_uninstall_lets_a_container_close_its_files(tmp_path):
         await eventually((tmp_path / "said").read_text)
         await s.first.uninstall()
         assert (tmp_path / "said").read_text() == "open\nclosed\n"
+
+
+async def test_a_site_that_is_switched_on_waits_for_its_slower_hosts():
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        await s.create("web", "--replicas", "2", "--publish", "8080:80")
+        before = await running(h1)
+        for host in s.hosts:
+            await host.kill()
+        await h1.boot()
+        await h1.start_daemon()
+        await eventually(lambda: "may be booting" in h1.last_words(1000))
+        await trio.sleep(2 * SILENCE_MIN * TICK_SECONDS)
+        assert (await s.nodes())["h2"]["Status"]["State"] == "disconnected"
+        with closing(s.lab.door()) as door:  # meanwhile no client is sent there
+            await eventually(lambda: failures_of_a_round(door, [h1], 8080), until=lambda f: not f)
+        await h2.boot()
+        await h2.start_daemon()
+        await s.wait_nodes_ready()
+        await eventually(lambda: running(h1), until=lambda ids: ids == before)
