@@ -147,6 +147,11 @@ class Link:
             await self._changed.wait()
         await trio.lowlevel.checkpoint()
 
+    async def wait_for_next_leader(self, last: NodeId) -> None:
+        """Return once another one than the *last* has a session, and has heard of this host."""
+        while self.leader in (None, last) or self._host_told != self._host():
+            await self._changed.wait()
+
     @property
     def leader(self) -> NodeId | None:
         """The manager of the session that is open."""
@@ -479,6 +484,7 @@ class Link:
             if (host := self._host()) != self._host_told:
                 await stream.send(Status(host=host))
                 self._host_told = host
+                self._changed.ring()
             if (applied := self._applied()) != self._applied_told:
                 await stream.send(Status(applied=applied))
                 self._applied_told = applied

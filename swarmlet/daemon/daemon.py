@@ -183,6 +183,8 @@ class Daemon:
         self.network.surroundings.note_shutdown()
         with self.boundary.contained("shutdown"):
             await hostdown.stop_all(self.supervisor, stop_standalone, stop_tasks)
+            if self.node is not None:
+                await hostdown.hand_over(self.node)
 
     async def stop(self) -> None:
         """Before the cancellation: say goodbye where it helps."""

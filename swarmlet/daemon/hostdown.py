@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -20,6 +21,9 @@ from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 
+if TYPE_CHECKING:
+    from swarmlet.daemon.node import Node
+
 logger = logging.getLogger(__name__)
 
 #: Seconds that containers have to end in their own ways: a reboot must not wait for ever. Those
@@ -27,6 +31,8 @@ logger = logging.getLogger(__name__)
 ORDERLY_SECONDS, LAST_GRACE = 300.0, 5.0
 #: For all of it. What was killed and does not end waits for a disk or a server.
 SECONDS_MAX = ORDERLY_SECONDS + 3 * LAST_GRACE
+#: For a leader to find the next one. The other managers may be going off as well.
+HANDOVER_SECONDS = 3.0
 #: For systemd's answer. With GRACE of main.py it is less than the unit's TimeoutStopSec.
 ASKING_SECONDS = 15.0
 
@@ -68,6 +74,15 @@ async def stop_standalone(engine: Engine) -> None:
         for container in engine.table.values():
             if container.stage in (Stage.STARTING, Stage.RUNNING):
                 nursery.start_soon(stop, container)
+
+
+async def hand_over(node: Node) -> None:
+    """Leave the lead before the farewell, which the next leader has to hear."""
+    if (manager := node.manager) is not None and manager.term is not None:
+        with trio.move_on_after(HANDOVER_SECONDS):
+            await manager.stop()
+            if not manager.replica.status.leads:
+                await node.agent.link.wait_for_next_leader(node.id)
 
 
 async def stop_each(

@@ -181,7 +181,7 @@ async def _wait_for_signal(
             systemd.stopping()
             if number == signal.SIGPWR or await hostdown.is_systemd_stopping():
                 logger.info("host shuts down, containers are stopped")
-                systemd.extend(hostdown.SECONDS_MAX + 2 * GRACE)
+                systemd.extend(hostdown.SECONDS_MAX + hostdown.HANDOVER_SECONDS + 2 * GRACE)
                 await daemon.halt()
             with trio.move_on_after(GRACE):
                 await daemon.stop()

@@ -42,6 +42,7 @@ from swarmlet.manager.liveness import (
     Opened,
     Parted,
     SetNodeState,
+    ShutDown,
     Suspected,
     Tick,
 )
@@ -298,6 +299,8 @@ class Dispatcher:
                         self._step(Parted(node))
                     away = min(seconds, 300.0, self._settings.daemon_grace)
                     session.planned_ticks = round(away / TICK_SECONDS)
+                    if shuts_down(self._leadership.view, node):
+                        self._step(ShutDown(session.planned_ticks))
                     return
                 case _:
                     logger.warning(
@@ -499,7 +502,7 @@ class Dispatcher:
         told = self._assignments
         tasks = told.roster.on_node.get(node, {}) if told else view.state.tasks
         presumed = (t for t in tasks.values() if t.node == node and view.is_presumed_ready(t))
-        error = "its host has not answered since the managers booted"
+        error = "its host does not answer, and may be booting"
         seen = Observation(state=TaskState.ASSIGNED, at=view.now, error=error)
         reports = [Report(task.id, seen) for task in presumed]
         observations.report(node, reports, complete=False, now=view.now)

@@ -96,6 +96,13 @@ class Parted:
 
 
 @dataclass(frozen=True, slots=True)
+class ShutDown:
+    """A host goes off in order, for *ticks* at least. Others may have told that the last leader."""
+
+    ticks: int
+
+
+@dataclass(frozen=True, slots=True)
 class Heard:
     node: NodeId
 
@@ -132,7 +139,9 @@ class Listed:
     nodes: tuple[tuple[NodeId, NodeState], ...]
 
 
-Event: TypeAlias = Tick | Opened | Closed | Parted | Heard | Suspected | Confirmed | Listed
+Event: TypeAlias = (
+    Tick | Opened | Closed | Parted | ShutDown | Heard | Suspected | Confirmed | Listed
+)
 
 
 # Actions: what the shell must do.
@@ -234,6 +243,9 @@ class Liveness:
                 return self._closed(self._watch(node), planned_ticks)
             case Parted(node):
                 return self._parted(self._watch(node))
+            case ShutDown(ticks):
+                self._boots_until = max(self._boots_until, self._now + ticks)
+                return []
             case Heard(node):
                 self._hear(self._watch(node))
                 return []

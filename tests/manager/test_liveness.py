@@ -23,6 +23,7 @@ from swarmlet.manager.liveness import (
     Opened,
     Parted,
     SetNodeState,
+    ShutDown,
     Suspected,
     Tick,
 )
@@ -311,3 +312,12 @@ def test_only_a_silent_host_is_said_to_boot_and_only_once():
     core = booted(A)
     said = [core.step(Confirmed(A, found)) for found in (Reach.REFUSED, Reach.SILENT, Reach.SILENT)]
     assert said == [[], [Awaited(A)], []]
+
+
+def test_a_host_that_shuts_down_speaks_for_those_that_have_told_the_last_leader():
+    core = Liveness(OWN, CONFIG)
+    core.step(Listed(tuple((node, NodeState.READY) for node in (OWN, A, B))))
+    core.step(Opened(B))
+    core.step(ShutDown(100))
+    assert given_up(core, 99, unplugged=False) == {B}
+    assert A in given_up(core, 2, unplugged=False)

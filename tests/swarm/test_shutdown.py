@@ -169,3 +169,10 @@ async def test_a_site_that_is_switched_on_waits_for_its_slower_hosts():
         await h2.start_daemon()
         await s.wait_nodes_ready()
         await eventually(lambda: running(h1), until=lambda ids: ids == before)
+
+
+async def test_the_next_leader_hears_that_the_last_one_has_shut_down():
+    async with swarm(3, 0, image=False) as s:
+        await s.first.shut_down()
+        status = (await s.nodes(on=s.hosts[1]))["h1"]["Status"]
+        assert (status["State"], status["Host"]) == ("disconnected", "shut down")
