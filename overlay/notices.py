@@ -3,7 +3,8 @@
 A firewall that is loaded again (`nft flush ruleset`, firewalld, ufw) takes our table with it, and a
 Docker that starts shuts the way for others. Published ports must not be dead until the next look.
 A first firewall may ask for the state of packets that were not tracked before.
-Nor may packets be too large until then, when one of the host's own interfaces gets another MTU.
+Nor may packets be too large until then, when one of the host's own interfaces gets another MTU, nor
+containers be off their LAN, when its card is plugged in again.
 
 Sync, but for waiting. The sockets stay in the namespace that their thread was in when it made them.
 """
@@ -14,7 +15,7 @@ import ctypes
 import errno
 import socket
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -115,7 +116,9 @@ class _Link(NamedTuple):
 class Notices:
     """What the kernel has told since it was read last. Raises OSError if it will not."""
 
-    def __init__(self, naming: Naming) -> None:
+    def __init__(self, naming: Naming, is_parent: Callable[[str], bool] = lambda _: False) -> None:
+        """*is_parent* tells by its name whether a network is on an interface of the host."""
+        self._is_parent = is_parent
         self._naming = naming
         self._faults = Faults()
         with ExitStack() as stack:
@@ -215,6 +218,7 @@ class Notices:
         mac = found.get(IFLA_ADDRESS, b"").hex(":")
         name, alias = string(found.get(IFLA_IFNAME)), string(found.get(IFLA_IFALIAS))
         now = _Link(name, number(found.get(IFLA_MTU)), mac, alias)
+        is_new = index not in self._links
         before = self._links.setdefault(index, now)
         is_ours = self._may_be_ours(index)
         if kind == RTM_DELLINK:
@@ -223,7 +227,8 @@ class Notices:
         self._links[index] = now
         if is_ours:
             return now != before or not flags & IFF_UP
-        return now.mtu_bytes != before.mtu_bytes
+        has_come = is_new or name != before.name  # udev renames a card a moment later
+        return now.mtu_bytes != before.mtu_bytes or (has_come and self._is_parent(name))
 
     def _concerns_rules(self, kind: int, body: bytes) -> bool:
         found = attributes(body[4:])

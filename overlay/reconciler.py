@@ -175,7 +175,8 @@ class Reconciler:
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Look at the whole kernel soon after another program has changed what is ours there."""
-        subscribe = partial(run_in_netns, self._host, partial(Notices, self._naming))
+        make = partial(Notices, self._naming, self._is_parent)
+        subscribe = partial(run_in_netns, self._host, make)
         has_started, said = False, ""
         while True:
             try:
@@ -196,6 +197,11 @@ class Reconciler:
                 has_started = True
                 task_status.started()
             await trio.sleep(NOTICES_AGAIN_SECONDS)
+
+    def _is_parent(self, link: str) -> bool:
+        """Whether a network is on that interface of the host, or on a VLAN of it."""
+        networks = self._topology.networks if self._topology is not None else ()
+        return any(one.parent == link or one.parent.startswith(f"{link}.") for one in networks)
 
     async def _heed(self, notices: Notices) -> None:
         while True:

@@ -33,6 +33,7 @@ from tests.overlay.lab import (
     laboratory,
     reconciling,
     rest,
+    rest_until_told,
     run_in,
     topology_of,
 )
@@ -112,6 +113,22 @@ def test_the_flag_of_an_ipvlan_goes_to_the_kernel_and_is_read_back(flag: str, nu
 def needs(kind: str) -> pytest.MarkDecorator:
     reason = f"this kernel has no {kind}: see scripts/vm"
     return pytest.mark.skipif(not knows(kind), reason=reason)
+
+
+@pytest.mark.level4
+async def test_a_card_that_is_plugged_in_again_has_its_boxes_back_at_once(tmp_path: Path) -> None:
+    lan = replace(LAN, parent="usb0")
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        plug = "ip link add eth9 type veth && ip link set eth9 name usb0 && ip link set usb0 up"
+        run_in(host.namespace, "sh", "-c", plug)
+        async with reconciling(host):
+            asked = replace(topology(lab, 0), networks=(YARD, lan), sandboxes=(box("a", lan, 11),))
+            await host.reconciler.converge(asked)
+            await rest_until_told(host)
+            run_in(host.namespace, "sh", "-c", f"ip link delete usb0 && {plug}")
+            addresses = partial(run_in, host.sandbox("a"), "ip", "-4", "address")
+            await eventually(addresses, until=lambda said: str(OUTSIDE[11]) in said)
 
 
 @pytest.mark.level4
