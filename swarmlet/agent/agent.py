@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 import trio
 
 from swarmlet.agent.assignment import Assignment, Receiver
+from swarmlet.agent.booting import is_booting
 from swarmlet.agent.copies import keep_copies
 from swarmlet.agent.heldimages import HeldImages
 from swarmlet.agent.imaging import Images
@@ -23,7 +24,6 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.remains import by_task
 from swarmlet.agent.replicas import Replicas
 from swarmlet.agent.standalone.amendments import Amendments
-from swarmlet.agent.standalone.latedisks import is_booting
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.storing import Storing
 from swarmlet.agent.templates import Place

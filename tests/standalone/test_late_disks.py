@@ -44,7 +44,7 @@ def test_only_what_is_on_the_disk_misses_it(disk):
 
 
 def test_no_empty_state_is_begun_below_a_disk_that_does_not_come(disk, monkeypatch, caplog):
-    monkeypatch.setattr(latedisks, "BOOT_SECONDS", 0)
+    monkeypatch.setattr("swarmlet.agent.booting.BOOT_SECONDS", 0)
     with pytest.raises(OSError, match="which is not mounted") as refused:
         wait_for_state_disks(disk, disk / "lock")
     assert refused.value.errno == errno.ENOMEDIUM

@@ -10,23 +10,19 @@ from __future__ import annotations
 import logging
 import os
 import re
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import trio
 
+from swarmlet.agent.booting import is_booting
 from swarmlet.agent.standalone.servers import follow
 from swarmlet.runtime.mounttable import mounts_around, read_mountinfo
-from swarmlet.runtime.pids import start_ticks
 
 logger = logging.getLogger(__name__)
 
 FSTAB = Path("/etc/fstab")
-#: Seconds after the init's start in which they may still come. systemd waits 90 for a device or
-#: the network, and as long for the mount.
-BOOT_SECONDS = 180.0
 LOOK_EVERY = 0.5
 
 
@@ -40,13 +36,6 @@ def places_in(fstab: str) -> list[str]:
                 if "noauto" not in options or "x-systemd.automount" in options:
                     found.append(re.sub(r"\\([0-7]{3})", lambda it: chr(int(it[1], 8)), place))
     return found
-
-
-def is_booting() -> bool:
-    with suppress(OSError):
-        began = start_ticks(1) / os.sysconf("SC_CLK_TCK")
-        return time.clock_gettime(time.CLOCK_BOOTTIME) < began + BOOT_SECONDS
-    return False
 
 
 def missing_disk(paths: Sequence[str], *, below: bool = False) -> str:
