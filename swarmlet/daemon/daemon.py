@@ -118,6 +118,7 @@ class Daemon:
             lambda: self.node,
             self._respond,
             self.network.surroundings.let_yield,
+            self.settings.state_dir / "local" / "registry-port-taken",
         )
         async with trio.open_nursery() as foundation:
             async with trio.open_nursery() as both:  # the zygote is a process that starts, too

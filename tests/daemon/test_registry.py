@@ -1,7 +1,8 @@
-"""Tags that a host got while it was alone come along into its swarm, also over a bad line."""
+"""Tags that a host got alone come along into its swarm; the port is left to its other owner."""
 
 from __future__ import annotations
 
+import errno
 import json
 from pathlib import Path
 from unittest.mock import Mock
@@ -60,3 +61,26 @@ async def test_tags_come_along_whichever_answer_is_lost(
     del leader.tags["shop:1"], leader.tags["shop:2"]
     await own.tell_swarm(node, trio.Event())
     assert leader.tags == {"shop:taken": ANOTHER}
+
+
+@pytest.mark.parametrize("has_come", [False, True])
+async def test_a_port_that_another_program_had_is_tried_once_after_the_boot(
+    autojump_clock, monkeypatch, tmp_path, has_come
+):
+    tries = []
+
+    async def serve(host, *_, task_status):
+        tries.append((host, trio.current_time()))
+        if has_come:
+            raise OSError(errno.EADDRINUSE, "in use")
+        task_status.started()
+
+    monkeypatch.setattr(registry, "serve_tcp", serve)
+    monkeypatch.setattr(registry, "boot_seconds_left", lambda: 100)
+    (taken := tmp_path / "taken").touch()
+    own = registry.NodeRegistry(5000, Mock(), lambda: None, Mock(), Mock(), taken)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(own.run)
+        assert (trio.current_time(), bool(own.fault)) == (0, True)
+    assert [at for host, at in tries if host == registry.HOST] == [100]
+    assert (taken.exists(), bool(own.fault)) == (has_come, has_come)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from operator import attrgetter
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 import trio
@@ -177,10 +177,10 @@ async def test_counting_kills_for_memory(
     boundary: Boundary,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for name in ("make_router", "NodeRegistry", "TaskEvents"):
+    for name in ("make_router", "NodeRegistry", "TaskEvents", "LateNames"):
         monkeypatch.setattr(daemon, name, lambda *_: Mock(run=idle))
     monkeypatch.setattr(daemon, "watch_oom_kills", broken)
-    host = Mock(boundary=boundary)
+    host = Mock(boundary=boundary, settings=MagicMock())
     host.images = host.supervisor = host.network = host.standalone = Mock(run=idle, load=idle)
     await for_a_while(daemon.Daemon.run, host)
     assert broken.call_count == 3

@@ -114,7 +114,7 @@ async def test_what_is_pushed_to_one_node_runs_on_each() -> None:
 async def test_daemon_does_without_a_port_that_another_program_has() -> None:
     async with Lab(1) as lab:
         (host,) = lab.hosts
-        other = await host.popen("python3", "-m", "http.server", "--bind", "127.0.0.1", "5000")
+        await host.popen("python3", "-m", "http.server", "--bind", "127.0.0.1", "5000")
         await wait_listening(host, 5000)
         await host.start_daemon()
         await host.wait_ready()
@@ -123,9 +123,11 @@ async def test_daemon_does_without_a_port_that_another_program_has() -> None:
             until=lambda done: "localhost:5000 is not served" in done.stdout,
         )
         assert "registry-port" in told.stdout
-        await other.kill()
-
-        async def is_served() -> bool:
-            return "not served" not in (await host.run("swarmlet", "info")).stdout
-
-        await eventually(is_served)
+        await host.reboot()
+        await host.start_daemon()
+        await host.wait_ready()
+        await eventually(
+            lambda: host.run("swarmlet", "info"),
+            until=lambda done: "had the port before this boot" in done.stdout,
+        )
+        assert not (await host.run("ss", "-Hltn", "sport = :5000")).stdout
