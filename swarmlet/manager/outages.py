@@ -22,7 +22,7 @@ from swarmlet.manager.decisions import (
     Steps,
     paced,
 )
-from swarmlet.manager.hosts import NAMED_MAX, name_of
+from swarmlet.manager.hosts import NAMED_MAX, name_of, shuts_down
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Desired,
@@ -62,13 +62,14 @@ def taken_down(
 ) -> Steps[dict[tuple[int, NodeId], Failure]]:
     """The places whose hosts this update has taken down, with the reason.
 
-    What went down before a paused update went on is forgotten.
+    What went down before a paused update went on is forgotten, as is what was shut down in order.
     """
     assert service.update
     down = {
         node.id: node
         for node in view.state.nodes.values()
         if node.state is NodeState.DOWN and node.state_since >= service.update.started_at
+        if not shuts_down(view, node.id)
     }
     if len(down) < HOSTS_MIN:
         return {}

@@ -21,6 +21,7 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
+from swarmlet.session import HostView
 from tests.manager.test_update_places import started, update
 from tests.manager.test_updater import rolling
 from tests.manager.world import World
@@ -34,6 +35,7 @@ def crash(
     noticed: int = 4,
     only: Container[str] | None = None,
     elects: bool = False,
+    in_order: bool = False,
 ) -> None:
     """Hosts fall silent *after* so many seconds with version 2, and are *noticed* later."""
     began: dict[NodeId, float] = {}
@@ -50,6 +52,8 @@ def crash(
         for node, at in began.items():
             if world.now == at + after:
                 world.silent.add(node)
+                if in_order:
+                    world.hosts[node] = HostView(shuts_down=True)
                 if elects:
                     world.change_leader()
             if world.now == at + after + noticed:
@@ -99,8 +103,9 @@ def test_hosts_that_are_back_after_the_rollback_get_the_old_version(mode: Any) -
         (6, {"max_failure_ratio": 0.4}, {"only": {"n1", "n2"}}),
         (3, {"failure_action": FailureAction.CONTINUE}, {"only": {"n1", "n2"}}),
         (4, {"delay": 100}, {"only": {"n1", "n2"}, "after": 140, "seconds": 450}),
+        (6, {}, {"only": {"n1", "n2"}, "after": 2, "in_order": True}),
     ],
-    ids=["one", "few of many", "allowed", "continue", "much later"],
+    ids=["one", "few of many", "allowed", "continue", "much later", "shut down in order"],
 )
 def test_an_update_goes_on_without_some_hosts(nodes, config, how) -> None:
     world = World(nodes)
