@@ -17,9 +17,9 @@ from swarmlet.agent.causes import WITH_HOST, leave_cause, read_cause
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.lifecycle import Stage
-from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.waiting import leaf_of
 
 if TYPE_CHECKING:
     from swarmlet.daemon.node import Node
@@ -100,5 +100,5 @@ async def _stop(supervisor: Supervisor, container: str, grace: float | None) -> 
         await leave_cause(supervisor, container, WITH_HOST)
     try:
         await supervisor.stop(container, grace=grace)
-    except (RuntimeFailure, OSError) as exc:
-        logger.warning("container not stopped id=%s reason=%s", container, exc)
+    except* Exception as failures:  # the others are stopped all the same
+        logger.warning("container not stopped id=%s reason=%s", container, leaf_of(failures))
