@@ -237,6 +237,7 @@ class Manager:
                 rng=self._rng,
                 boundary=self._boundary,
                 round_trips=self._least_round_trips,
+                after_boot=self._is_after_boot(),
             )
             control = Control(
                 leadership,
@@ -253,12 +254,13 @@ class Manager:
                 wait_current=self.wait_current,
                 rng=self._rng,
                 is_unplugged=lambda toward: trio.to_thread.run_sync(is_unplugged, toward),
-                after_boot=self._is_after_boot(),
             )
             await nursery.start(dispatcher.run)
             rivals = Rivals(self._silent_managers, self._dial_api)
             self.term = Term(leadership, control, dispatcher, rivals)
             logger.info("leadership began term=%d index=%d", status.term, self.store.state.index)
+            if leadership.after_boot and len(self.store.state.nodes) > 1:
+                logger.info("first leader after a boot, other hosts may be booting")
             try:
                 nursery.start_soon(leadership.run_roles)
                 nursery.start_soon(self._give_way)

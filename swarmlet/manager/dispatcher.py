@@ -28,7 +28,6 @@ from swarmlet.manager.liveness import (
     SILENCE_MIN,
     TICK_SECONDS,
     Action,
-    Awaited,
     Closed,
     Confirm,
     Confirmed,
@@ -59,7 +58,6 @@ from swarmlet.model import (
     Role,
     Table,
     Task,
-    TaskState,
 )
 from swarmlet.model.facts import usable_facts
 from swarmlet.session import (
@@ -121,7 +119,6 @@ class Dispatcher:
         wait_current: Callable[[], Awaitable[object]],
         rng: random.Random,
         is_unplugged: Callable[[str], Awaitable[bool]] | None = None,
-        after_boot: bool = False,
     ) -> None:
         """*is_unplugged* tells whether this host's link toward an address is down."""
         self._is_unplugged = is_unplugged
@@ -141,7 +138,8 @@ class Dispatcher:
         self._confirmer = Confirmer(own, self._sessions, reach, reach_within, rng)
         # One step may have an action for each node, and a lost Confirm is not asked for again.
         self._actions_send, self._actions = trio.open_memory_channel[Action](math.inf)
-        self._liveness = Liveness(own, _liveness_config(self._settings), after_boot=after_boot)
+        config = _liveness_config(self._settings)
+        self._liveness = Liveness(own, config, after_boot=leadership.after_boot)
 
     @property
     def _settings(self) -> ClusterSpec:
@@ -485,9 +483,6 @@ class Dispatcher:
                     case SetNodeState(node) if node not in self._setting:
                         self._setting.add(node)
                         nursery.start_soon(self._set_node_state, action)
-                    case Awaited(node):
-                        logger.info("host may be booting, node keeps its tasks node=%s", node)
-                        self._doubt_tasks(node)
                     case Excused(node):
                         logger.warning("own link is down, node keeps its tasks node=%s", node)
                     case HeldBack(nodes):
@@ -495,17 +490,6 @@ class Dispatcher:
                             "mass disconnect nodes=%d: this leader waits before it gives up any",
                             nodes,
                         )
-
-    def _doubt_tasks(self, node: NodeId) -> None:
-        """Else they would count as ready until the node has reported, and be sent clients."""
-        view, observations = self._leadership.view, self._leadership.observations
-        told = self._assignments
-        tasks = told.roster.on_node.get(node, {}) if told else view.state.tasks
-        presumed = (t for t in tasks.values() if t.node == node and view.is_presumed_ready(t))
-        error = "its host does not answer, and may be booting"
-        seen = Observation(state=TaskState.ASSIGNED, at=view.now, error=error)
-        reports = [Report(task.id, seen) for task in presumed]
-        observations.report(node, reports, complete=False, now=view.now)
 
     async def _set_node_state(self, action: SetNodeState) -> None:
         """Write it; if that fails, wait a little: it is asked for again with each tick."""

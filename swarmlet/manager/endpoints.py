@@ -113,7 +113,8 @@ class Endpoints:
             network=network,
             address=endpoint.address,
             mac=endpoint.mac,
-            ready=view.is_ready(task),
+            # A guess counts only for nodes that know no better, as those that have just booted.
+            ready=view.is_seen_ready(task) if view.after_boot else view.is_ready(task),
             ports=self._older_ports(task) if ingress else (),
             hostname="" if ingress else _hostname(template),  # nothing has a name there
             takes_ipv6=template is None or template.takes_ipv6(network),

@@ -88,11 +88,13 @@ class Leadership:
         boundary: Boundary = UNMARKED,
         round_trips: Callable[[], Collection[float]] = tuple,
         wall: Callable[[], float] = time.time,
+        after_boot: bool = False,
     ) -> None:
         """*own* is this node, *wall* what its clock says, and *round_trips* are its distances."""
         self.store = store
         self.observations = observations
         self.term = term
+        self.after_boot = after_boot  #: as in View
         self.rng = rng
         self.boundary = boundary
         self.led_from = store.state.index + 1
@@ -113,6 +115,7 @@ class Leadership:
             now=self.now(),
             led_from=self.led_from,
             wrong_clocks=self.time.wrong_clocks(),
+            after_boot=self.after_boot,
         )
 
     def allocator(self, state: ClusterState) -> Allocator:

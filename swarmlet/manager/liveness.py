@@ -174,14 +174,7 @@ class Excused:
     node: NodeId
 
 
-@dataclass(frozen=True, slots=True)
-class Awaited:
-    """The host of *node* is silent and may be booting: its tasks stay, but do not serve."""
-
-    node: NodeId
-
-
-Action: TypeAlias = Confirm | SetNodeState | HeldBack | Excused | Awaited
+Action: TypeAlias = Confirm | SetNodeState | HeldBack | Excused
 
 
 @dataclass(slots=True)
@@ -252,11 +245,8 @@ class Liveness:
             case Suspected(node):
                 return self._confirm(self._watch(node), node)
             case Confirmed(node, found=found, unplugged=unplugged):
-                watch = self._watch(node)
-                is_off = found is Reach.SILENT and watch.found is not found
-                actions: list[Action] = [Awaited(node)] if is_off and self._may_boot(watch) else []
-                self._confirmed(watch, found)
-                return [*actions, *self._excuse(watch, node)] if unplugged else actions
+                self._confirmed(self._watch(node), found)
+                return self._excuse(self._watch(node), node) if unplugged else []
             case Listed(nodes):
                 return self._listed(nodes)
             case _:
@@ -333,9 +323,6 @@ class Liveness:
             watch.known = True
             self._miss(watch)
 
-    def _may_boot(self, watch: _Watch) -> bool:
-        return self._now < self._boots_until and not watch.served
-
     def _excuse(self, watch: _Watch, node: NodeId) -> list[Action]:
         if watch.excused_until or len(self._nodes) < UNPLUGGED_NODES_MIN:
             return []
@@ -375,7 +362,8 @@ class Liveness:
         missing_for = 0 if watch.missing is None else self._now - watch.missing
         has_listened = silent >= min(SILENCE_MIN, self._config.down_after)
         # One that is held is asked again meanwhile: the last answer must not be a minute old.
-        is_held = self._now < max(self._hold_until, watch.excused_until) or self._may_boot(watch)
+        may_boot_until = 0 if watch.served else self._boots_until
+        is_held = self._now < max(self._hold_until, watch.excused_until, may_boot_until)
         if has_listened and not is_held and missing_for >= self._patience(watch.found):
             return [SetNodeState(node, NodeState.DOWN)]
         if self._now >= watch.next_confirm:

@@ -259,6 +259,7 @@ class Observations:
         now: float,
         led_from: int,
         wrong_clocks: Mapping[NodeId, float] | None = None,
+        after_boot: bool = False,
     ) -> View:
         """One consistent look; several in a row, with no news between, share their copies."""
         if self._stirred:
@@ -288,6 +289,7 @@ class Observations:
             now=now,
             led_from=led_from,
             wrong_clocks=wrong_clocks or {},
+            after_boot=after_boot,
         )
 
     def _change(self) -> None:

@@ -69,6 +69,8 @@ class View:
     led_from: int = 0
     #: for how many seconds it has led; told to the steps of the cluster's record alone
     led_for: float = math.inf
+    #: its host has just booted, and found the swarm without a leader: others may still be off
+    after_boot: bool = False
 
     def for_node(self, node: NodeId) -> View:
         """What *node* may know as a worker: the services that it has tasks of, ended ones too, and
@@ -145,7 +147,7 @@ class View:
                 state=TaskState.RUNNING,
                 at=task.updated_at,
                 message="as the last leader knew it",
-                ready=True,
+                ready=not self.after_boot,
             )
         message = "scheduler assigned task to node"
         return Observation(

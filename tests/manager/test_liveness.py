@@ -10,7 +10,6 @@ from swarmlet.manager.liveness import (
     REPLUGGED_HOLD,
     UNPLUGGED_HOLD,
     Action,
-    Awaited,
     Closed,
     Confirm,
     Confirmed,
@@ -306,12 +305,6 @@ def test_the_first_leader_after_a_boot_waits_for_the_hosts_that_it_has_not_heard
     core.step(Opened(B))
     assert given_up(core, BOOT_HOLD - 1, unplugged=False) == {B}
     assert A in given_up(core, 2, unplugged=False)
-
-
-def test_only_a_silent_host_is_said_to_boot_and_only_once():
-    core = booted(A)
-    said = [core.step(Confirmed(A, found)) for found in (Reach.REFUSED, Reach.SILENT, Reach.SILENT)]
-    assert said == [[], [Awaited(A)], []]
 
 
 def test_a_host_that_shuts_down_speaks_for_those_that_have_told_the_last_leader():
