@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import fcntl
 import json
 import os
 import stat
@@ -117,6 +118,18 @@ def test_logins_at_the_same_time_are_all_kept(tmp_path):
         list(pool.map(lambda server: jobs[server].store(server, "eva", server), jobs))
     assert forgotten.result()
     assert Logins(path).servers() == sorted(jobs)
+
+
+def test_a_login_goes_on_if_its_caller_holds_the_lock(tmp_path, monkeypatch):
+    """As in `flock ~/.docker swarmlet login`."""
+    monkeypatch.setattr("swarmlet.docker.logins.TURN_SECONDS", 0.1)
+    held = os.open(tmp_path, os.O_RDONLY)
+    try:
+        fcntl.flock(held, fcntl.LOCK_EX)
+        Logins(tmp_path / "config.json").store("a:1", "eva", "c")
+    finally:
+        os.close(held)
+    assert Logins(tmp_path / "config.json").servers() == ["a:1"]
 
 
 def test_a_file_that_is_a_link_stays_one(tmp_path):
