@@ -6,15 +6,17 @@ in a cluster has besides is in belonging.py.
 
 from __future__ import annotations
 
+import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 import trio
 
 from swarmlet import VERSION
+from swarmlet.agent.cards import is_own
 from swarmlet.agent.latenames import LateNames
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.room import make_room
@@ -55,6 +57,10 @@ if TYPE_CHECKING:
     from swarmlet.manager.control import Control
     from swarmlet.manager.view import View
 
+logger = logging.getLogger(__name__)
+
+#: Seconds between two looks for the address of the API.
+ADDRESS_LOOK = 1.0
 IMAGES_FOLDER = "images"
 NOT_IN_SWARM = "this node is not part of a swarm"
 
@@ -163,7 +169,16 @@ class Daemon:
         files = settings.tlscacert, settings.tlscert, settings.tlskey
         context = client_context(*files) if any(files) else None
         host, port = parse_address(settings.listen_api.removeprefix("tcp://"))
-        await serve_tcp(host, port, context, self._respond, task_status=task_status)
+        serve = partial(serve_tcp, host, port, context, self._respond)
+        if is_own(host):
+            await serve(task_status=task_status)
+            return
+        # DHCP may be late, or the cable out: the containers are to run all the same.
+        logger.warning("listen-api waits until this host has its address=%s", host)
+        task_status.started(port)
+        while not is_own(host):  # noqa: ASYNC110 (rare, and one call of the kernel)
+            await trio.sleep(ADDRESS_LOOK)
+        await self.boundary.keep_up(serve)
 
     async def halt(self) -> None:
         """Before stop(), if the host shuts down: stop every container."""

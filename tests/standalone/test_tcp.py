@@ -8,6 +8,7 @@ import pytest
 
 from tests.lab import Lab
 from tests.standalone.box import Box
+from tests.swarm.cluster import wait_listening
 
 pytestmark = pytest.mark.level5
 #: Makes a CA, and certificates of it for $1 as server and for a client; and a stranger's.
@@ -38,9 +39,12 @@ async def test_a_client_needs_a_certificate(tmp_path: Path) -> None:
         try:
             await host.run("sh", "-c", f"cd {tmp_path}; {CERTIFY}", "sh", host.address)
             where = f"tcp://{host.address}:2376"
+            await host.run("ip", "address", "flush", "dev", "eth0")  # DHCP is late
             await host.start_daemon("--listen-api", where, *files(tmp_path, "server"))
             await host.wait_ready()
             await b.load_busybox()
+            await host.renumber(host.address)
+            await wait_listening(host, 2376)
             remote = ["docker", "-H", where, *files(tmp_path, "client")]
             await other.run(*remote, "run", "-d", "--name", "box", "busybox", "sleep", "1000")
             # The end of the input is told over TLS, too.
