@@ -62,8 +62,8 @@ logger = logging.getLogger(__name__)
 JOURNAL_KEY_PURPOSE = b"agent journal"
 #: Seconds for which managers that are busy or have no leader are asked again, and the least pause.
 JOIN_PATIENCE, JOIN_PAUSE = 40.0, 1.0
-#: For an identity, a journal and the first file of Raft's log: a token does not show its role.
-ROOM_MIB = 5
+#: For an identity and a journal; a manager needs the first file of Raft's log as well.
+ROOM_KIB, MANAGERS_ROOM_KIB = 256, 5 * 1024
 
 
 def open_journal(state_dir: Path, vault: Vault) -> Journal:
@@ -88,7 +88,8 @@ async def join_cluster(
     reach = await find_reach(settings, request.listen, request.advertise, managers[0][0])
     data_address = await find_data_address(request.data_path, reach)
     await _check_port(reach)
-    await trio.to_thread.run_sync(_check_room, settings.state_dir)
+    needed = MANAGERS_ROOM_KIB if token.role is Role.MANAGER else ROOM_KIB
+    await trio.to_thread.run_sync(_check_room, settings.state_dir, needed)
     vault.begin()
     key = await trio.to_thread.run_sync(vault.pending_key)
     facts = JoinFacts(
@@ -186,12 +187,12 @@ async def _check_port(reach: Reach) -> None:
     doors.close()
 
 
-def _check_room(state_dir: Path) -> None:
+def _check_room(state_dir: Path, needed_kib: int) -> None:
     """Before a manager is asked, too. Reserved blocks count, since the daemon is root."""
     disk = os.statvfs(state_dir)
-    if disk.f_blocks and disk.f_bfree * disk.f_frsize < ROOM_MIB << 20:
+    if disk.f_blocks and disk.f_bfree * disk.f_frsize < needed_kib << 10:
         raise BadRequest(
-            f"the disk of {state_dir} is full, and a node needs {ROOM_MIB} MiB there: "
+            f"the disk of {state_dir} is full, and this node needs {needed_kib} KiB there: "
             + advice_for("full")
         )
 

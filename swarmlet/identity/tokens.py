@@ -74,6 +74,12 @@ class Token:
     id: str
     secret: bytes = field(repr=False)
 
+    @property
+    def role(self) -> Role | None:
+        """What a standing token claims. Of an issued one only the managers know."""
+        standing = _STANDING.fullmatch(self.id)
+        return _ROLES[standing["role"]] if standing else None
+
     def __str__(self) -> str:
         body = f"{PREFIX}-{base32(bytes.fromhex(self.digest))}-{self.id}-{base32(self.secret)}"
         return body + check_letters(body)

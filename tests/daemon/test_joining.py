@@ -15,7 +15,7 @@ from raft.wal import SEGMENT_BYTES
 from swarmlet.api.backend import JoinRequest
 from swarmlet.daemon import joining
 from swarmlet.daemon.config import Settings
-from swarmlet.identity import Issued, JoinFault, Vault
+from swarmlet.identity import Issued, JoinFault, Role, Token, Vault
 from swarmlet.manager.errors import BadRequest, Unavailable
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import EnrolmentRefused, EnrolmentUnavailable, StreamBroken, Unreachable
@@ -121,13 +121,18 @@ async def test_a_host_whose_port_is_in_use_does_not_become_a_node(tmp_path: Path
 
 async def test_a_host_whose_disk_is_full_does_not_become_a_node(tmp_path, monkeypatch):
     registry = Registry(Cluster())
-    disk = Mock(f_blocks=1000, f_bfree=SEGMENT_BYTES // 4096, f_frsize=4096)
+    disk = Mock(f_blocks=1000, f_bfree=8, f_frsize=4096)
     monkeypatch.setattr(joining.os, "statvfs", lambda _: disk)
     with socket.create_server(("127.0.0.1", 0)) as probe:
         free = probe.getsockname()
     with pytest.raises(BadRequest, match="is full"):
         await join_at(registry, tmp_path, free)
     assert not registry.joined
+    disk.f_bfree = SEGMENT_BYTES // 4096  # enough for a worker, but not for a log
+    await join_at(registry, tmp_path, free)
+    monkeypatch.setattr(Token, "role", Role.MANAGER)
+    with pytest.raises(BadRequest, match="is full"):
+        await join_at(registry, tmp_path, free)
 
 
 async def join_at(registry: Registry, folder: Path, own: tuple[str, int]) -> None:

@@ -75,6 +75,7 @@ def test_tokens_of_roles_and_generations_share_no_secret() -> None:
         standing_token(ROOT, KEY, role, generation) for role in Role for generation in (1, 2, 12)
     ]
     assert len({token.secret for token in tokens}) == 6
+    assert [token.role for token in (*tokens[::3], issued())] == [*Role, None]
 
 
 def test_issued_token_gives_what_its_record_says() -> None:
