@@ -3,11 +3,16 @@ change while a container runs."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+import trio
+
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.quickclass import dataclass
+
+logger = logging.getLogger(__name__)
 
 #: Options of a host (resolv.conf(5)) that would send queries for names without a dot to other
 #: resolvers first, or to none.
@@ -50,6 +55,14 @@ def edit(path: Path, change: Callable[[str], str]) -> None:
             file.seek(0)
             file.write(new)
             file.truncate()
+
+
+async def edit_or_warn(path: Path, change: Callable[[str], str]) -> None:
+    """As edit(), in the supervisor's folder of a container, which runs on in any case."""
+    try:
+        await trio.to_thread.run_sync(edit, path, change)
+    except OSError as exc:
+        logger.warning("file not changed id=%s name=%s reason=%s", path.parent.name, path.name, exc)
 
 
 def own_lines(addresses: Sequence[str], hostname: str, domainname: str) -> list[str]:

@@ -6,18 +6,15 @@ server for the rest of their lives, and the others no domain.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
-from functools import lru_cache, partial
+from functools import lru_cache
 from pathlib import Path
 
 import trio
 
-from swarmlet.agent.hostfiles import edit, read_resolv_conf, resolv_conf
+from swarmlet.agent.hostfiles import edit_or_warn, read_resolv_conf, resolv_conf
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-
-logger = logging.getLogger(__name__)
 
 LOOK_EVERY = 3.0
 
@@ -64,8 +61,4 @@ class LateNames:
     async def _replace(self, state: ContainerState, before: str, text: str) -> None:
         """Unless somebody else has changed the file."""
         path = Path(self._supervisor.table.place_of(state.id).state, "resolv.conf")
-        change = partial(edit, path, lambda found: text if found == before else found)
-        try:
-            await trio.to_thread.run_sync(change)
-        except OSError as exc:
-            logger.warning("file not changed id=%s name=resolv.conf reason=%s", state.id, exc)
+        await edit_or_warn(path, lambda found: text if found == before else found)

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import os
+import time
 
 
 def start_ticks(pid: int) -> int:
     """Return when *pid* started, in clock ticks since boot: with the pid, its identity."""
     return int(read_stat(pid)[19])
+
+
+def seconds_since(ticks: int) -> float:
+    """Return how long ago a process started, whatever the date was set to meanwhile."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")
 
 
 def read_stat(pid: int) -> list[str]:

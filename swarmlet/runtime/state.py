@@ -17,7 +17,6 @@ import contextlib
 import enum
 import json
 import os
-import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -26,6 +25,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.records import decode
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.birth import EXIT_FILE, LIFE_FILE
+from swarmlet.runtime.pids import seconds_since
 from swarmlet.runtime.rootfs import STATE_FILE
 from swarmlet.runtime.spec import ContainerSpec
 
@@ -105,8 +105,7 @@ class ContainerState:
     def seconds_up(self) -> float:
         """Since its process was made. Not by *started_at*: a machine without a clock that runs on
         a battery learns the time when its containers run already."""
-        booted = time.clock_gettime(time.CLOCK_BOOTTIME)
-        return booted - self.start_ticks / os.sysconf("SC_CLK_TCK")
+        return seconds_since(self.start_ticks)
 
 
 def write_state(folder: str, state: ContainerState) -> None:

@@ -206,7 +206,7 @@ def remove_unit(report: Report) -> None:
 
 def stop_containers(places: Places, report: Report) -> None:
     """Have a daemon end them as when the host shuts down: their volumes and binds may stay."""
-    daemons = [pid for pid in holders(places) if not is_zygote(pid)]
+    daemons = daemons_of(places)
     if daemons and pids_in(groups_of(places)):
         report("stopping the containers, each within its grace period")
         _end(daemons, signal.SIGPWR, HALT_SECONDS)
@@ -214,7 +214,7 @@ def stop_containers(places: Places, report: Report) -> None:
 
 def stop_processes(places: Places, report: Report) -> list[str]:
     """End the daemon in order, then its containers, then the zygote, which saw them end."""
-    daemons = [pid for pid in holders(places) if not is_zygote(pid)]
+    daemons = daemons_of(places)
     if daemons:
         end(daemons, signal.SIGTERM)
         report("stopped the daemon")
@@ -233,6 +233,10 @@ def stop_processes(places: Places, report: Report) -> list[str]:
         report("stopped the zygote")
     rest = sorted({*holders(places), *pids_in(ours)})
     return [f"process {pid} {' '.join(words_of(pid))}" for pid in rest]
+
+
+def daemons_of(places: Places) -> list[int]:
+    return [pid for pid in holders(places) if not is_zygote(pid)]
 
 
 def holders(places: Places) -> list[int]:

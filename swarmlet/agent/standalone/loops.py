@@ -361,8 +361,8 @@ class Loops:
             await self._note_end(container)
             return
         code = end.code if end is not None else container.code
-        judged = FAILED if with_host else code if record.wanted else container.code
-        follows = _after_boot(record, judged)
+        last = code if record.wanted else container.code
+        follows = _after_boot(record, FAILED if with_host else last)
         if record.wanted:
             at = end.finished_at if end is not None else time.time()
             record = nets.detach(record).changed(

@@ -20,7 +20,7 @@ import trio
 from swarmlet.agent import hostfiles
 from swarmlet.agent.building import MARK, Surroundings, build, has_names, mount_of, volume_path
 from swarmlet.agent.errors import BadVolume
-from swarmlet.agent.hostfiles import HostFiles, edit, own_lines, read_host_files
+from swarmlet.agent.hostfiles import HostFiles, edit_or_warn, own_lines, read_host_files
 from swarmlet.agent.standalone import recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.cpus import check_cpus
@@ -500,10 +500,7 @@ class Starter:
         return find_linked(record, link, self._table, self._bridge_address_of)
 
     async def _edit(self, record: ContainerRecord, name: str, change: Callable[[str], str]) -> None:
-        try:
-            await trio.to_thread.run_sync(edit, self._runtime_folder / record.id / name, change)
-        except OSError as exc:
-            logger.warning("file not changed id=%s name=%s reason=%s", record.id, name, exc)
+        await edit_or_warn(self._runtime_folder / record.id / name, change)
 
     def log_path(self, record: ContainerRecord) -> Path:
         return self._runtime_folder / record.id / f"{record.id}-json.log"
