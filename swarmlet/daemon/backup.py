@@ -15,10 +15,14 @@ import base64
 import json
 import os
 import time
+from functools import partial
+from typing import TYPE_CHECKING
 
+import trio
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.identity import KeyPair
 from swarmlet.identity.keys import BadKey
 from swarmlet.identity.sealing import BadSeal, open_untrusted, seal
@@ -27,10 +31,15 @@ from swarmlet.model import NodeId
 from swarmlet.quickclass import dataclass
 from swarmlet.session import RESTORE_GAP
 from swarmlet.state import (
+    SCHEMA,
     ClusterState,
     decode_snapshot_untrusted,
     encode_snapshot,
 )
+from swarmlet.store import NotLeader
+
+if TYPE_CHECKING:
+    from swarmlet.daemon.node import Node
 
 MAGIC = b"swarmlet-backup 1\n"
 HEAD_BYTES_MAX = 4096
@@ -67,6 +76,30 @@ class Backup:
     key: KeyPair
     boot: int
     state: ClusterState
+
+
+async def back_up(node: Node, name: str, phrase: str) -> tuple[bytes, str]:
+    """Return a backup of the manager *node*, and why it may be old, if it may."""
+    manager = node.manager
+    assert manager is not None
+    # Without a leader it is made all the same: that is when one is wanted most.
+    doubt = votes_missed_by(node)
+    if not doubt:
+        try:
+            await manager.wait_current()
+        except NotLeader as exc:
+            doubt = str(exc)
+    write = partial(
+        write_backup,
+        manager.store.state,
+        key=node.credentials.key,
+        node=node.id,
+        name=name,
+        boot=node.journal.number("boot"),
+        schema=SCHEMA,
+        phrase=phrase,
+    )
+    return await trio.to_thread.run_sync(write), doubt
 
 
 def write_backup(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -18,9 +18,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.causes import Cause
-from swarmlet.agent.entry import Entry
-from swarmlet.agent.ids import task_of
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
@@ -31,7 +28,6 @@ from swarmlet.api.backend import (
     LocalState,
     LocalStatus,
     ManagerAddress,
-    TaskContainer,
 )
 from swarmlet.api.calls.http import Respond
 from swarmlet.boundary import Boundary
@@ -46,7 +42,7 @@ from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.sharing import NodeSharing
-from swarmlet.daemon.taskcontainers import containers_of
+from swarmlet.daemon.taskcontainers import TaskContainers
 from swarmlet.identity import (
     Credentials,
     DamagedIdentity,
@@ -57,7 +53,7 @@ from swarmlet.identity import (
 )
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
-from swarmlet.model import ClusterId, NodeId, Role, TaskId
+from swarmlet.model import ClusterId, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.state import SCHEMA
 from swarmlet.waiting import Stopped, leaf_of, run_unless, wait_any
@@ -118,6 +114,7 @@ class Belonging:
         begun: Callable[[Node, trio.Event], None],
     ) -> None:
         self.node: Node | None = None
+        self.containers = TaskContainers(lambda: self.node.agent if self.node else None)
         self._settings = settings
         self._boundary = boundary
         self._images = images
@@ -332,30 +329,6 @@ class Belonging:
         pinner = self.node.pinner if self.node is not None else None
         return NodeSharing(self.node, pinner, self.leadership, local)
 
-    # The containers of tasks.
-
-    def task_containers(self) -> Mapping[TaskId, TaskContainer]:
-        if self.node is None:
-            return {}
-        tasks = self.node.agent.worker.tasks.values()
-        return {id_: found for entry in tasks for id_, found in self._containers_of(entry)}
-
-    def task_container(self, container: str) -> TaskContainer | None:
-        entry = self._entry_of(container)
-        found = self._containers_of(entry) if entry is not None else ()
-        return next((known for _, known in found if known.container == container), None)
-
-    def note_end_by_hand(self, container: str) -> None:
-        if (entry := self._entry_of(container)) is not None:
-            entry.causes.setdefault(container, Cause(by_hand=True))
-
-    def _entry_of(self, container: str) -> Entry | None:
-        return self.node.agent.worker.tasks.get(task_of(container)) if self.node else None
-
-    def _containers_of(self, entry: Entry) -> Iterator[tuple[TaskId, TaskContainer]]:
-        assert self.node is not None
-        return containers_of(entry, self.node.agent.find_network)
-
     # Into a cluster and out of it.
 
     async def init(self, request: InitRequest) -> NodeId:
@@ -373,30 +346,9 @@ class Belonging:
             raise Conflicting(f"this manager cannot make a backup: {node.lock}")
         if node is None or node.manager is None or node.manager.store.state.cluster is None:
             raise Conflicting("only a manager of a swarm can make a backup of it")
-        from swarmlet.daemon.backup import write_backup
-        from swarmlet.store import NotLeader
+        from swarmlet.daemon.backup import back_up
 
-        manager = node.manager
-        # Without a leader it is made all the same: that is when one is wanted most.
-        doubt = votes_missed_by(node)
-        if not doubt:
-            try:
-                await manager.wait_current()
-            except NotLeader as exc:
-                doubt = str(exc)
-        data = await trio.to_thread.run_sync(
-            partial(
-                write_backup,
-                manager.store.state,
-                key=node.credentials.key,
-                node=node.id,
-                name=self._settings.host_name,
-                boot=node.journal.number("boot"),
-                schema=SCHEMA,
-                phrase=phrase,
-            )
-        )
-        return data, doubt
+        return await back_up(node, self._settings.host_name, phrase)
 
     async def restore(self, data: bytes, phrase: str, *, listen: str, advertise: str) -> NodeId:
         """Become the manager that made the backup *data*, with the swarm's state as it was."""

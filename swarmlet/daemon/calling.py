@@ -1,4 +1,4 @@
-"""How this node calls the API of others: where they are, and how far."""
+"""How this node calls others: where they are, and how far. Calls of the API keep their streams."""
 
 from __future__ import annotations
 
@@ -8,10 +8,13 @@ from swarmlet.agent.cards import way_to
 from swarmlet.api.calls.kept import Kept, Way
 from swarmlet.daemon.config import ANY_ADDRESS, parse_address
 from swarmlet.daemon.quorum import why_no_leader
+from swarmlet.daemon.removal import give_up_if_removed
+from swarmlet.identity import Reason
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
+from swarmlet.session import ManagerView, NodeView
 from swarmlet.streams.tls import TlsStream
-from swarmlet.transport import Protocol
+from swarmlet.transport import FrameStream, PeerRefused, Protocol
 
 if TYPE_CHECKING:
     from swarmlet.daemon.node import Node
@@ -41,6 +44,32 @@ class Calls(Kept):
         if (address, port) == (node.address, node.port) and listened[0] != ANY_ADDRESS:
             return listened
         return way_to(address, node.address), port
+
+    async def open_session(self, manager: ManagerView) -> FrameStream:
+        node, within = self._node, self._within
+        where = self.where(manager.address, manager.port)
+        try:
+            return await self._open_framed(where, Protocol.SESSION, manager.node or None)
+        except PeerRefused as exc:
+            if exc.reason == Reason.UNKNOWN_NODE:
+                own, floor = node.credentials, node.clock.floor
+                await give_up_if_removed(node.agent, own, where, floor=floor, within=within)
+            raise
+
+    async def open_sync(self, to: NodeView) -> FrameStream:
+        return await self._open_framed((to.address, to.port), Protocol.SYNC, to.id)
+
+    async def open_leaders_ca(self) -> FrameStream:
+        manager = self._node.manager
+        leader = manager.leader if manager is not None else None
+        if leader is None or leader.node == self._node.id:
+            raise OSError("no manager leads just now")
+        return await self._open_framed((leader.address, leader.port), Protocol.CA, leader.node)
+
+    async def _open_framed(
+        self, where: tuple[str, int], protocol: Protocol, node: NodeId | None
+    ) -> FrameStream:
+        return await self._node.transport.connect(where, protocol, node=node, within=self._within)
 
     def _way_to(self, to: NodeId | None) -> Way:
         node = self._node

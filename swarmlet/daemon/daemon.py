@@ -325,14 +325,14 @@ class Daemon:
         return {Digest(digest) for digest in needed.union(self.standalone.images_in_use) if digest}
 
     def task_containers(self) -> Mapping[TaskId, TaskContainer]:
-        return self._belonging.task_containers() if self._belonging is not None else {}
+        return self._belonging.containers.all() if self._belonging is not None else {}
 
     def task_container(self, container: str) -> TaskContainer | None:
-        return self._belonging.task_container(container) if self._belonging is not None else None
+        return self._belonging.containers.find(container) if self._belonging is not None else None
 
     def note_end_by_hand(self, container: str) -> None:
         if self._belonging is not None:
-            self._belonging.note_end_by_hand(container)
+            self._belonging.containers.note_end_by_hand(container)
 
     @property
     def gossip_state(self) -> GossipState:

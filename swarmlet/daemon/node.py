@@ -38,14 +38,13 @@ from swarmlet.daemon.joining import open_journal
 from swarmlet.daemon.machine import machine_facts
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
-from swarmlet.daemon.removal import give_up_if_removed
 from swarmlet.daemon.roots import RootFollower
-from swarmlet.identity import ClusterClock, Credentials, Reason, Vault
+from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import BlobRequest, ManagerView, NodeView, Welcome
+from swarmlet.session import BlobRequest, ManagerView, Welcome
 from swarmlet.state import ClusterState
 from swarmlet.streams.addresses import is_loopback
 from swarmlet.streams.tls import TlsStream
@@ -58,7 +57,6 @@ from swarmlet.transport import (
     FrameStream,
     ManagerAddress,
     Peer,
-    PeerRefused,
     Protocol,
     Raw,
     Renewer,
@@ -182,8 +180,8 @@ class Node:
             address=lambda: self.address,
             facts=self._facts,
             other_managers=self._other_managers,
-            connect=self._connect_session,
-            dial_sync=self._dial_sync,
+            connect=self.calls.open_session,
+            dial_sync=self.calls.open_sync,
             distance=self.gossip.distance,
             reach=self.gossip.reach,
             assigned=self._assigned,
@@ -388,7 +386,7 @@ class Node:
         if self.manager is not None:
             from swarmlet.daemon.enrolment import ManagerEnrolment
 
-            needs = self.manager.store, self._leadership, self._dial_leader_ca, self.clock
+            needs = self.manager.store, self._leadership, self.calls.open_leaders_ca, self.clock
             enrolment = ManagerEnrolment(*needs)
             authority = CertificateAuthorityService(enrolment)
             handlers[Protocol.RAFT] = Framed(self.manager.link.serve)
@@ -540,31 +538,6 @@ class Node:
         self.agent.link.doubt(self.gossip.unheard)
 
     # Streams to and from other nodes.
-
-    async def _connect_session(self, manager: ManagerView) -> FrameStream:
-        where = self.calls.where(manager.address, manager.port)
-        try:
-            return await self.transport.connect(
-                where, Protocol.SESSION, node=manager.node or None, within=DIAL_WITHIN
-            )
-        except PeerRefused as exc:
-            if exc.reason == Reason.UNKNOWN_NODE:
-                own, floor = self._credentials, self.clock.floor
-                await give_up_if_removed(self.agent, own, where, floor=floor, within=DIAL_WITHIN)
-            raise
-
-    async def _dial_sync(self, node: NodeView) -> FrameStream:
-        return await self.transport.connect(
-            (node.address, node.port), Protocol.SYNC, node=node.id, within=DIAL_WITHIN
-        )
-
-    async def _dial_leader_ca(self) -> FrameStream:
-        leader = self.manager.leader if self.manager is not None else None
-        if leader is None or leader.node == self.id:
-            raise OSError("no manager leads just now")
-        return await self.transport.connect(
-            (leader.address, leader.port), Protocol.CA, node=leader.node, within=DIAL_WITHIN
-        )
 
     def _authorities(self) -> list[ManagerAddress]:
         """Who may sign a certificate, the leader first: all that are asked for a session."""

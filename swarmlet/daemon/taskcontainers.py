@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
+from swarmlet.agent.agent import Agent
+from swarmlet.agent.causes import Cause
 from swarmlet.agent.container import TASK_NAME, limits_of, part_of
 from swarmlet.agent.discovery import ip, ipv6_of
 from swarmlet.agent.entry import Entry
+from swarmlet.agent.ids import task_of
 from swarmlet.agent.standalone.records import (
     DEFAULT_NETWORK,
     Attachment,
@@ -20,6 +23,32 @@ from swarmlet.model import HOST_NETWORK, Endpoint, TaskId
 from swarmlet.model.identifiers import row_id
 from swarmlet.model.subnets import length_of
 from swarmlet.session import NetworkView, TaskAssignment
+
+
+class TaskContainers:
+    """Those of all tasks here. *agent* gives None while no node runs."""
+
+    def __init__(self, agent: Callable[[], Agent | None]) -> None:
+        self._agent = agent
+
+    def all(self) -> Mapping[TaskId, TaskContainer]:
+        if (agent := self._agent()) is None:
+            return {}
+        tasks = agent.worker.tasks.values()
+        return dict(row for entry in tasks for row in containers_of(entry, agent.find_network))
+
+    def find(self, container: str) -> TaskContainer | None:
+        agent, entry = self._agent(), self._entry_of(container)
+        found = containers_of(entry, agent.find_network) if agent and entry else ()
+        return next((known for _, known in found if known.container == container), None)
+
+    def note_end_by_hand(self, container: str) -> None:
+        if (entry := self._entry_of(container)) is not None:
+            entry.causes.setdefault(container, Cause(by_hand=True))
+
+    def _entry_of(self, container: str) -> Entry | None:
+        agent = self._agent()
+        return agent.worker.tasks.get(task_of(container)) if agent is not None else None
 
 
 def containers_of(
