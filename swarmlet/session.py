@@ -370,6 +370,22 @@ class BlobAnswer:
     arrived: int = 0
 
 
+# Between two hosts that are the same node (daemon/twins.py).
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Twin:
+    life: int  # random, for each start
+    epoch: int
+    age: float  # seconds since that start
+    has_moved: bool  # from the address that its disk remembers
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TwinVerdict:
+    you_stay: bool
+
+
 # Records that an assignment is made of.
 
 

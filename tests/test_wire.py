@@ -96,6 +96,8 @@ SAMPLES: list[Any] = [
     session.Farewell(30.0),
     session.BlobRequest("sha256:0", 5),
     session.BlobAnswer(-1, "not here"),
+    session.Twin(life=7, epoch=1, age=2.5, has_moved=True),
+    session.TwinVerdict(you_stay=True),
     identity.TrustRequest(),
     identity.TrustAnswer(cluster="c", bundle=BUNDLE),
     identity.JoinRequest(token="SWL1-x", csr=b"csr", facts=CLAIMS),

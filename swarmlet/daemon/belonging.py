@@ -31,6 +31,7 @@ from swarmlet.api.backend import (
 )
 from swarmlet.api.calls.http import Respond
 from swarmlet.boundary import Boundary
+from swarmlet.daemon import twins
 from swarmlet.daemon.config import IDENTITY_FOLDER, RAFT_FOLDER, BadState, Membership, Settings
 from swarmlet.daemon.joining import (
     end_tasks,
@@ -146,6 +147,9 @@ class Belonging:
                 # What an unfinished init or join left.
                 await forget_cluster(self._settings, self._vault)
                 return
+            if (original := twins.read_note(self._settings.state_dir)) is not None:
+                self._nursery.start_soon(self._withdraw, original)  # it may have been cut off
+                raise BadState(twins.advice_for_copy(self._settings.state_dir, original))
             credentials = self._vault.load()
             if credentials is None:
                 raise BadState(
@@ -153,7 +157,8 @@ class Belonging:
                     "`swarmlet leave --force` and join again"
                 )
             membership = await follow_settings(membership, self._settings)
-            await self._begin(membership, credentials, must_listen=False)
+            async with self._changing:  # it may have to withdraw before it has begun
+                await self._begin(membership, credentials, must_listen=False)
         except (BadState, DamagedIdentity, Locked, OSError) as exc:
             self._error = str(exc)
             logger.error("node not started reason=%s", exc)
@@ -192,6 +197,7 @@ class Belonging:
             boundary=self._boundary,
             respond=self._respond,
             rng=random.Random(self._rng.getrandbits(64)),
+            withdraw=lambda original: self._nursery.start_soon(self._withdraw, original),
         )
         self._node_gone = trio.Event()
         self.node, self._node_since = node, trio.current_time()
@@ -227,6 +233,22 @@ class Belonging:
         self._node_scope.cancel()
         await self._node_gone.wait()
         self.node = None
+
+    async def _withdraw(self, original: str) -> None:
+        """Stop being the node that also runs at *original*. A farewell would count for that one."""
+        async with self._changing:
+            if self.node is None and not self._error:
+                return  # it has left meanwhile
+            self._error = twins.advice_for_copy(self._settings.state_dir, original)
+            with self._boundary.contained("withdrawal of a copy"):
+                if self.node is not None:
+                    logger.error("node withdrawn reason=%s", self._error)
+                    await self._end()
+                    await trio.to_thread.run_sync(
+                        twins.leave_note, self._settings.state_dir, original
+                    )
+                await end_tasks(self._supervisor)
+                await self._network.leave()
 
     # What the API asks.
 

@@ -27,6 +27,8 @@ from swarmlet.streams.addresses import format_address
 FORMAT = 1
 #: What a host in a cluster has in its state folder, beside Membership.
 IDENTITY_FOLDER, RAFT_FOLDER, JOURNAL = "identity", "raft", "agent.db"
+#: There while this host stays out of its swarm, because another one is the same node.
+COPY_NOTE = "copy-of"
 #: What Raft makes in its folder. A worker loads nothing of Raft, so it cannot ask.
 LOG_FILES = ("wal-*", "snap-*", "damaged-*", "spare", "spare.tmp", "incoming", "LOCK")
 DEFAULT_PORT = 7947
@@ -206,7 +208,8 @@ def remove_log(state_dir: Path) -> None:
 def was_in_cluster(state_dir: Path) -> bool:
     """Whether this host belongs to a cluster, or has anything left of coming into one or out."""
     folder = state_dir / IDENTITY_FOLDER
-    files = Membership.path(state_dir), state_dir / JOURNAL, *log_files(state_dir)
+    files = [Membership.path(state_dir), state_dir / JOURNAL, state_dir / COPY_NOTE]
+    files += log_files(state_dir)
     return any(path.exists() for path in files) or (folder.is_dir() and any(folder.iterdir()))
 
 

@@ -26,6 +26,7 @@ from swarmlet.daemon.facts import own_facts
 from swarmlet.model import NodeId, Role
 from swarmlet.session import ManagerView, NodeView, Reach
 from swarmlet.swim.config import TICK
+from swarmlet.swim.events import Reason
 from swarmlet.swim.gossip import Gossip
 from swarmlet.swim.knobs import Settings, bend_settings
 from swarmlet.swim.messages import Address, MemberId, Ping, State, SyncDigest, UserEvent
@@ -33,6 +34,7 @@ from swarmlet.swim.sealing import Keyring
 from swarmlet.swim.streams import is_refusal
 from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
 from swarmlet.transport import ConnectFailed, FrameStream, PeerRefused, Protocol, Stalled, Transport
+from swarmlet.waiting import Bell
 
 logger = logging.getLogger(__name__)
 
@@ -124,6 +126,7 @@ class NodeGossip:
         self._silent: set[NodeId] = set()
         self._returning: set[NodeId] = set()  # silent ones whose daemons are back
         self._looked_around_at = -math.inf
+        self.copied = Bell()  # rings when this node's own identity runs twice
 
     @property
     def members(self) -> Mapping[MemberId, MemberView]:
@@ -265,6 +268,8 @@ class NodeGossip:
 
     def _on_transition(self, transition: Transition) -> None:
         node = NodeId(transition.member)
+        if transition.reason is Reason.COPIED and node == self._node:
+            self.copied.ring()
         if transition.after in (State.SUSPECT, State.DEAD):
             self._suspect(node)
         elif transition.after is State.ALIVE:
@@ -416,6 +421,12 @@ class NodeGossip:
         """*node* runs twice, once at *host*: gossip tells both, and remembers it."""
         if self._gossip is not None and (view := self.members.get(MemberId(node))):
             self._gossip.report_copy(MemberId(node), (host, view.address[1]))
+
+    def own_copies(self) -> list[Address]:
+        """Where this node's identity was heard lately, if that is at two addresses."""
+        conflicts = self._gossip.statistics().conflicts if self._gossip is not None else ()
+        own = (one for one in conflicts if NodeId(one.member) == self._node and one.other is None)
+        return [address for one in own for address in (one.held, one.claimed)]
 
     def distance(self, node: NodeId) -> float:
         """The round trip to *node* in seconds; infinite while it has not answered."""

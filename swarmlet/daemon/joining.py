@@ -23,6 +23,7 @@ from swarmlet.agent.disk import advice_for
 from swarmlet.agent.journal import Journal, files_of
 from swarmlet.api.backend import JoinRequest
 from swarmlet.daemon.config import (
+    COPY_NOTE,
     JOURNAL,
     Membership,
     Reach,
@@ -170,7 +171,7 @@ async def forget_cluster(settings: Settings, vault: Vault) -> None:
     def forget() -> None:
         state = settings.state_dir
         Membership.forget(state)
-        for path in files_of(state / JOURNAL):
+        for path in (*files_of(state / JOURNAL), state / COPY_NOTE):
             remove_all(path)
         remove_log(state)
         vault.erase()

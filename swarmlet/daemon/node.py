@@ -39,12 +39,13 @@ from swarmlet.daemon.machine import machine_facts
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
 from swarmlet.daemon.roots import RootFollower
+from swarmlet.daemon.twins import Twins
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import BlobRequest, ManagerView, Welcome
+from swarmlet.session import BlobRequest, ManagerView, Twin, Welcome
 from swarmlet.state import ClusterState
 from swarmlet.streams.addresses import is_loopback
 from swarmlet.streams.tls import TlsStream
@@ -101,7 +102,9 @@ class Node:
         boundary: Boundary,
         respond: Respond,
         rng: random.Random,
+        withdraw: Callable[[str], None] = lambda original: None,
     ) -> None:
+        """*withdraw* is told the address of another host that goes on as this node."""
         self._settings = settings
         self._network = network
         self._boundary = boundary
@@ -190,6 +193,15 @@ class Node:
             rng=rng,
             boundary=boundary,
         )
+        self.twins = Twins(
+            self.id,
+            (membership.advertise, self.port),
+            epoch=lambda: self.agent.assignment.epoch if len(self.agent.nodes()) > 1 else 0,
+            suspects=self.gossip.own_copies,
+            suspected=self.gossip.copied,
+            dial=self.calls.open_twin,
+            withdraw=withdraw,
+        )
         #: Why its manager waits for `swarmlet unlock` (autolock), which its tasks do not; else "".
         self.lock = LOCKED if credentials.role is CertificateRole.MANAGER and vault.locked else ""
         if credentials.role is CertificateRole.MANAGER and not self.lock:
@@ -265,6 +277,7 @@ class Node:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self.calls.run)
+            nursery.start_soon(self._boundary.keep_up, self.twins.run)
             if must_listen:
                 doors = await open_doors(*self._listen, ipv6=":" in self.address)
                 await nursery.start(self._serve, doors)
@@ -369,6 +382,9 @@ class Node:
 
         The tasks have others in their places elsewhere, however long they take to end here.
         """
+        await self.twins.look()
+        if self.twins.has_lost:
+            return  # the others would take its farewell for the original's
         with trio.move_on_after(FAREWELL_WITHIN + FAREWELL_ROUND_TRIPS * round_trip):
             await self.gossip.leave()
             await self.agent.link.farewell(0.0, round_trip)
@@ -562,6 +578,8 @@ class Node:
                 await serve_blobs(self.agent.images.store, stream, first)
             case Ping() | SyncDigest():
                 await self.gossip.serve_sync(stream, first)
+            case Twin():
+                await self.twins.serve(stream, first)
             case _:
                 raise BadMessage(f"{type(first).__name__} does not begin a sync stream")
 

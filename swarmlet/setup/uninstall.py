@@ -57,7 +57,7 @@ NAMES_MAX = 10
 #: What daemons of this and of earlier releases make in their folders. These may be a disk or /run,
 #: with files of others beside ours.
 STATE_ENTRIES = (
-    *("lock", "node.json", "identity", "raft", "network", "wireguard", "detour"),
+    *("lock", "node.json", "copy-of", "identity", "raft", "network", "wireguard", "detour"),
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
     *("images", "volumes", "containers", "local", "build", "machines", "modules"),
 )

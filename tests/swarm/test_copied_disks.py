@@ -1,0 +1,84 @@
+"""People make further hosts by copying a node's SD card. The original does not notice."""
+
+import shutil
+
+import pytest
+
+from tests.lab import Lab, eventually
+from tests.swarm.cluster import WAITS_FOR_NODE, Swarm, a_few_at_once
+
+pytestmark = pytest.mark.level5
+
+
+async def start(host):
+    """With no address in its settings, which would be the original's on a copied card."""
+    words = host.daemon_argv()
+    for flag in "--listen", "--advertise":
+        del words[words.index(flag) : words.index(flag) + 2]
+    await host.start_daemon(command=words)
+    await host.wait_ready()
+
+
+async def said(host, *words):
+    return (await host.run("swarmlet", *words)).stdout.strip()
+
+
+async def state_of(host):
+    return await said(host, "info", "--format", "{{.Swarm.LocalNodeState}} {{.Swarm.Error}}")
+
+
+async def test_a_copy_withdraws_and_becomes_a_node_of_its_own():
+    async with Lab(3) as lab:
+        s, (h1, original, copy) = Swarm(lab), lab.hosts
+        await a_few_at_once(start, (h1, original))
+        await h1.run("swarmlet", "init")
+        await s.join(original, "worker")
+        await s.load_busybox()
+        await s.create("plc", "-p", "8080:80", "--constraint", "node.role==worker", *WAITS_FOR_NODE)
+        await original.shut_down()
+        card = original.folder / "card"
+        await h1.run("cp", "-a", str(original.state_dir), str(card))
+        await original.boot()
+        await start(original)
+        (task,) = await s.wait_running("plc", 1)
+        pids = await eventually(original.main_pids)
+
+        async def boot_copy():
+            await copy.reboot()
+            shutil.rmtree(copy.state_dir)
+            await copy.run("cp", "-a", str(card), str(copy.state_dir))
+            await copy.cut()
+            await start(copy)
+
+        async def check_original():
+            await eventually(s.nodes, until=lambda nodes: nodes["h2"]["Status"]["State"] == "ready")
+            assert [one["ID"] for one in await s.wait_running("plc", 1)] == [task["ID"]]
+            assert original.main_pids() == pids
+            await s.ask_until(h1, {await said(original, "exec", task["ID"][:12], "hostname")})
+
+        # Its network comes late: until then it cannot know.
+        await boot_copy()
+        await eventually(copy.main_pids)
+        await copy.heal()
+        state = await eventually(lambda: state_of(copy), until=lambda s: s.startswith("error"))
+        assert f"this host and {original.address} run from copies of one disk" in state
+        await eventually(lambda: not copy.main_pids())
+        await check_original()
+
+        # It remembers, also while the original cannot be asked.
+        await copy.reboot()
+        await copy.cut()
+        await start(copy)
+        assert await state_of(copy) == state
+        await copy.heal()
+        await copy.run("swarmlet", "leave")
+        await s.join(copy, "worker")
+        assert len(await s.nodes()) == 3
+        await copy.run("swarmlet", "leave")
+
+        # A script that leaves at the first boot must not say farewell for the original.
+        await boot_copy()
+        await copy.heal()
+        await copy.api("POST", "/swarm/leave")
+        assert await state_of(copy) == "inactive"
+        await check_original()
