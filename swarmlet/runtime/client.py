@@ -22,7 +22,7 @@ import trio
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.answering import DESCRIPTORS_MAX, MESSAGE_BYTES_MAX, UNANSWERED
 from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
-from swarmlet.runtime.zygote import SOCKET, VERSION
+from swarmlet.runtime.zygote import PYTHON, SOCKET, VERSION
 
 logger = logging.getLogger(__name__)
 
@@ -263,10 +263,10 @@ async def greet(client: Client) -> int:
     """
     with trio.move_on_after(START_TIMEOUT):
         answer = await client.request("hello")
-        version = answer.fields.get("version")
-        if version != VERSION:
+        found = answer.fields.get("version"), answer.fields.get("python", PYTHON)
+        if found != (VERSION, PYTHON):
             # Its containers run on: the next zygote adopts them.
-            logger.info("zygote of another version ended version=%s wanted=%d", version, VERSION)
+            logger.info("zygote of another version ended version=%s python=%s", *found)
             await client.request("stop")  # answered by the end of the connection
         return int(answer.fields["pid"])
     raise ZygoteLost("", f"the zygote does not answer in {START_TIMEOUT} s")

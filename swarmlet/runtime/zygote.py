@@ -79,6 +79,8 @@ if TYPE_CHECKING:
     from typing import Any
 
 VERSION = 20
+#: An upgrade of the system removes the last Python, and with it what a zygote loads late.
+PYTHON = "{}.{}".format(*sys.version_info)
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
 LIST_ITEMS_MAX = 100
 #: Seconds between two looks at an adopted process that its parent has not reaped yet.
@@ -137,7 +139,7 @@ class Zygote:
         return container
 
     def _do_hello(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
-        self._clients.answer(reply, {"version": VERSION, "pid": os.getpid()})
+        self._clients.answer(reply, {"version": VERSION, "python": PYTHON, "pid": os.getpid()})
 
     def _do_list(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
         self._answer_items([container.facts() for container in self.containers.values()], reply)

@@ -174,8 +174,9 @@ async def test_an_exec_and_a_terminal_outlive_their_zygote(lab: Lab) -> None:
         await supervisor.remove("c")
 
 
+@pytest.mark.parametrize(("what", "next_"), [("VERSION", zygote.VERSION + 1), ("PYTHON", "4.0")])
 async def test_zygote_of_another_version_is_replaced(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
+    lab: Lab, monkeypatch: pytest.MonkeyPatch, what: str, next_: object
 ) -> None:
     """An upgrade: the old zygote ends, the new one adopts, the containers do not notice."""
     async with lab.supervisor() as first:
@@ -185,13 +186,13 @@ async def test_zygote_of_another_version_is_replaced(
             await first.start("c")
             assert await session.stdout.receive_some() == b"begun"
         pid = first.containers["c"].pid
-    monkeypatch.setattr(client, "VERSION", zygote.VERSION + 1)
+    monkeypatch.setattr(client, what, next_)
 
     async def greet_once(connection: client.Client) -> int:
         try:
             return await real_greet(connection)
         finally:
-            monkeypatch.setattr(client, "VERSION", zygote.VERSION)
+            monkeypatch.setattr(client, what, getattr(zygote, what))
 
     real_greet = client.greet
     monkeypatch.setattr(table, "greet", greet_once)
