@@ -42,7 +42,10 @@ def put(
         raise Denied(f"network {network.spec.name}: this node has an {unknown}; upgrade it first")
     known: ContainerEndpoint | None = state.find(Table.CONTAINER_ENDPOINT, asked.id)
     if known is not None and known.node != asked.node and not is_away(state, known.node):
-        raise Denied(f"container {asked.container[:SHORT_ID]} is one of another node")
+        raise Denied(
+            f"container {asked.container[:SHORT_ID]} is one of another node. If this host's disk "
+            "is a copy of that node's, remove the container here and create it again"
+        )
     if known is not None and asked.endpoint.address in ("", known.endpoint.address):
         given = dataclasses.replace(
             known, node=asked.node, names=asked.names, updated_at=asked.updated_at
