@@ -73,7 +73,10 @@ def wait_for_state_disks(state_dir: Path, lock: Path) -> None:
     if missing_disk(paths, below=True):
         trio.run(partial(wait_for_disks, paths, below=True))
     if place := missing_disk(paths, below=True):
-        text = f"{FSTAB} has a disk for {place}, which is not mounted: mount it, or remove its line"
+        text = (
+            f"{FSTAB} or a mount unit has a disk for {place}, which is not mounted: mount it, or "
+            "remove its line or unit"
+        )
         if not lock.exists():
             raise OSError(errno.ENOMEDIUM, text)
         logger.warning("state may be missing reason=%s", text)

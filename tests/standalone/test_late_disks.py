@@ -43,6 +43,24 @@ def test_only_what_is_on_the_disk_misses_it(disk):
     assert latedisks.missing_disk([str(disk.parent)], below=True) == str(disk)
 
 
+def test_enabled_mount_units_count_too(tmp_path, monkeypatch):
+    monkeypatch.setattr(latedisks, "FSTAB", tmp_path / "none")
+    monkeypatch.setattr(latedisks, "UNITS", tmp_path)
+    for wanted_by, name in [
+        ("multi-user.target.wants", r"mnt-my\x2dssd.mount"),
+        ("remote-fs.target.requires", r"mnt-b\xc3\xbcro.automount"),
+        ("dev-sdb1.device.wants", "mnt-stick.mount"),
+        ("multi-user.target.wants", "mnt-deleted.mount"),
+    ]:
+        (tmp_path / name).touch()
+        (tmp_path / wanted_by).mkdir(exist_ok=True)
+        (tmp_path / wanted_by / name).symlink_to(tmp_path / name)
+    (tmp_path / "mnt-deleted.mount").unlink()
+    for place in "/mnt/my-ssd", "/mnt/büro":
+        assert latedisks.missing_disk([f"{place}/db"]) == place
+    assert not latedisks.missing_disk(["/mnt/stick", "/mnt/deleted"])
+
+
 def test_no_empty_state_is_begun_below_a_disk_that_does_not_come(disk, monkeypatch, caplog):
     monkeypatch.setattr("swarmlet.agent.booting.BOOT_SECONDS", 0)
     with pytest.raises(OSError, match="which is not mounted") as refused:

@@ -1,4 +1,4 @@
-"""Disks of /etc/fstab that are not mounted yet while the host boots.
+"""Disks of /etc/fstab or of mount units that are not mounted yet while the host boots.
 
 The init does not wait for those with `nofail`, as most disks on USB have it, nor does it start us
 after the shares of file servers. Whoever came first would find the empty folder below, and a
@@ -22,7 +22,7 @@ from swarmlet.runtime.mounttable import mounts_around, read_mountinfo
 
 logger = logging.getLogger(__name__)
 
-FSTAB = Path("/etc/fstab")
+FSTAB, UNITS = Path("/etc/fstab"), Path("/etc/systemd/system")
 LOOK_EVERY = 0.5
 
 
@@ -38,10 +38,26 @@ def places_in(fstab: str) -> list[str]:
     return found
 
 
+def place_of_unit(name: str) -> str:
+    """A mount unit is named after its place: systemd.unit(5), "String escaping". Pure."""
+    path = os.fsencode(name.rpartition(".")[0]).replace(b"-", b"/")
+    plain = re.sub(rb"\\x([0-9a-f]{2})", lambda it: bytes([int(it[1], 16)]), path)
+    return "/" + os.fsdecode(plain).strip("/")
+
+
+def _listed() -> list[str]:
+    """Units count if a target wants them: those of a device come only when it is plugged in."""
+    units = (one for kind in ("wants", "requires") for one in UNITS.glob(f"*.target.{kind}/*mount"))
+    found = [place_of_unit(unit.name) for unit in units if unit.exists()]
+    with suppress(OSError):  # a host need not have the file
+        found += places_in(os.fsdecode(FSTAB.read_bytes()))
+    return found
+
+
 def missing_disk(paths: Sequence[str], *, below: bool = False) -> str:
     """Return where a disk is missing that holds one of *paths*, or is *below* one; or "". Sync."""
-    with suppress(OSError):  # a host need not have the file
-        listed = places_in(os.fsdecode(FSTAB.read_bytes()))
+    with suppress(OSError):
+        listed = _listed()
         mounts = mounts_around("", read_mountinfo()) if listed else []
         places = {follow(place, mounts)[0] for place in listed} - {one.target for one in mounts}
         for place in sorted(places - {"/"}):  # a chroot's table has no root
@@ -60,6 +76,6 @@ async def late_disk(paths: Sequence[str], *, below: bool = False) -> str:
 
 async def wait_for_disks(paths: Sequence[str], *, below: bool = False) -> None:
     if place := await late_disk(paths, below=below):
-        logger.warning("waiting for a disk of %s place=%s", FSTAB, place)
+        logger.warning("waiting for a disk place=%s", place)
         while await late_disk(paths, below=below):  # noqa: ASYNC110 (rare, and short)
             await trio.sleep(LOOK_EVERY)
