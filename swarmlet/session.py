@@ -14,7 +14,8 @@ Pure: messages and the records that an assignment is made of.
 An assignment is a set of items, each a record under a kind and an id; a delta puts and removes
 items. A full one is authoritative for removal only if its epoch is the agent's and its index
 not below the agent's own: a manager that lost its memory makes no agent delete work. A restore
-from a backup is told by its index, which is far beyond all earlier ones.
+from a backup is told by its index, which is far beyond all earlier ones. And an operator who
+drains a node that is ahead of its leader makes it accept the lower index.
 """
 
 from __future__ import annotations
@@ -223,6 +224,7 @@ class Assign:
     puts: tuple[Item, ...] = ()
     removes: tuple[ItemKey, ...] = ()
     past_epochs: tuple[int, ...] = ()  # that an operator has ended by a recovery
+    drained: bool = False  # the node's availability
 
 
 @dataclass(frozen=True, slots=True)
@@ -262,6 +264,7 @@ class HostView:
     bridge_ports: int = 0  # of SANDBOXES_MAX, those that tasks cannot have
     lacks_address: bool = False  # the one that it advertises
     shuts_down: bool = False  # for a reboot, or to be off: it starts no task any more
+    is_ahead: bool = False  # it keeps what a newer state than the leader's has given it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,6 +10,7 @@ import logging
 import os
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import replace
 
 import trio
 
@@ -115,7 +116,7 @@ class Agent:
             position=lambda: (self.assignment.epoch, self.assignment.index),
             observations=self._observations,
             images=HeldImages(images).current,
-            host=lambda: self.network.surroundings.view,
+            host=lambda: replace(self.network.surroundings.view, is_ahead=self.keeps_newer),
             replicas=lambda: self._replicas.told,
             applied=lambda: self.network.applied,
             assign=self.assign,
@@ -130,6 +131,10 @@ class Agent:
     @property
     def assignment(self) -> Assignment:
         return self._receiver.current
+
+    @property
+    def keeps_newer(self) -> bool:
+        return self._receiver.keeps_newer
 
     @property
     def is_after_boot(self) -> bool:
@@ -210,7 +215,7 @@ class Agent:
     async def assign(self, piece: Assign) -> int | None:
         """Take a piece of an assignment; return the index that is on disk once it is whole."""
         async with self._receiving:
-            before = self.assignment
+            before, kept_newer = self.assignment, self.keeps_newer
             difference = self._receiver.receive(piece)
             if difference is None:
                 return None
@@ -218,8 +223,10 @@ class Agent:
             has_changed = bool(difference.puts or difference.removes)
             if has_changed or before.remembered or current.epoch != before.epoch:
                 self._unready.keep(current)
-            if current.hold and current.hold != before.hold:
+            if current.hold and not before.hold:
                 logger.warning("removals postponed reason=%s", current.hold)
+            if self.keeps_newer != kept_newer:
+                self.link.poke()
             if has_changed:
                 # This spares the disk: no change writes nothing, and passing changes little.
                 # Also if the session ends now: in the next one this would not be a change.

@@ -40,6 +40,13 @@ REPEATED: Mapping[type, tuple[str, ...]] = {
 #: An empty array of msgpack.
 NO_PORTS = b"\x90"
 
+#: For whoever looks at a node whose removals wait for that reason.
+ADVICE_FOR_AHEAD = (
+    "this node has seen a newer state than the managers have, as when one runs from an old copy of "
+    "its disk, and it keeps tasks and networks that they do not know: `swarmlet ps` on it shows "
+    "them. To end them, drain the node and make it active again"
+)
+
 
 @dataclass(frozen=True)
 class Assignment:
@@ -176,6 +183,13 @@ class Receiver:
         self.current = current
         self._pieces: list[Assign] = []
         self._postponed: set[ItemKey] = set()  # removals, which the leader does not name again
+        self._is_ahead = False
+        self._was_drained = False
+
+    @property
+    def keeps_newer(self) -> bool:
+        """Whether removals wait because the leader's state is older than what was seen here."""
+        return self._is_ahead and bool(self._postponed)
 
     def receive(self, piece: Assign) -> Difference | None:
         """Take *piece*; return what changed once an assignment is complete."""
@@ -205,7 +219,11 @@ class Receiver:
     ) -> Difference:
         current = self.current
         changed = {key: body for key, body in puts.items() if current.items.get(key) != body}
-        hold = _why_hold(current, last)
+        # Only a drain that begins now is an operator's word: the old state may have had one.
+        is_accepted = self._is_ahead and last.drained and not self._was_drained
+        is_ahead = _is_same_cluster(current, last) and last.index < current.index
+        hold = "" if is_ahead and is_accepted else _why_hold(current, last)
+        self._is_ahead, self._was_drained = is_ahead and bool(hold), last.drained
         gone = frozenset() if hold else frozenset(key for key in removes if key in current.items)
         # Copies, for which no key is hashed again: there may be thousands.
         items, records = dict(current.items), dict(current.records)
@@ -236,12 +254,16 @@ def _completed(new: object, old: object) -> object:
     return new
 
 
+def _is_same_cluster(current: Assignment, last: Assign) -> bool:
+    return last.epoch == current.epoch or current.epoch in last.past_epochs
+
+
 def _why_hold(current: Assignment, last: Assign) -> str:
     if not current.epoch and not current.items:
         return ""
     if last.index >= current.index + RESTORE_GAP:
         return ""  # an operator's word, also where the backup knows nothing of this node's epoch
-    if last.epoch != current.epoch and current.epoch not in last.past_epochs:
+    if not _is_same_cluster(current, last):
         return (
             f"the cluster was made again (epoch {last.epoch:x}, this node knows {current.epoch:x})"
         )

@@ -72,7 +72,7 @@ def _row(
     state = document["Status"]["State"].capitalize()
     faults = [
         f"{name.lower()} {fault}"
-        for name in ("Address", "Clock", "Disk", "Host", "Ingress")
+        for name in ("Address", "Clock", "Disk", "Host", "Ingress", "Tasks")
         if (fault := document["Status"].get(name))
     ]
     is_own = document["ID"] == swarm["NodeID"]

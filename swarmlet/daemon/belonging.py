@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from swarmlet.agent.assignment import ADVICE_FOR_AHEAD
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
 from swarmlet.agent.standalone.volumes import Volumes
@@ -272,6 +273,7 @@ class Belonging:
             or votes_missed_by(node)
             or ("" if in_touch else node.agent.link.why_no_session)
         )
+        warning = node.manager.warning if node.manager is not None else ""
         return replace(
             of_host,
             state=LocalState.LOCKED if node.lock else state,
@@ -289,7 +291,7 @@ class Belonging:
                 for m in node.managers()
             ),
             address=node.address,
-            error=error or (node.manager.warning if node.manager is not None else ""),
+            error=error or warning or (ADVICE_FOR_AHEAD if node.agent.keeps_newer else ""),
         )
 
     @property

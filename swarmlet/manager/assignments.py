@@ -45,6 +45,7 @@ from swarmlet.manager.rowviews import (
 )
 from swarmlet.manager.view import View
 from swarmlet.model import (
+    Availability,
     ContainerEndpoint,
     ContainerTemplate,
     Desired,
@@ -207,6 +208,10 @@ class Assignments:
                 yield
             yield from self._tell(network)
             self._part(network, partial(self._of_network, network))
+
+    def is_drained(self, node: NodeId) -> bool:
+        row = self._state.nodes.get(node)
+        return row is not None and row.spec.availability is Availability.DRAIN
 
     def of(self, node: NodeId) -> Plan:
         """Everything that *node* needs."""

@@ -63,6 +63,7 @@ def usable_host(host: HostView) -> HostView:
         bridge_ports=max(0, host.bridge_ports),
         lacks_address=host.lacks_address,
         shuts_down=host.shuts_down,
+        is_ahead=host.is_ahead,
     )
 
 
@@ -198,6 +199,11 @@ def lacks_address(view: View, node: NodeId) -> bool:
 def shuts_down(view: View, node: NodeId) -> bool:
     """Whether the last that *node* has said is that its host shuts down."""
     return view.hosts.get(node, _UNTOLD).shuts_down
+
+
+def is_ahead(view: View, node: NodeId) -> bool:
+    """Whether *node* keeps work of a newer state, which the managers have lost."""
+    return view.hosts.get(node, _UNTOLD).is_ahead
 
 
 def is_ailing(view: View, node: NodeId) -> bool:

@@ -37,6 +37,7 @@ class Session:
         self._told = NOTHING
         self._sequence = 0
         self._sent_at = 0  # the index of the last assignment
+        self._is_drained = False
 
     def poke(self) -> None:
         self.poked.set()
@@ -58,7 +59,8 @@ class Session:
         # A rotation waits until the node has acknowledged the cluster's record, also a change of it
         # that is not for nodes, such as a new token.
         is_awaited = cluster is not None and self._sent_at < cluster.version <= index
-        if not (parcels or full or is_awaited):
+        was_drained, self._is_drained = self._is_drained, assignments.is_drained(self.node)
+        if not (parcels or full or is_awaited or was_drained != self._is_drained):
             self.position.told = index
             return
         pieces = list(in_pieces(parcels, attrgetter("bytes_max"), lambda one: len(one.keys)))
@@ -71,6 +73,7 @@ class Session:
                 full=full,
                 done=number == len(pieces),
                 past_epochs=cluster.past_epochs if cluster is not None else (),
+                drained=self._is_drained,
             )
             puts = _joined([parcel for parcel in piece if parcel.bodies])
             removes = _joined([parcel for parcel in piece if not parcel.bodies])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgpack
 import pytest
 
@@ -88,3 +90,23 @@ def test_what_a_broken_session_had_begun_to_assign_is_void() -> None:
     assert receiver.receive(piece("removed meanwhile", done=False)) is None
     receiver.receive(piece("wanted", done=True))
     assert [key.id for key in receiver.current.items] == ["wanted"]
+
+
+@pytest.mark.parametrize(
+    ("epoch", "drained", "removes"),
+    [
+        (7, [False, True], True),
+        (7, [True, True], False),  # it was so when the manager's disk was copied
+        (7, [True, False, True], True),
+        (8, [False, True], False),  # by the operator of another swarm
+    ],
+)
+def test_a_drain_makes_a_node_accept_an_older_state(epoch, drained, removes):
+    receiver = Receiver(Assignment(7, 50, {KEPT: b""}))
+    for number, is_drained in enumerate(drained):
+        assert KEPT in receiver.current.items
+        piece = replace(empty(epoch, 10 + number), drained=is_drained, full=not number)
+        receiver.receive(piece)
+    assert (KEPT not in receiver.current.items) is removes
+    assert receiver.keeps_newer is (epoch == 7 and not removes)
+    assert receiver.current.index == (piece.index if removes else 50)

@@ -23,7 +23,7 @@ def node_without_session(**given: Any) -> Mock:
     node = Mock(manager=None, lock="", credentials=given["credentials"], managers=tuple)
     node.session = trio.Event()
     node.agent.link = Mock(connected=False, why_no_session="away", wait_connected=node.session.wait)
-    node.agent.link.lost_at = float("-inf")
+    node.agent.link.lost_at, node.agent.keeps_newer = float("-inf"), False
 
     async def run(*, task_status: trio.TaskStatus[None], **_: object) -> None:
         task_status.started()

@@ -29,7 +29,7 @@ async def test_a_large_config_and_many_removals_arrive_together() -> None:
     config = Item(Kind.CONFIG, "c" * 25, bytes(1000 * 1024))
     gone = [ItemKey(Kind.ENDPOINT, f"{number:051}") for number in range(500)]
     own = dict.fromkeys(gone, b""), {ItemKey(config.kind, config.id): config.body}
-    assignments = Mock(parcels=lambda *_: Post().parcels(own, {}, {}))
+    assignments = Mock(parcels=lambda *_: Post().parcels(own, {}, {}), is_drained=lambda _: False)
     ours, theirs = (FrameStream(end, PEER, wire) for end in memory_stream_pair())
     await Session(NodeId("n1"), ours).tell(assignments, cluster=None, index=1)
     await ours.aclose()

@@ -1,11 +1,12 @@
-"""People make further hosts by copying a node's SD card. The original does not notice."""
+"""People copy a node's SD card: to make further hosts, and to have a spare one."""
 
 import shutil
+from functools import partial
 
 import pytest
 
 from tests.lab import Lab, eventually
-from tests.swarm.cluster import WAITS_FOR_NODE, Swarm, a_few_at_once
+from tests.swarm.cluster import WAITS_FOR_NODE, Swarm, a_few_at_once, swarm
 
 pytestmark = pytest.mark.level5
 
@@ -82,3 +83,41 @@ async def test_a_copy_withdraws_and_becomes_a_node_of_its_own():
         await copy.api("POST", "/swarm/leave")
         assert await state_of(copy) == "inactive"
         await check_original()
+
+
+async def test_a_worker_says_that_it_keeps_what_its_managers_spare_card_lacks():
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        await s.wait_nodes_ready()
+        await h1.stop_daemon()
+        card = h1.folder / "card"
+        await h1.run("cp", "-a", str(h1.state_dir), str(card))
+        await h1.start_daemon()
+        await h1.wait_ready()
+        await s.create("later", "--constraint", "node.role==worker")
+        for number in range(12):  # more than the old card's log grows by in this test
+            await h1.run(
+                "swarmlet", "service", "update", "-d", "--label-add", f"n={number}", "later"
+            )
+        await s.create("last", "--constraint", "node.role==worker")
+        pids = h2.main_pids()
+        await h1.reboot()
+        shutil.rmtree(h1.state_dir)
+        card.rename(h1.state_dir)
+        await h1.start_daemon()
+        await h1.wait_ready()
+
+        statuses = partial(said, h1, "node", "ls", "--format", "{{.Status}}")
+        await eventually(statuses, until=lambda found: found == "Ready\nReady (tasks unknown)")
+        assert "drain the node" in await state_of(h2)
+        assert h2.main_pids() == pids
+        await h1.run("swarmlet", "node", "update", "--availability", "drain", "h2")
+        await eventually(lambda: not h2.main_pids())
+        await h1.run("swarmlet", "node", "update", "--availability", "active", "h2")
+        await eventually(statuses, until=lambda found: found == "Ready\nReady")
+        await s.create("web", "--mode", "global")
+        await h2.stop_daemon()
+        await h2.start_daemon()
+        await h1.run("swarmlet", "service", "rm", "web")
+        await eventually(lambda: not h2.main_pids())
+        assert h2.log.read_text().count("removals postponed") == 1

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from swarmlet.agent.assignment import ADVICE_FOR_AHEAD
 from swarmlet.agent.cards import advice_for_lost
 from swarmlet.agent.disk import advice_for
 from swarmlet.api.convert.cluster import write_tls_info
@@ -17,7 +18,7 @@ from swarmlet.docker.ages import human_age
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.hosts import disk_fault, lacks_address, shuts_down
+from swarmlet.manager.hosts import disk_fault, is_ahead, lacks_address, shuts_down
 from swarmlet.manager.rootrotation import roots_of_node
 from swarmlet.manager.view import View
 from swarmlet.model import (
@@ -112,6 +113,9 @@ def write_node(
     if shuts_down(view, node.id):
         document["Status"]["Host"] = "shut down"
         reasons.append("its host was told to reboot or to power off")
+    if is_ahead(view, node.id):
+        document["Status"]["Tasks"] = "unknown"
+        reasons.append(ADVICE_FOR_AHEAD)
     if message := "; ".join(filter(None, reasons)):
         document["Status"]["Message"] = message
     return document
