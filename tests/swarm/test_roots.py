@@ -95,7 +95,7 @@ async def test_a_compromised_root_is_trusted_by_nobody_any_more() -> None:
         await s.join(h2, "worker")
 
 
-async def test_a_new_token_does_not_hold_up_a_new_root():
+async def test_a_new_token_holds_up_neither_a_new_root_nor_a_new_gossip_key():
     async with swarm(1, 1, image=False) as s:
         h1, h2 = s.hosts
         await trio.sleep(2)  # any news of the join would help the rotation on
@@ -107,3 +107,11 @@ async def test_a_new_token_does_not_hold_up_a_new_root():
             lambda: h1.api("GET", "/swarm"),
             until=lambda answer: not json.loads(answer.body)["RootRotationInProgress"],
         )
+
+        await trio.sleep(2)
+        h2.pause()
+        await h1.run("swarmlet", "update", "--rotate-gossip-key")
+        await h1.run("swarmlet", "token", "worker", "--rotate")
+        assert "gossip key switched" not in h1.last_words(1000)
+        h2.resume()
+        await eventually(lambda: "gossip key switched" in h1.last_words(1000))

@@ -119,6 +119,21 @@ async def test_a_site_that_is_switched_off_moves_no_task():
         assert await h1.daemon.wait() == 0
 
 
+async def test_a_locked_manager_stops_its_tasks_in_order():
+    async with swarm(1, 0) as s:
+        (h1,) = s.hosts
+        slow = *ITS_STOP, "--stop-grace-period", "1m"
+        await s.create("db", *slow, command=("sh", "-c", DATABASE))
+        await h1.run("swarmlet", "update", "--autolock")
+        await h1.stop_daemon()
+        await h1.start_daemon()
+        await h1.wait_ready()
+        assert "locked" in (await h1.run("swarmlet", "info")).stdout
+        await h1.shut_down()
+        (log,) = h1.state_dir.glob("containers/*/*.log")
+        assert "closed" in log.read_text()
+
+
 @pytest.mark.skipif(not systemd.PROGRAM.exists(), reason="no systemd on this machine")
 async def test_systemd_waits_for_the_containers_when_it_shuts_down(tmp_path):
     async with Lab(1) as lab:
