@@ -127,8 +127,8 @@ def admit(
         raise Refused(
             Reason.UNKNOWN_KEY,
             f"node {node} shows a key that the cluster does not know: its state is a copy of "
-            "another machine's or an old backup; run `swarmlet leave --force` there, then join "
-            "with a new token",
+            "another machine's or an old backup, or the managers' state is; run `swarmlet leave "
+            "--force` there, then join with a new token",
         )
     role = lesser(certificate.role, known.role)
     now = max(now, floor)
