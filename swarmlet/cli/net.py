@@ -6,6 +6,7 @@ from swarmlet.cli.app import App, Failure, progress
 from swarmlet.cli.base import format_option
 from swarmlet.cli.declare import argument, command, pass_app
 from swarmlet.cli.output import show
+from swarmlet.cli.tasks import host_names
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -185,8 +186,9 @@ def _ask_nodes(app: App, what: str, **query: Any) -> Any:
     # To a new leader all are unknown, and one that has lost the leader may have most to tell.
     up = (node["ID"] for node in nodes if node["Status"]["State"] != "down")
     answers = _ask_each(app, what, dict.fromkeys(up, query))
+    names = host_names(nodes)
     for node in nodes:
-        name = node["Description"]["Hostname"]
+        name = names[node["ID"]]
         if node["ID"] not in answers:
             progress(f"{name}: left out, it is {node['Status']['State']}")
             continue

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure
-from swarmlet.cli.tasks import place_of
+from swarmlet.cli.tasks import host_names, place_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def _tasks_of(app: App, service: Mapping[str, Any]) -> list[str]:
     ]
     hosts = {}
     if any(not task.get("Slot") for task in tasks):
-        hosts = {node["ID"]: node["Description"]["Hostname"] for node in app.client.get("/nodes")}
+        hosts = host_names(app.client.get("/nodes"))
     places = {hosts.get(place_of(task), place_of(task)) for task in tasks}
     ordered = sorted(places, key=lambda place: (len(place), place))
     return [f"{service['Spec']['Name']}.{place}" for place in ordered]

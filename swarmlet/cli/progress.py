@@ -12,7 +12,7 @@ import math
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from swarmlet.cli.tasks import how_far, place_of
+from swarmlet.cli.tasks import host_names, how_far, place_of
 from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 
@@ -397,7 +397,7 @@ def _task_lines(
 ) -> list[Line]:
     if wanted > BARS_MAX:
         return []
-    hostnames = {node["ID"]: node["Description"]["Hostname"] for node in nodes}
+    hostnames = host_names(nodes)
     lines = []
     for number, (_, task) in enumerate(sorted(current.items()), 1):
         place = hostnames.get(task.get("NodeID", ""), "?")

@@ -121,3 +121,19 @@ async def test_a_worker_says_that_it_keeps_what_its_managers_spare_card_lacks():
         await h1.run("swarmlet", "service", "rm", "web")
         await eventually(lambda: not h2.main_pids())
         assert h2.log.read_text().count("removals postponed") == 1
+
+
+async def test_hosts_that_all_have_the_name_of_their_image_are_told_apart():
+    async with swarm(1, 2, options=("--name", "pi")) as s:
+        await s.create("agent", "--mode", "global", "--constraint", "node.role==worker")
+        tasks = await s.running("agent")
+        unclear = await s.first.run("swarmlet", "exec", "agent.pi", "true", check=False)
+        assert "ambiguous" in unclear.stderr
+        refused = await s.first.run("swarmlet", "exec", "agent", "true", check=False)
+        checked = await s.first.run("swarmlet", "net", "check", "ingress")
+        assert len(tasks) == 2
+        for task in tasks:
+            place = f"agent.{task['NodeID']}"
+            assert place in refused.stderr
+            assert await said(s.first, "exec", place, "hostname") == task["ID"][:12]
+            assert f"{task['NodeID']}: " in checked.stdout + checked.stderr

@@ -9,7 +9,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Service, Task, TaskId, TaskState
 from swarmlet.model.identifiers import ID_CHARACTERS
 from swarmlet.numerals import is_number
@@ -40,7 +40,7 @@ def _find_unreported(view: View, reference: str) -> dict[str, str] | None:
             continue
         if service := view.state.services.get(task.service):
             name = task_name(task, service)
-            if reference.removeprefix("/") in (name, _place_name(view, service, task)):
+            if reference.removeprefix("/") in (name, *_place_names(view, service, task)):
                 return {"Node": task.node, "Container": name}
     return None
 
@@ -57,7 +57,7 @@ def find_place(view: View, reference: str) -> dict[str, str] | None:
         if not task.node:
             continue
         service = view.state.services.get(task.service)
-        if service is not None and reference == _place_name(view, service, task):
+        if service is not None and reference in _place_names(view, service, task):
             of_place.append(task)
         container = _container_of(view, task)
         if not container:
@@ -66,6 +66,8 @@ def find_place(view: View, reference: str) -> dict[str, str] | None:
             exact.append((task, container))
         elif len(reference) >= PREFIX_MIN and container.startswith(reference):
             begins.append((task, container))
+    if len(namesakes := {task.node for task in of_place if not task.slot and is_wanted(task)}) > 1:
+        raise Ambiguous("container", reference, len(namesakes))
     found = exact or _present(view, of_place) or begins
     if len(found) > 1:
         raise Ambiguous("container", reference, len(found))
@@ -97,16 +99,17 @@ def _find_companion(view: View, reference: str) -> dict[str, str] | None:
         ):
             continue
         tasks = [task for task in view.state.tasks.values() if task.service == service.id]
-        here = [task for task in tasks if task.node and place == _place_name(view, service, task)]
+        here = [task for task in tasks if task.node and place in _place_names(view, service, task)]
         for task, _ in _present(view, here):
             return {"Node": task.node, "Container": f"{place}.{name}.{task.id}"}
     return None
 
 
-def _place_name(view: View, service: Service, task: Task) -> str:
-    """`web.1`, and of a global service `web.h2`."""
-    place = task.slot or node_name(view.state.nodes.get(task.node), task.node)
-    return f"{service.spec.name}.{place}"
+def _place_names(view: View, service: Service, task: Task) -> tuple[str, ...]:
+    """`web.1`; of a global service `web.h2`, and the same with the node's id."""
+    node = view.state.nodes.get(task.node)
+    places = (task.slot,) if task.slot else (node_name(node, task.node), task.node)
+    return tuple(f"{service.spec.name}.{place}" for place in places)
 
 
 def _present(view: View, tasks: list[Task]) -> list[tuple[Task, str]]:
