@@ -167,7 +167,8 @@ clients_environment() {
   cat "${lists[@]}" | cmp -s - $place/installed && return
   say "making $place"
   rm -rf $place
-  "$venv/bin/python" -m venv $place &&
+  # Not by --python: the clients are pinned, and need not run on a newer one.
+  "$(default_python)" -m venv $place &&
     quietly $place/bin/python -m pip -q --disable-pip-version-check install -r "${lists[0]}" &&
     docker_collection $place && forge_programs $place "${lists[2]}" && cp "${lists[1]}" $place &&
     PATH=$PWD/$place/bin:$PATH quietly npm install --prefix $place --no-audit --no-fund --no-package-lock &&
