@@ -349,6 +349,7 @@ class Node:
         self._membership = dataclasses.replace(self._membership, advertise=address)
         self._tell_address()
         self.agent.link.moved()
+        self.twins.moved()
         await self._store_membership()
 
     def _tell_address(self) -> None:

@@ -81,7 +81,7 @@ class Twins:
         self._dial = dial
         self._withdraw = withdraw
         self._life = secrets.randbits(63)
-        self._since = trio.current_time()
+        self._since = self._moved_at = trio.current_time()
         self._verdicts: dict[int, bool] = {}  # whether this one stays, by the life of the other
         self.has_lost = False
 
@@ -92,6 +92,11 @@ class Twins:
             pause = PAUSE_AT_FIRST if self._age < BOOT_SECONDS else PAUSE_LATER
             with trio.move_on_after(pause if self._places() else math.inf):
                 await self._suspected.wait_beyond(rung)
+
+    def moved(self) -> None:
+        """This host has another address. A copy may get its first one long after its start."""
+        self._moved_at = trio.current_time()
+        self._suspected.ring()
 
     async def look(self) -> None:
         """Meet whoever there is a hint of."""
@@ -105,7 +110,7 @@ class Twins:
 
     def _places(self) -> set[Address]:
         places = set(self._suspects())
-        if self._age < BOOT_SECONDS and is_lost(self._former[0]):
+        if trio.current_time() < self._moved_at + BOOT_SECONDS and is_lost(self._former[0]):
             places.add(self._former)
         return places if places and self._epoch() else set()
 

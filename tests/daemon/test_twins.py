@@ -111,7 +111,7 @@ async def test_a_restored_swarm_and_a_swarm_of_one_are_left_alone(autojump_clock
         assert not s.withdrawn
 
 
-async def test_a_lost_address_is_asked_only_after_the_start(autojump_clock, monkeypatch):
+async def test_a_lost_address_is_asked_only_after_the_start_or_a_move(autojump_clock, monkeypatch):
     monkeypatch.setattr(twins, "is_lost", lambda _: True)
     async with site() as s:
         s.start("b")
@@ -119,6 +119,12 @@ async def test_a_lost_address_is_asked_only_after_the_start(autojump_clock, monk
         dials = s.dials
         await trio.sleep(3600)
         assert s.dials == dials > 1
+        s.start("a", former="nowhere")
+        await trio.sleep(5)
+        assert not s.withdrawn
+        s.hosts["b"].moved()
+        await trio.sleep(5)
+        assert s.withdrawn
 
 
 async def test_another_node_cannot_send_this_one_away():
