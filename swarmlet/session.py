@@ -382,6 +382,7 @@ class Twin:
     epoch: int
     age: float  # seconds since that start
     has_moved: bool  # from the address that its disk remembers
+    index: int  # of the assignment that it has started with
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -96,7 +96,7 @@ SAMPLES: list[Any] = [
     session.Farewell(30.0),
     session.BlobRequest("sha256:0", 5),
     session.BlobAnswer(-1, "not here"),
-    session.Twin(life=7, epoch=1, age=2.5, has_moved=True),
+    session.Twin(life=7, epoch=1, age=2.5, has_moved=True, index=9),
     session.TwinVerdict(you_stay=True),
     identity.TrustRequest(),
     identity.TrustAnswer(cluster="c", bundle=BUNDLE),

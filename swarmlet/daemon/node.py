@@ -196,6 +196,7 @@ class Node:
         self.twins = Twins(
             self.id,
             (membership.advertise, self.port),
+            self.agent.assignment.index,
             epoch=lambda: self.agent.assignment.epoch if len(self.agent.nodes()) > 1 else 0,
             suspects=self.gossip.own_copies,
             suspected=self.gossip.copied,

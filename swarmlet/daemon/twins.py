@@ -4,7 +4,7 @@ Both would be the same node: they would run each of its tasks, and take its sess
 Raft from each other. Gossip notices that, and a host that has lost its address asks who has it now.
 Nothing is decided on such a hint, only when the two have proved their identity to each other:
 
-    both              Twin(life, epoch, age)
+    both              Twin
     the lower life    TwinVerdict
 
 One side decides for both, and only once. Two meetings at a time could else send both away.
@@ -44,15 +44,16 @@ def stays(own: Twin, other: Twin) -> bool:
     """Whether *own* goes on as the node.
 
     The one that has run longer has the newer data. Of two that were switched on together, the one
-    at the node's old address is the original, with the devices that its tasks need.
+    at the node's old address is the original, with the devices that its tasks need. If each has
+    the address that it remembers, one has replaced the other, and has heard more since.
     """
-    if max(own.age, other.age) < BOOT_SECONDS and own.has_moved != other.has_moved:
-        return other.has_moved
-    return own.age >= other.age
+    if max(own.age, other.age) >= BOOT_SECONDS:
+        return own.age >= other.age
+    return (other.has_moved, own.index, own.age) >= (own.has_moved, other.index, other.age)
 
 
 class Twins:
-    """For one life of *node*, which was at *address* before.
+    """For one life of *node*, whose disk remembers *address*, and an assignment of *index*.
 
     Args:
         epoch: That of the swarm; 0 if it has no other node. Copies of a swarm of one do each
@@ -66,6 +67,7 @@ class Twins:
         self,
         node: NodeId,
         address: Address,
+        index: int,
         *,
         epoch: Callable[[], int],
         suspects: Callable[[], Iterable[Address]],
@@ -74,7 +76,7 @@ class Twins:
         withdraw: Callable[[str], None],
     ) -> None:
         self._node = node
-        self._former = address
+        self._former, self._index = address, index
         self._epoch = epoch
         self._suspects = suspects
         self._suspected = suspected
@@ -131,8 +133,13 @@ class Twins:
     async def _meet(self, stream: FrameStream, other: Twin | None) -> None:
         if self.has_lost:
             return
-        has_moved = is_lost(self._former[0])
-        own = Twin(life=self._life, epoch=self._epoch(), age=self._age, has_moved=has_moved)
+        own = Twin(
+            life=self._life,
+            epoch=self._epoch(),
+            age=self._age,
+            has_moved=is_lost(self._former[0]),
+            index=self._index,
+        )
         await stream.send(own)
         said = other or await stream.receive()
         if not isinstance(said, Twin):

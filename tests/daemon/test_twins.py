@@ -17,8 +17,8 @@ from swarmlet.transport import EndOfStream, FrameStream, Protocol
 from swarmlet.waiting import Bell
 
 
-def twin(age, has_moved=False):
-    return Twin(life=1, epoch=7, age=age, has_moved=has_moved)
+def twin(age, has_moved=False, index=9):
+    return Twin(life=1, epoch=7, age=age, has_moved=has_moved, index=index)
 
 
 @pytest.mark.parametrize(
@@ -28,6 +28,8 @@ def twin(age, has_moved=False):
         (twin(86_400, has_moved=True), twin(1)),  # the old box is switched on by mistake
         (twin(1), twin(20, has_moved=True)),  # on one power strip
         (twin(20, has_moved=True), twin(1, has_moved=True)),
+        (twin(1, index=900), twin(20)),  # a power cut brings back the box that it has replaced
+        (twin(86_400), twin(1, index=900)),  # a running machine was copied
     ],
 )
 def test_who_stays(winner, loser):
@@ -54,6 +56,7 @@ class Site:
         self.hosts[address] = Twins(
             "n",
             (former, 7947),
+            9,
             epoch=lambda: epoch,
             suspects=lambda: self.suspects,
             suspected=self.suspected,
