@@ -198,11 +198,13 @@ async def _read(raw: RawStream, count: int) -> bytes:
 
 
 @pytest.mark.parametrize("node", [H1, H2], ids=["elected again", "after a long wait"])
-async def test_a_change_whose_term_ends_goes_to_the_next(api, monkeypatch, autojump_clock, node):
+async def test_a_change_whose_term_ends_goes_to_the_next(api, monkeypatch, mock_clock, node):
+    mock_clock.rate = 1  # one that jumps by itself would do so while a thread reads the routes
     create = type(api.fake.cluster).create_service
 
     async def lose_the_term(*_, **__):
-        await trio.sleep(2 * RETRY_SECONDS)
+        mock_clock.jump(2 * RETRY_SECONDS)
+        await trio.testing.wait_all_tasks_blocked()
         monkeypatch.setattr(type(api.fake.cluster), "create_service", create)
         api.fake.cluster = copy(api.fake.cluster)
         raise Unavailable("a new leader was elected meanwhile")
