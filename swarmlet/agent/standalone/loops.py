@@ -18,6 +18,7 @@ import trio
 from swarmlet.agent.building import MARK
 from swarmlet.agent.causes import WITH_HOST, read_cause
 from swarmlet.agent.health import Health, HealthLog
+from swarmlet.agent.network import ATTACH_AT_ONCE
 from swarmlet.agent.standalone import finding
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.checks import ask_after, has_check, recall_health
@@ -50,8 +51,9 @@ from swarmlet.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 
-#: Starts at once after a reboot: the disk and two cores have more to do then.
-STARTS_MAX = 4
+#: Starts at once that no user waits for, as after a reboot. Each waits for a pass of the network,
+#: and with this many they have half of its places beside a crowd of tasks.
+STARTS_MAX = ATTACH_AT_ONCE // 2
 #: Seconds until what could not be stopped is tried again.
 LOOK_AGAIN = 10.0
 #: Seconds from its start that a container with `--rm` stays if nobody was attached. Clients that
