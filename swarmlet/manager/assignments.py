@@ -25,7 +25,7 @@ from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.endpoints import NOBODY, Endpoints, Told
 from swarmlet.manager.fitting import version_id
 from swarmlet.manager.gossippreset import preset_of
-from swarmlet.manager.keptlogs import kept_for_their_logs, was_stopped
+from swarmlet.manager.keptlogs import explains_stop, kept_for_their_logs, was_stopped
 from swarmlet.manager.logins import login_of
 from swarmlet.manager.memo import Memo
 from swarmlet.manager.packing import Body, Packer
@@ -466,6 +466,8 @@ class Assignments:
             log_only = was_stopped(task)
         drained = self._leaving.get(task.id)
         desired = Desired.RUNNING if drained is False else task.desired
+        if explains_stop(self._state, task) and task.desired is Desired.REMOVE:
+            desired, log_only = Desired.SHUTDOWN, True
         return TaskAssignment(
             id=task.id,
             service=task.service,

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from operator import is_
 
 from swarmlet.manager.fitting import VersionId
-from swarmlet.model import Table, revision_id
+from swarmlet.model import Replicated, Table, revision_id
 from swarmlet.state import ClusterState
 
 TABLES = Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG
@@ -44,6 +44,7 @@ def _edition(state: ClusterState, id_: VersionId) -> object:
         spec = service.spec
         run = service.spec_version if spec.is_job else None
         found += spec.name, spec.labels, service.registry_auth, service.ports, run
+        found.append(spec.mode == Replicated(0))
     if service is not None and service.spec_version == id_[1]:
         template, ports = service.spec.task, service.ports
     elif (revision := state.revisions.get(revision_id(*id_))) is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
 
-from swarmlet.model import Desired, Task, TaskState
+from swarmlet.model import Desired, Replicated, Task, TaskState
 from swarmlet.state import ClusterState
 
 #: Tasks of a job that have ended and whose containers a node keeps.
@@ -24,7 +24,7 @@ def kept_for_their_logs(state: ClusterState, tasks: Iterable[Task]) -> Iterator[
         if task.outcome is None or not task.node:
             continue
         service = state.services.get(task.service)
-        if service is None or task.desired >= Desired.REMOVE:
+        if service is None or (task.desired >= Desired.REMOVE and not explains_stop(state, task)):
             continue
         key: tuple[int, Hashable]
         if service.spec.is_job:
@@ -36,6 +36,16 @@ def kept_for_their_logs(state: ClusterState, tasks: Iterable[Task]) -> Iterator[
         groups.setdefault(key, []).append(task)
     for (most, _), group in groups.items():
         yield from sorted(group, key=_age)[-most:]
+
+
+def explains_stop(state: ClusterState, task: Task) -> bool:
+    """Whether *task* has failed, and its service has no replicas now.
+
+    People scale a crashing service to 0 first, and then look for the reason.
+    """
+    service = state.services.get(task.service)
+    is_stopped = service is not None and service.spec.mode == Replicated(0)
+    return is_stopped and task.outcome is not None and bool(task.outcome.error)
 
 
 def was_stopped(task: Task) -> bool:

@@ -6,6 +6,7 @@ Pure.
 from __future__ import annotations
 
 from functools import partial
+from heapq import nlargest
 from itertools import chain
 from operator import attrgetter
 
@@ -23,6 +24,7 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.homes import has_home, last_with_data
+from swarmlet.manager.keptlogs import explains_stop
 from swarmlet.manager.payloads import named_again, unneeded
 from swarmlet.manager.view import View, history_key
 from swarmlet.model import (
@@ -57,7 +59,7 @@ def reap_in_steps(view: View, attempt: Attempt, census: Census | None = None) ->
     for task, pause in paced(doubtful.values()):
         yield from pause
         decisions.add(attempt(task, partial(_live, view, task)))
-    decisions.extend(map(Forget, census.removed.values()))
+    decisions.extend(map(Forget, _forgettable(state, census.removed)))
     for id_, crew in census.crews.items():
         if crew.history:
             decisions.extend((yield from _beyond_history(state, id_, crew)))
@@ -94,6 +96,20 @@ def _doubtful(view: View, census: Census, decisions: Decisions) -> Steps[Tasks]:
         else:
             found |= tasks
     return found
+
+
+def _forgettable(state: ClusterState, removed: Tasks) -> list[Task]:
+    """The *removed* tasks, but for the last failed ones of each service that is scaled to 0."""
+    failed: dict[ServiceId, list[Task]] = {}
+    for task in removed.values():
+        if explains_stop(state, task):
+            failed.setdefault(task.service, []).append(task)
+    kept = {
+        task.id
+        for id_, tasks in failed.items()
+        for task in nlargest(history_limit(state, id_), tasks, key=history_key)
+    }
+    return [task for task in removed.values() if task.id not in kept]
 
 
 def _beyond_history(state: ClusterState, id_: ServiceId, crew: Crew) -> Steps[list[Forget]]:

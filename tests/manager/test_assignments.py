@@ -135,6 +135,38 @@ def test_the_last_two_that_updates_have_stopped_stay_for_their_logs_beside_a_fai
     assert {task.id for task in tasks if task.log_only} == ended - {failed.id}
 
 
+def test_a_service_that_is_scaled_to_0_keeps_its_last_failures_until_it_runs_again() -> None:
+    world = World(nodes=1)
+    service = world.add_service(service_spec("web", replicas=3))
+    world.tick(8)
+    failed = []
+    for _ in range(3):
+        for task in world.running(service):
+            world.fail(task.id)
+            failed.append(task.id)
+        world.tick(60)
+    assert len(world.running(service)) == 3
+    world.update(service, service_spec("web", replicas=0))
+    world.tick(60)
+    kept = {task.id for task in world.tasks(service)}
+    assert len(kept) == 5, "the history limit"
+    assert set(failed[-3:]) < kept < set(failed[3:])
+    tasks = of_kind(told(world, "n1"), Kind.TASK)
+    assert {task.id for task in tasks} == set(failed[-3:])
+    assert all(task.log_only and task.desired is Desired.SHUTDOWN for task in tasks)
+    world.update(service, service_spec("web", replicas=1))
+    world.tick(60)
+    assert world.tasks(service) == world.running(service) != []
+    world.fail(world.running(service)[0].id)
+    world.tick(60)
+    world.update(service, service_spec("web", replicas=0))
+    world.tick(60)
+    assert len(world.tasks(service)) == 1
+    world.remove_service(service)
+    world.tick(8)
+    assert not world.state.tasks
+
+
 def test_a_task_that_is_to_stop_leaves_the_load_balancers_first() -> None:
     world = settled()
     drained, other = web_nodes(world)

@@ -113,7 +113,7 @@ def desired_of(task: Task, service: Service | None) -> str:
     more."""
     if service is not None and service.spec.is_job and task.desired is Desired.RUNNING:
         return "complete"
-    if task.outcome is not None and task.desired <= Desired.RUNNING:
+    if task.outcome is not None and (task.desired <= Desired.RUNNING or task.outcome.error):
         return "shutdown"
     return _DESIRED[task.desired]
 
