@@ -181,6 +181,11 @@ class HostNetwork:
         return self._needs.assignment
 
     @property
+    def attached(self) -> Collection[str]:
+        """The tasks that have a sandbox, or wait for one."""
+        return self._needs.sandboxes
+
+    @property
     def node(self) -> NodeId:
         """This host's node in its cluster; "" outside of one."""
         return self._needs.own

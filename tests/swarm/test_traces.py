@@ -105,6 +105,26 @@ async def test_a_task_that_is_kept_for_its_log_keeps_neither_image_nor_volume() 
             assert (await run("docker", "logs", container)).stdout == f"{image[-1]}\n"
 
 
+async def test_a_failure_can_be_read_after_scaling_to_0_and_holds_no_port_or_volume() -> None:
+    async with swarm(1, 0) as s:
+        run = s.first.run
+        options = "-d", "--restart-condition=none", "--mount=source=data,target=/d"
+        port = "--publish=mode=host,published=8080,target=80"
+        await s.create("web", *options, port, command=("sh", "-c", "seq 20; exit 3"))
+        listed = partial(run, "docker", "service", "ps", "--no-trunc", "web")
+        await eventually(listed, until=lambda done: "non-zero exit (3)" in done.stdout)
+        await eventually(lambda: run("docker", "run", "--rm", "-p8080:80", "busybox", "true"))
+        await run("docker", "service", "scale", "web=0")
+        await eventually(lambda: run("docker", "volume", "rm", "data"))
+        (task,) = await s.tasks("web")
+        assert (task["DesiredState"], task["Status"]["State"]) == ("shutdown", "failed")
+        log = await run("docker", "service", "logs", "--raw", "web")
+        assert log.stdout.split() == [str(number + 1) for number in range(20)]
+        await run("swarmlet", "service", "rm", "web")
+        folder = s.first.state_dir / "containers"
+        await eventually(lambda: listing(str(folder)), until=lambda names: not names)
+
+
 async def listing(folder: str) -> list[str]:
     return os.listdir(folder)
 

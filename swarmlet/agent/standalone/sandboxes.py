@@ -163,7 +163,7 @@ class Sandboxes:
         if record.ports and before is not None and ports.terms_of(before, table) == terms:
             return record
         uses = [use for other in self._networks.others(record.id) for use in ports.uses_of(other)]
-        uses += uses_of_assignment(self._host.assignment)
+        uses += uses_of_assignment(self._host.assignment, self._host.attached)
         uses += uses_of_programs(self._host.surroundings.programs_now())
         record = record.changed(ports=ports.publish(record, uses, self._check_address, *terms))
         try:

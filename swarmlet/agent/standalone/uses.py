@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from overlay.topology import Listener
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone.ports import Use
+from swarmlet.model import Desired
 from swarmlet.session import ClusterView, Kind, ServiceView, TaskAssignment
 
 
-def uses_of_assignment(assignment: Assignment) -> Iterator[Use]:
-    """The mesh's ports, which every node answers, those of tasks of this node, and the swarm's."""
+def uses_of_assignment(assignment: Assignment, attached: Container[str] = ()) -> Iterator[Use]:
+    """The mesh's ports, which every node answers, those of tasks of this node, and the swarm's.
+
+    A task that is to stop has its ports while it is *attached*. It stays assigned for its log.
+    """
     for service in assignment.all(Kind.SERVICE, ServiceView):
         for port in service.ports:
             yield Use(port.protocol.value, "", port.published, f"service {service.name}")
     for task in assignment.all(Kind.TASK, TaskAssignment):
-        for port in task.ports:
-            yield Use(port.protocol.value, "", port.published, f"task {task.name}")
+        if task.desired <= Desired.RUNNING or task.id in attached:
+            for port in task.ports:
+                yield Use(port.protocol.value, "", port.published, f"task {task.name}")
     for cluster in assignment.all(Kind.CLUSTER, ClusterView):
         yield Use("udp", "", cluster.data_path_port, "the swarm, for its networks")
 
