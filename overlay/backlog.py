@@ -86,8 +86,7 @@ class Backlog:
         self._lets_pass = False
         self._remembering = dict.fromkeys(id_ for id_ in waiting if id_ not in now)
         self._owed = [
-            # Ports, broadcasts and switches go with the host, whose turn is now.
-            (replace(one, opened=frozenset(), arrived=frozenset(), switches=frozenset()), left)
+            (_without_host(one), left)
             for one, ids in self._owed
             if (left := ids & self._remembering.keys())
         ]
@@ -99,3 +98,8 @@ class Backlog:
     def forget_later(self, keep: Survivors) -> None:
         """The kernel failed at *keep*: nobody waits for it, and the next look begins again."""
         self._remembering, self._owed, self._failed = {}, [], keep
+
+
+def _without_host(owed: Survivors) -> Survivors:
+    """Ports, broadcasts and switches go with the host, which has its turn in each step."""
+    return replace(owed, opened=frozenset(), leads=None, arrived=frozenset(), switches=frozenset())

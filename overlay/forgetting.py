@@ -63,8 +63,9 @@ def end_flows(
             concerned |= survivors.concerned.difference(*(n.subnets for n in topology.networks))
         versions = {subnet.version for subnet in concerned}
         hosts: dict[int, set[IPAddress]] = {}
-        if survivors.opened and namespace == HOST:
-            for version in (4, 6) if topology.redirects else (4,):
+        if namespace == HOST and (survivors.opened or survivors.leads is not None):
+            has_ipv6 = topology.redirects or topology.enters_by_ipv6
+            for version in (4, 6) if has_ipv6 else (4,):
                 found = netlink.read_addresses(visits.socket(HOST), conntrack.FAMILIES[version])
                 hosts[version] = {address for _, _, address, _ in found}
         if not (versions or hosts):

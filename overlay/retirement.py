@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from operator import attrgetter
+from typing import TypeAlias
 
 from overlay.resources import HOST
 from overlay.rulesets import NOBODY, NOBODY_6, RESOLVER_PORT
@@ -28,6 +29,9 @@ from overlay.topology import (
 _NOBODIES = frozenset(map(ip_address, (NOBODY, NOBODY_6)))
 #: With more new addresses at once, one visit to each sandbox costs less than a broadcast for each.
 ANNOUNCED_MAX = 64
+
+#: By published port of UDP, where it leads: backends, and the port at which they listen.
+Leads: TypeAlias = Mapping[int, Collection[tuple[Collection[IPAddress], int]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,9 +108,13 @@ class Survivors:
     #: Ports of UDP whose clients of IPv6 go straight to a sandbox, with its address and port.
     onward: frozenset[tuple[int, IPAddress, int]] = frozenset()
     switches: frozenset[Switch] = frozenset()
+    #: All of them if one has closed: the address behind it may be another sandbox's already.
+    leads: Leads | None = None
 
     def is_astray(self, flow: Datagrams) -> bool:
-        """Whether *flow* began before a port was opened, and may keep a client away from it."""
+        """Whether *flow* began before a port was opened or closed, and goes where it led then."""
+        if self._has_lost_its_port(flow):
+            return True
         if flow.is_sent_on:  # of IPv6 to a socket that may be gone; else ends() knows better
             is_doubtful = flow.sender.version == 6 and flow.backend not in self.live
             is_onward = (flow.port, flow.backend, flow.backend_port) in self.onward
@@ -117,6 +125,17 @@ class Survivors:
         if flow.is_to_host and flow.port in self.opened:
             return True
         return flow.is_from_host and flow.answer_port in self.opened
+
+    def _has_lost_its_port(self, flow: Datagrams) -> bool:
+        if self.leads is None or flow.backend is None or not (flow.is_sent_on and flow.is_to_host):
+            return False
+        return self._is_ours(flow.backend) and not any(
+            flow.backend_port == port and flow.backend in backends
+            for backends, port in self.leads.get(flow.port, ())
+        )
+
+    def _is_ours(self, backend: IPAddress) -> bool:
+        return backend not in self.staying and any(backend in subnet for subnet in self.subnets)
 
     def is_over(self, *, asked: IPAddress, backend: IPAddress, is_datagram: bool) -> bool:
         """As ends(), for a flow that *backend* answers."""
@@ -134,7 +153,7 @@ class Survivors:
         if backend in _NOBODIES:
             # What is not the resolver's was refused, and there may be a backend now.
             return asked != backend and flow.backend_port != RESOLVER_PORT
-        if backend in self.staying or not any(backend in subnet for subnet in self.subnets):
+        if not self._is_ours(backend):
             return False
         if backend not in self.known:
             return True
@@ -204,16 +223,17 @@ def survivors(
         changed -= bystanding - served  # only the host can have translated to those
         if _opens_ports(old, new):
             concerned |= {new.gateway}  # the host's own clients were refused until now
-    opened = _opened(old, new)
+    opened, has_closed = _opened(old, new), old is None or _has_closed(old, new)
     switches = frozenset(_switches(old, new) if old else ())
     for earlier in owed:
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
         left, opened, served = left | earlier.left, opened | earlier.opened, served | earlier.served
         changed = None if changed is None or earlier.changed is None else changed | earlier.changed
         arrived, switches = arrived | earlier.arrived, switches | earlier.switches
+        has_closed |= earlier.leads is not None
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
-    if not (moved or arrived or concerned or opened or switches):
+    if not (moved or arrived or concerned or opened or switches or has_closed):
         return None
     return Survivors(
         subnets=subnets,
@@ -232,6 +252,7 @@ def survivors(
             (p.port, *p.onward) for p in new.redirects if p.onward and p.protocol is Protocol.UDP
         ),
         switches=switches,
+        leads=_leads(new) if has_closed else None,
     )
 
 
@@ -285,6 +306,32 @@ def _opened(old: Topology | None, new: Topology) -> frozenset[int]:
     # taken onward has to end when that does.
     ways = (_ways_in(new) - _ways_in(old)) | (_ways_onward(old) - _ways_onward(new))
     return frozenset({port for port, _ in ways} | {one.port for one in given_back})
+
+
+def _has_closed(old: Topology, new: Topology) -> bool:
+    """Whether a port of UDP is gone, or is that of another service, sandbox or target now."""
+
+    def uses(topology: Topology) -> set[object]:
+        mesh, own, udp = topology.published_ports, topology.host_ports, Protocol.UDP
+        return {
+            *((p.port, p.service, p.target_port) for p in mesh if p.protocol is udp),
+            *((p.port, p.sandbox, p.target_port) for p in own if p.protocol is udp),
+        }
+
+    parts = attrgetter("published_ports", "host_ports")
+    return parts(old) != parts(new) and not uses(old) <= uses(new)
+
+
+def _leads(topology: Topology) -> Leads:
+    leads: dict[int, list[tuple[Collection[IPAddress], int]]] = {}
+    for one in topology.published_ports:
+        if one.protocol is Protocol.UDP:
+            pools = one.backends, one.backends_ipv6
+            leads.setdefault(one.port, []).extend((pool, one.target_port) for pool in pools)
+    for own in topology.host_ports:
+        if own.protocol is Protocol.UDP and (address := topology.port_addresses.get(own.sandbox)):
+            leads.setdefault(own.port, []).append(((address,), own.target_port))
+    return leads
 
 
 def _ways_in(topology: Topology) -> set[tuple[int, object]]:

@@ -198,6 +198,33 @@ async def test_datagrams_follow_a_port_to_the_box_that_has_it_next(tmp_path: Pat
 
 
 @pytest.mark.level4
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(("name", "port", "target"), [("b", 8081, 80), ("a", 8080, 81)])
+async def test_datagrams_to_a_closed_port_do_not_reach_who_has_the_address_next(
+    tmp_path: Path, name: str, port: int, target: int, restarts: bool
+) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        other = HostPort(protocol=UDP, port=port, sandbox=SandboxId(name), target_port=target)
+        with socket_in(lab.client, DATAGRAMS) as sender, socket_in(lab.client, DATAGRAMS) as later:
+            async with reconciling(host):
+                await host.reconciler.converge(at_home(lab, "a"))
+                sender.sendto(b"for a", (str(OUTSIDE[1]), 8080))
+                wanted = replace(at_home(lab, name), host_ports=(other,))
+                if not restarts:
+                    await host.reconciler.converge(wanted)
+            if restarts:
+                async with reconciling(host := host.restarted()):
+                    await host.reconciler.converge(wanted)
+            with socket_in(host.sandbox(name), DATAGRAMS) as server:
+                server.bind(("", target))
+                server.settimeout(PATIENCE)
+                sender.sendto(b"steady", (str(OUTSIDE[1]), 8080))
+                later.sendto(b"new", (str(OUTSIDE[1]), port))
+                assert server.recv(9) == (b"steady" if port == 8080 else b"new")
+
+
+@pytest.mark.level4
 @pytest.mark.parametrize("before", ["nobody", "a program", "a box that sent from it"])
 async def test_a_steady_sender_arrives_once_its_port_is_published(
     tmp_path: Path, before: str

@@ -185,6 +185,21 @@ def test_only_flows_at_the_hosts_own_port_end_when_that_is_published(flow, is_as
     assert keep.is_astray(Datagrams(**usual | flow)) is is_astray
 
 
+def test_a_closed_port_ends_its_datagrams_though_their_backend_serves_another() -> None:
+    kept = PublishedPort(protocol=Protocol.UDP, port=53, target_port=53, backends=(HERE, SECOND))
+    new = replace(cluster(), published_ports=(kept,))
+    keep = survivors(replace(new, published_ports=(kept, replace(kept, port=54))), new)
+    assert keep is not None
+
+    def is_astray(port: int, backend: IPv4Address) -> bool:
+        usual = Datagrams(IPv4Address("192.0.2.1"), port, 40_000, is_sent_on=True, is_to_host=True)
+        return keep.is_astray(replace(usual, backend=backend, backend_port=53))
+
+    assert is_astray(54, SECOND)
+    assert not is_astray(53, SECOND)
+    assert not is_astray(54, IPv4Address("192.0.2.9")), "another program's rule leads there"
+
+
 def test_each_further_step_of_forgetting_has_the_addresses_of_the_first() -> None:
     topology = with_backends(HERE, SECOND)
     first = survivors(None, topology)
