@@ -158,7 +158,10 @@ def names(
     entries = list(_entries(services, networks, ready))
     asking = {service.id for service, entry, _, _ in entries if _names_unready(service, entry)}
     unready = _by_service((e for e in endpoints if not e.ready and e.service in asking), networks)
-    answering = {(on.id, a) for _, entry, on, tasks in entries if tasks for a in entry.aliases}
+    answering = {(e.network, name) for e in endpoints if not e.service for name in e.names}
+    for service, entry, network, tasks in entries:
+        if tasks:
+            answering.update((network.id, name) for name in (service.name, *entry.aliases))
     for service, entry, network, tasks in entries:
         key, basis = (service.id, network.id), (service.name, entry, network, tasks)
         ceded = [] if tasks else [a for a in entry.aliases if (network.id, a) in answering]
@@ -192,7 +195,7 @@ def _names_of_service(
     unready: Sequence[IPAddress],
     ceded: Collection[str],
 ) -> Iterator[Name]:
-    """*ceded* are aliases at which other services answer, while this one would refuse."""
+    """*ceded* are aliases at which others answer, while this one would refuse."""
     network = NetworkId(view.id)
     tasks = tuple(ready)
     virtual = tuple(_served(view, entry, tasks)) if entry.address else None

@@ -215,9 +215,11 @@ def test_names_mean_the_virtual_address_the_tasks_and_the_task() -> None:
 
 
 def test_a_shared_alias_passes_over_a_service_without_ready_tasks() -> None:
-    networks = (ServiceNetwork(network=SHOP, address="10.128.0.3", aliases=("www", "next")),)
+    aliases = "www", "web", "store", "next"  # of a service, its name, of a container, of nobody
+    networks = (ServiceNetwork(network=SHOP, address="10.128.0.3", aliases=aliases),)
     idle = replace(SERVICE, id=ServiceId("s2"), name="idle", networks=networks, ports=())
-    names = built(usual((Kind.SERVICE, "s2", idle))).names
+    db = replace(endpoint("d" * 64, "b", 9, ready=True), service=ServiceId(""), names=("store",))
+    names = built(usual((Kind.SERVICE, "s2", idle), (Kind.ENDPOINT, f"{db.task}.{SHOP}", db))).names
     assert {n.name for n in names if "10.128.0.3" in map(str, n.addresses)} == {"idle", "next"}
 
 

@@ -546,8 +546,12 @@ def behind_port(world: World, members: Sequence[Member], host: str, port: int) -
 def names_on(
     world: World, members: Sequence[Member], virtual: Virtual, network: str
 ) -> dict[str, set[str]]:
-    """The addresses of each name on *network*. Several may share an alias."""
+    """The addresses of each name on *network*.
+
+    Several may share an alias: then services without tasks count only if nobody else is there.
+    """
     names: dict[str, set[str]] = {}
+    of_idle: dict[str, set[str]] = {}
 
     def addresses_of(owner: str) -> set[str]:
         return {a for member in members if member.owner == owner for a in member.addresses[network]}
@@ -556,13 +560,14 @@ def names_on(
         if network in service.networks:
             tasks = addresses_of(name)
             for called in filter(None, (name, service.networks[network])):
-                names.setdefault(called, set()).update(virtual.get((name, network), tasks))
+                table = names if tasks else of_idle
+                table.setdefault(called, set()).update(virtual.get((name, network), tasks))
                 names.setdefault(f"tasks.{called}", set()).update(tasks)
     for name, container in world.containers.items():
         if container.runs and network in container.networks:
             for called in filter(None, (name, container.networks[network])):
                 names.setdefault(called, set()).update(addresses_of(name))
-    return names
+    return of_idle | names
 
 
 def answers_for(
