@@ -196,6 +196,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
         gateway=gateway,
         common_mtu_bytes=1400,
         assignment=Assignment(),
+        attached=(),
         topology=None,
         node="",
         path_of=str,
