@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from swarmlet.agent.standalone.archives import Send, send_root
-from swarmlet.agent.standalone.rootfs import Folder, Stored
+from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.images.manifest import (
     DEPTH_MAX,
     INDEXES,
@@ -42,8 +42,7 @@ async def send_files(images: ImageStore, digest: Digest, place: Path, send: Send
             layers, diff_ids = part.manifest.layers, part.config.diff_ids
             with images.builds.draft(layers, diff_ids, part.config.architecture) as draft:
                 found = [str(path) for path in reversed(await images.unpack(draft))]
-                empty = Folder(str(place))
-                view = Stored(layers=tuple(found), place=str(place)) if found else empty
+                view = Stored(layers=tuple(found), place=str(place))
                 is_last = place_in_row == len(parts)
                 await send_root(view, send, below=folder, is_last=is_last)
 

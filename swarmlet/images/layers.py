@@ -7,6 +7,7 @@ Sync: call it in a worker thread, but for `find`, which touches no disk.
     layers/NAME/layer.json  what it is, and in which boot of the kernel it was unpacked
     layers/NAME/settled     there when all of it is known to be on the disk
     layers/new-…, old-…     coming and going; thrown away at the next start
+    empty                   the lower directory of all images without layers; made when needed
 
 Unpacking ends with one rename, so a crash of the daemon leaves nothing half done. A power cut is
 another matter: the rename may be on the disk when the files are not. To wait for the disk would
@@ -57,6 +58,7 @@ class Layer:
 class Layers:
     def __init__(self, root: Path, limits: Limits, *, boot: str | None = None) -> None:
         self._folder = root / "layers"
+        self._empty = root / "empty"
         self._limits = limits
         self._boot = boot or boot_id()
         self._lock = threading.Lock()
@@ -84,6 +86,12 @@ class Layers:
 
     def find(self, chain_id: Digest) -> Layer | None:
         return self._layers.get(chain_id)
+
+    def empty(self) -> Path:
+        """Return an empty lower directory: overlayfs cannot do without one. Raises OSError."""
+        self._empty.mkdir(exist_ok=True)
+        self._empty.chmod(0o755)  # mkdir heeds the umask
+        return self._empty
 
     def unpack(
         self,

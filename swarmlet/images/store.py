@@ -420,6 +420,8 @@ class ImageStore:
     async def unpack(self, digest: Digest) -> tuple[Path, ...]:
         """Have every layer of an image unpacked; return the lower directories, topmost first.
 
+        An image without layers gets an empty one.
+
         Raises:
             BlobNotFound: A layer is missing or was rotten: fetch the image again.
             BadLayer, DigestMismatch, NoSpace: The image cannot be unpacked here.

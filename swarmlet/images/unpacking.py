@@ -121,6 +121,8 @@ class Unpacking:
         """
         run = self._workers.unpack if ended is None else self._workers.follow
         blobs = image.manifest.layers
+        if not blobs:
+            return (await trio.to_thread.run_sync(self._layers.empty),)
         with self._holding(image.chain), holding(self._blobs, [blob.digest for blob in blobs]):
             parents: list[Path] = []
             for blob, chain_id, diff_id in zip(
