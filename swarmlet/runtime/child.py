@@ -188,16 +188,16 @@ class Child(Launcher):
         self.kernel.move_mount(fd, target)
         self.kernel.close(fd)
 
-    def attach_tree(self, slot: str, target: str) -> None:
+    def attach_tree(self, slot: str, target: str, covers_link: bool) -> None:
         self._refuse_linked_view(target)
         fd = self.trees.pop(slot)
-        # Links resolve inside the root, also a dangling /etc/resolv.conf.
-        target = self.kernel.realpath(target)
         is_folder = stat.S_ISDIR(self.kernel.stat(fd).st_mode)
-        if is_folder:
-            self.ensure_directory(target, 0o755)
-        else:
-            self.ensure_file(target)
+        if not (covers_link and self.kernel.islink(target)):
+            target = self.kernel.realpath(target)  # inside the root, also if a link dangles
+            if is_folder:
+                self.ensure_directory(target, 0o755)
+            else:
+                self.ensure_file(target)
         try:
             self.kernel.move_mount(fd, target)
         except OSError:

@@ -121,6 +121,10 @@ class Linux:
         return posixpath.realpath(path)
 
     @staticmethod
+    def islink(path: str) -> bool:
+        return posixpath.islink(path)
+
+    @staticmethod
     def ioctl(fd: int, request: int, argument: bytes) -> bytes:
         return fcntl.ioctl(fd, request, argument)
 
@@ -191,8 +195,8 @@ class Launcher:
             raise OSError(errno.EPERM, f"setrlimit {type} {soft}:{hard}: {failure}") from None
 
     def resolve_user(self, user: str, group: str, additional_groups: list[str]) -> None:
-        accounts = self._accounts("/etc/passwd", 7)
-        groups = self._accounts("/etc/group", 4)
+        accounts = self._accounts("/etc/passwd", needed=4, fields=7)
+        groups = self._accounts("/etc/group", needed=3, fields=4)
         self._resolve_identity(user, accounts)
         if group:
             self.gid = self._resolve_group(group, groups)
@@ -411,8 +415,11 @@ class Launcher:
             raise
         self.kernel.close(fd)
 
-    def _accounts(self, path: str, fields: int) -> list[list[str]]:
-        """Return the lines of an account file of the image, split; none when it has none."""
+    def _accounts(self, path: str, *, needed: int, fields: int) -> list[list[str]]:
+        """Return the lines of an account file of the image, split; none when it has none.
+
+        Dockerfiles write such lines by hand, and runc takes them without the fields after the ids.
+        """
         try:
             fd = self.kernel.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError:
@@ -427,8 +434,9 @@ class Launcher:
                 text += chunk
         finally:
             self.kernel.close(fd)
-        lines = (line.split(":") for line in text.decode(errors="replace").splitlines())
-        return [line for line in lines if len(line) == fields]
+        lines = (line.strip().split(":") for line in text.decode(errors="replace").splitlines())
+        entries = (line for line in lines if len(line) >= needed and not line[0].startswith("#"))
+        return [entry + [""] * (fields - len(entry)) for entry in entries]
 
     def _resolve_identity(self, user: str, accounts: list[list[str]]) -> None:
         entry = next((line for line in accounts if line[0] == user), None)

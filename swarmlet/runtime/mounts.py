@@ -87,6 +87,7 @@ class MountPoint:
     all_cleared: int = 0
     propagation: int = 0  # 0 where nothing is said
     subpath: str = ""  # what there is to see of *source*
+    covers_link: bool = False  # a link at *target* is not followed
     # Of bundles:
     path: str = ""  # where it stands in the document
     copy_up: bool = False
@@ -230,7 +231,7 @@ def other_names(hierarchy: str) -> list[str]:
 def mounted(mount: MountPoint, groups: Groups) -> list[BirthStep]:
     """Return what puts *mount* in its place, inside the root."""
     if mount.slot:
-        return [AttachTree(mount.slot, mount.target)]
+        return [AttachTree(mount.slot, mount.target, mount.covers_link)]
     folder = EnsureDirectory(mount.target, 0o755)
     if mount.fstype in CGROUPS:
         return [folder, *groups.shown(mount)]

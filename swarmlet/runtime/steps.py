@@ -243,10 +243,14 @@ class PlaceTree:
 
 @value
 class AttachTree:
-    """Attach the tree in *slot* at *target*, made when missing as what the tree's root is."""
+    """Attach the tree in *slot* at *target*, made when missing as what the tree's root is.
+
+    If *target* is a link, the tree comes where that leads, unless it *covers_link*.
+    """
 
     slot: str
     target: str
+    covers_link: bool = False
 
 
 @value

@@ -21,6 +21,7 @@ import stat
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
@@ -66,6 +67,7 @@ class Bind:
     target: str
     read_only: bool = False
     subpath: str = ""
+    covers_link: bool = False  # a link at *target* is not followed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -251,7 +253,7 @@ def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:
                     source = stack.enter_context(part_of(bind.source, bind.subpath))
                 except OSError:
                     continue  # missing, or behind a link that leads out: a start says so
-                _bind(root, Bind(source, bind.target, bind.read_only))
+                _bind(root, replace(bind, source=source))
         if view.read_only:
             flags = MS_BIND | MS_REMOUNT | MS_RDONLY
             _mount(None, f"/proc/self/fd/{root}", None, flags, None)
@@ -319,8 +321,9 @@ def _mount_overlay(place: str, options: str) -> None:
 def _bind(root: int, bind: Bind) -> None:
     """Mount it as a start would; what cannot be mounted there is left out, and a start says why."""
     is_folder = os.path.isdir(bind.source)
+    follows = os.O_NOFOLLOW if bind.covers_link else 0
     try:
-        target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC)
+        target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC | follows)
     except FileNotFoundError:
         _make_target(root, real_path(root, bind.target), is_folder)
         target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC)

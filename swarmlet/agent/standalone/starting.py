@@ -381,7 +381,10 @@ class Starter:
         ]
         if state is not None:
             folder = self._runtime_folder / state.id
-            binds[:0] = [Bind(str(folder / name), path) for name, path, _ in texts(state.spec)]
+            binds[:0] = [
+                Bind(str(folder / name), path, covers_link=True)
+                for name, path, _ in texts(state.spec)
+            ]
         # As at a start: shallow ones first, of two for one path the user's is on top.
         binds.sort(key=lambda bind: bind.target.count("/"))
         return replace(disk, binds=tuple(binds))
