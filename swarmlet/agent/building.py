@@ -107,7 +107,7 @@ def merge(config: ContainerConfig, image: ImageConfig) -> ContainerConfig:
         command = command or image.cmd
         if entrypoint is None:  # an empty list takes the image's away, and leaves its command
             entrypoint = image.entrypoint or None
-    elif entrypoint == ("",):  # `--entrypoint ""` takes both away
+    if entrypoint == ("",):  # `--entrypoint ""` takes both away, `ENTRYPOINT [""]` that of a base
         entrypoint = None
     env = config_env((DEFAULT_PATH, *image.env, *config.env))
     user = config.user or image.user

@@ -110,8 +110,8 @@ def decode_config_untrusted(data: bytes) -> ImageConfig:
         author=document["author"].text(""),
         user=inner["User"].text(""),
         env=_read_env(inner["Env"]),
-        entrypoint=_texts_or_none(inner["Entrypoint"]),
-        cmd=_texts_or_none(inner["Cmd"]),
+        entrypoint=_words_or_none(inner["Entrypoint"]),
+        cmd=_words_or_none(inner["Cmd"]),
         working_dir=inner["WorkingDir"].text(""),
         labels=shared_labels(inner["Labels"].text_map()),  # images repeat those of their base
         exposed_ports=tuple(sorted(inner["ExposedPorts"].members())),
@@ -119,7 +119,7 @@ def decode_config_untrusted(data: bytes) -> ImageConfig:
         stop_signal=inner["StopSignal"].text(""),
         healthcheck=_read_healthcheck(health) if health.is_given else None,
         on_build=inner["OnBuild"].texts(),
-        shell=_texts_or_none(inner["Shell"]),
+        shell=_words_or_none(inner["Shell"]),
         diff_ids=_read_diff_ids(document["rootfs"].required()),
         history=_read_history(document["history"]),
     )
@@ -137,9 +137,9 @@ def _read_module_config(document: Field) -> ImageConfig:
     )
 
 
-def _texts_or_none(entry: Field) -> tuple[str, ...] | None:
+def _words_or_none(entry: Field) -> tuple[str, ...] | None:
     """None and the empty list differ: an empty `Cmd` clears, an absent one inherits."""
-    return entry.texts() if entry.is_given else None
+    return entry.words() if entry.is_given else None
 
 
 def _read_env(entry: Field) -> tuple[str, ...]:
