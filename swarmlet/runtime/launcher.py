@@ -17,6 +17,7 @@ import termios
 
 from swarmlet.plainjson import dumps
 from swarmlet.runtime import channels, syscalls
+from swarmlet.runtime.accounts import GROUP, PASSWD, entries_of
 from swarmlet.runtime.light import signal, suppress
 
 TYPE_CHECKING = False
@@ -195,8 +196,8 @@ class Launcher:
             raise OSError(errno.EPERM, f"setrlimit {type} {soft}:{hard}: {failure}") from None
 
     def resolve_user(self, user: str, group: str, additional_groups: list[str]) -> None:
-        accounts = self._accounts("/etc/passwd", needed=4, fields=7)
-        groups = self._accounts("/etc/group", needed=3, fields=4)
+        accounts = self._accounts(PASSWD)
+        groups = self._accounts(GROUP)
         self._resolve_identity(user, accounts)
         if group:
             self.gid = self._resolve_group(group, groups)
@@ -415,11 +416,8 @@ class Launcher:
             raise
         self.kernel.close(fd)
 
-    def _accounts(self, path: str, *, needed: int, fields: int) -> list[list[str]]:
-        """Return the lines of an account file of the image, split; none when it has none.
-
-        Dockerfiles write such lines by hand, and runc takes them without the fields after the ids.
-        """
+    def _accounts(self, path: str) -> list[list[str]]:
+        """Return the lines of an account file of the image, split; none when it has none."""
         try:
             fd = self.kernel.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError:
@@ -434,9 +432,7 @@ class Launcher:
                 text += chunk
         finally:
             self.kernel.close(fd)
-        lines = (line.strip().split(":") for line in text.decode(errors="replace").splitlines())
-        entries = (line for line in lines if len(line) >= needed and not line[0].startswith("#"))
-        return [entry + [""] * (fields - len(entry)) for entry in entries]
+        return entries_of(path, text.decode(errors="replace"))
 
     def _resolve_identity(self, user: str, accounts: list[list[str]]) -> None:
         entry = next((line for line in accounts if line[0] == user), None)
@@ -447,7 +443,7 @@ class Launcher:
                 return
         if entry is None or not (entry[2].isdecimal() and entry[3].isdecimal()):
             text = f"unable to find user {user}: no matching entries in passwd file"
-            raise LaunchError(errno.ENOENT, text, "/etc/passwd")
+            raise LaunchError(errno.ENOENT, text, PASSWD)
         self.uid, self.gid, self.home = int(entry[2]), int(entry[3]), entry[5] or "/"
 
     def _resolve_group(self, group: str, groups: list[list[str]]) -> int:
@@ -457,7 +453,7 @@ class Launcher:
         if group.isdecimal():
             return int(group)
         text = f"unable to find group {group}: no matching entries in group file"
-        raise LaunchError(errno.ENOENT, text, "/etc/group")
+        raise LaunchError(errno.ENOENT, text, GROUP)
 
     def _find(self, command: str, search: str) -> str:
         """Return the path of *command*, as execvp(3) would find it."""

@@ -243,14 +243,11 @@ class PlaceTree:
 
 @value
 class AttachTree:
-    """Attach the tree in *slot* at *target*, made when missing as what the tree's root is.
-
-    If *target* is a link, the tree comes where that leads, unless it *covers_link*.
-    """
+    """Attach the tree in *slot* at *target*, made when missing as what the tree's root is."""
 
     slot: str
     target: str
-    covers_link: bool = False
+    covers_link: bool = False  # a link at *target* is not followed
 
 
 @value

@@ -260,7 +260,7 @@ def test_configuration_of_docker() -> None:
     ("config", "complaint"),
     [
         ({"config": {"Env": ["=x"]}}, r"config.Env\[0\]: a variable without a name"),
-        ({"config": {"Cmd": "sh"}}, "config.Cmd: must be a list"),
+        ({"config": {"Cmd": 5}}, "config.Cmd: must be a list"),
         ({"rootfs": {"type": "squash"}}, "rootfs.type"),
         ({"rootfs": {"diff_ids": ["sha512:00"]}}, r"rootfs.diff_ids\[0\]"),
         ({"rootfs": {}, "history": {}}, "history: must be a list, not an object"),

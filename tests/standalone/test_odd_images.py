@@ -66,6 +66,12 @@ async def test_commands_and_users_as_people_write_them() -> None:
         ):
             assert await b.out("run", "--rm", "-u", user, "short", "sh", "-c", script) == found
 
+        context = Path(b.lab.folder) / "context"
+        context.mkdir()
+        (context / "Dockerfile").write_text("FROM short\nCOPY --chown=app:staff Dockerfile /f\n")
+        await b.swarmlet("build", "-t", "owned", str(context))
+        assert await b.out("run", "--rm", "owned", "stat", "-c", "%u:%g", "/f") == "5:50"
+
 
 async def test_links_of_a_whole_system_do_not_take_the_name_servers_away() -> None:
     async with box("swarmlet", image=False) as b:
