@@ -192,9 +192,8 @@ class AnyCase(Field):
 
     def __getitem__(self, name: str) -> Field:
         given = {} if self.value is None else self.of_type(dict)
-        if name not in given:
-            name = next((spelt for spelt in given if spelt.lower() == name.lower()), name)
-        return super().__getitem__(name)
+        spellings = (spelt for spelt in reversed(given) if spelt.lower() == name.lower())
+        return super().__getitem__(next(spellings, name))  # the last one counts
 
 
 class Fields:

@@ -7,12 +7,14 @@ written again; encode_config is for images that are made here.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import field
 from datetime import datetime
 from typing import Any
 
-from swarmlet.fields.reader import Field
+from swarmlet.fields.reader import AnyCase, Field
 from swarmlet.images.document import read_document, write_document
+from swarmlet.images.errors import BadManifest
 from swarmlet.images.manifest import LAYERS_MAX, Platform
 from swarmlet.images.reference import Digest, is_digest
 from swarmlet.quickclass import dataclass
@@ -100,7 +102,14 @@ def decode_config_untrusted(data: bytes) -> ImageConfig:
     document = read_document(data, what="an image's configuration")
     if document["layerDigests"].is_given:
         return _read_module_config(document)
+    # Nix writes these names as its user typed them, and Docker reads them in any case.
     inner = document["config"]
+    with suppress(BadManifest):  # a stored image may have nonsense under a name that we ignored
+        return _read_config(document, AnyCase(inner.value, inner.path, inner.error))
+    return _read_config(document, inner)
+
+
+def _read_config(document: Field, inner: Field) -> ImageConfig:
     health = inner["Healthcheck"]
     return ImageConfig(
         architecture=document["architecture"].text(""),
