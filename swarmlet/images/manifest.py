@@ -250,6 +250,13 @@ MACHINES: dict[str, tuple[str, str]] = {
     "s390x": ("s390x", ""),
     "loongarch64": ("loong64", ""),
 }
+#: What containerd takes besides.
+_OTHER_NAMES = {
+    "x86-64": ("amd64", ""),
+    "arm64": ("arm64", "v8"),
+    "armhf": ("arm", "v7"),
+    "armel": ("arm", "v6"),
+}
 #: The systems and the processors of WebAssembly, which every node has an engine for.
 WASI = frozenset({"wasi", "wasip1", "wasip2"})
 WASM = frozenset({"wasm", "wasm32"})
@@ -309,14 +316,20 @@ def rank(host: Platform, offered: Platform) -> int | None:
     if offered.os in WASI or offered.architecture in WASM:
         return OF_ENGINE
     wanted = _runnable(host)
-    variant = offered.variant
-    if offered.architecture == "arm64":
-        variant = variant or "v8"
-    elif offered.architecture == "amd64" and variant == "v1":
-        variant = ""
-    if offered.os != host.os or (offered.architecture, variant) not in wanted:
+    processor = _processor(offered)
+    if offered.os.lower() != host.os or processor not in wanted:
         return None
-    return wanted.index((offered.architecture, variant))
+    return wanted.index(processor)
+
+
+def _processor(offered: Platform) -> tuple[str, str]:
+    """Architecture and variant in Go's words; scripts that make images write uname's or dpkg's."""
+    name = offered.architecture.lower()
+    architecture, usual = MACHINES.get(name) or _OTHER_NAMES.get(name, (name, ""))
+    variant = offered.variant.lower().removesuffix(".0") or usual
+    if variant.isdigit():
+        variant = f"v{variant}"
+    return architecture, "" if (architecture, variant) == ("amd64", "v1") else variant
 
 
 def _runnable(host: Platform) -> list[tuple[str, str]]:

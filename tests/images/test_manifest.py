@@ -256,6 +256,30 @@ def test_configuration_of_docker() -> None:
     assert config.history == (History(created_by="ADD x", empty_layer=True),)
 
 
+def configured(inner: dict[str, Any]) -> ImageConfig:
+    return decode_config_untrusted(json.dumps({"config": inner, "rootfs": {}}).encode())
+
+
+def test_names_of_a_configuration_are_read_in_any_case() -> None:
+    config = configured(
+        {
+            "Cmd": ["of the base"],
+            "EntryPoint": ["/entry"],
+            "HealthCheck": {"test": ["NONE"]},
+            "cmd": ["-f"],
+            "labels": {"a": "1", "A": "2"},
+            "user": "app",
+        }
+    )
+    assert (config.argv, config.user) == (("/entry", "-f"), "app")
+    assert config.healthcheck == Healthcheck(("NONE",))
+    assert config.labels == {"a": "1", "A": "2"}
+
+
+def test_nonsense_under_another_spelling_does_not_cost_a_stored_image() -> None:
+    assert configured({"Cmd": ["sh"], "volumes": ["/data"]}).argv == ("sh",)
+
+
 @pytest.mark.parametrize(
     ("config", "complaint"),
     [
@@ -296,6 +320,12 @@ def index_of(*platforms: str) -> Index:
         ("armv6l", ["linux/arm", "linux/arm/v5", "linux/arm/v6"], "linux/arm/v6"),
         ("armv7l", ["linux/arm"], "linux/arm"),
         ("riscv64", ["linux/amd64", "linux/riscv64"], "linux/riscv64"),
+        ("x86_64", ["linux/aarch64", "Linux/x86_64", "linux/386"], "Linux/x86_64"),
+        ("aarch64", ["linux/x86_64", "linux/armhf", "linux/aarch64"], "linux/aarch64"),
+        ("aarch64", ["linux/arm/v7", "linux/arm64/8"], "linux/arm64/8"),
+        ("aarch64", ["linux/arm/v7", "linux/arm64/v8.0"], "linux/arm64/v8.0"),
+        ("armv7l", ["linux/arm/6", "linux/armv7l"], "linux/armv7l"),
+        ("armv6l", ["linux/armhf", "linux/arm/7", "linux/armel"], "linux/armel"),
     ],
 )
 def test_best_platform_is_selected(machine: str, offered: list[str], chosen: str) -> None:
