@@ -240,7 +240,7 @@ def _read_docker(contents: _Contents, blobs: Blobs, hold: Callable[[Digest], boo
         config, config_size = contents.require(image["Config"].text())
         decoded = decode_config_untrusted(blobs.read(config, DOCUMENT_BYTES_MAX))
         layers = []
-        for layer in image["Layers"].required().items(most=len(decoded.diff_ids)):
+        for layer in image["Layers"].items(most=len(decoded.diff_ids)):
             digest, size = contents.require(layer.text())
             kind = sniff(contents.head(digest))
             named = f"{OCI_LAYER}+{kind}" if kind in OF_LAYERS else OCI_LAYER

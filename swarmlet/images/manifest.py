@@ -36,6 +36,8 @@ MANIFESTS = frozenset({OCI_MANIFEST, DOCKER_MANIFEST})
 #: The OCI artifact for WebAssembly modules.
 WASM_CONFIG, WASM_LAYER = "application/vnd.wasm.config.v0+json", "application/wasm"
 CONFIGS = frozenset({OCI_CONFIG, DOCKER_CONFIG, WASM_CONFIG})
+#: What Docker's manifests of 2016 call a configuration (docker/distribution#1621).
+_MISNAMED_CONFIGS = frozenset({"application/octet-stream", "application/json", "text/html", ""})
 LAYERS = frozenset(
     {OCI_LAYER, f"{OCI_LAYER}+gzip", f"{OCI_LAYER}+zstd"}
     | {DOCKER_LAYER, f"{DOCKER_LAYER}.gzip", f"{DOCKER_LAYER}.zstd"}
@@ -141,14 +143,15 @@ def _read_index(document: Field, kind: str) -> Index:
 
 def _read_manifest(document: Field, kind: str) -> Manifest:
     config = read_descriptor(document["config"])
-    if config.media_type not in CONFIGS:
+    is_misnamed = kind == DOCKER_MANIFEST and config.media_type in _MISNAMED_CONFIGS
+    if config.media_type not in CONFIGS and not is_misnamed:
         document["config"].refuse(
             f"{config.media_type} belongs to no container image (a chart, a signature?)"
         )
     if config.size > DOCUMENT_BYTES_MAX:
         document["config"].refuse(f"{config.size} bytes; {DOCUMENT_BYTES_MAX} are allowed")
     layers = []
-    for entry in document["layers"].required().items(most=LAYERS_MAX):
+    for entry in document["layers"].items(most=LAYERS_MAX):  # Go writes null for none
         layer = read_descriptor(entry)
         if layer.media_type not in LAYERS:
             entry.refuse(f"{layer.media_type} is not a layer that Linux can use")

@@ -105,6 +105,15 @@ def test_foreign_layers_are_layers(kind: str) -> None:
     assert read.layers[0].media_type == kind
 
 
+def test_configuration_may_be_misnamed_in_a_manifest_of_docker_only() -> None:
+    config = {"mediaType": "application/octet-stream", "digest": A, "size": 10}
+    read = decode(document(mediaType=DOCKER_MANIFEST, config=config))
+    assert isinstance(read, Manifest)
+    assert read.config.digest == A
+    with pytest.raises(BadManifest, match="belongs to no container image"):
+        decode(document(config=config))
+
+
 def test_document_of_another_kind_is_refused() -> None:
     with pytest.raises(BadManifest, match="text/html is neither an image's manifest nor an index"):
         decode(document(mediaType="text/html"))
