@@ -188,7 +188,7 @@ class Child(Launcher):
         self.kernel.move_mount(fd, target)
         self.kernel.close(fd)
 
-    def attach_tree(self, slot: str, target: str, covers_link: bool) -> None:
+    def attach_tree(self, slot: str, target: str, covers_link: bool = False) -> None:
         self._refuse_linked_view(target)
         fd = self.trees.pop(slot)
         is_folder = stat.S_ISDIR(self.kernel.stat(fd).st_mode)

@@ -9,11 +9,20 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.inventory.archives import read_images
-from tests.images.making import describe, make_image, oci_archive, referrer_of, stream, tar_of
+from tests.images.making import (
+    MadeImage,
+    describe,
+    make_image,
+    oci_archive,
+    referrer_of,
+    stream,
+    tar_of,
+)
 from tests.images.test_store import open_store
 
 ONE, TWO, THREE = (make_image(tar_of((n, b"1")), tar_of((n, b"2"))) for n in "abc")
@@ -111,3 +120,16 @@ async def test_a_signature_beside_its_image_is_left_out(tmp_path: Path) -> None:
     store = await open_store(tmp_path)
     await store.load(stream(with_both_lists([THREE.manifest, referrer_of(THREE)])))
     assert [image.digest for image in store.images()] == [THREE.digest]
+
+
+async def test_null_stands_for_no_layers_only_if_the_image_has_none(tmp_path: Path) -> None:
+    def archive(image: MadeImage) -> bytes:
+        listed = [{"Config": "c.json", "RepoTags": ["bare:1"], "Layers": None}]
+        return tar_of(("c.json", image.config), ("manifest.json", json.dumps(listed).encode()))
+
+    store = await open_store(tmp_path / "images")
+    with pytest.raises(ImageError, match="layers"):
+        await store.load(stream(archive(ONE)))
+    await store.load(stream(archive(make_image())))
+    (lower,) = await store.unpack(store.resolve("bare:1").digest)
+    assert (list(lower.iterdir()), lower.stat().st_mode & 0o777) == ([], 0o755)

@@ -22,7 +22,6 @@ from swarmlet.images.errors import (
     BadLayer,
     BlobNotFound,
     DigestMismatch,
-    ImageError,
     ImageInUse,
     ImageNotFound,
     NoSpace,
@@ -92,18 +91,6 @@ async def test_import_from_a_file(store: ImageStore, tmp_path: Path, compress: o
     assert store.config(image.digest).diff_ids == (digest_of(ROOTFS),)
     (lower,) = await store.unpack(image.digest)
     assert (lower / "etc/motd").exists()
-
-
-async def test_null_stands_for_no_layers_only_if_the_image_has_none(store: ImageStore) -> None:
-    def archive(image: MadeImage) -> bytes:
-        listed = [{"Config": "c.json", "RepoTags": ["bare:1"], "Layers": None}]
-        return tar_of(("c.json", image.config), ("manifest.json", json.dumps(listed).encode()))
-
-    with pytest.raises(ImageError, match="layers"):
-        await store.load(stream(archive(make_image(ROOTFS))))
-    await store.load(stream(archive(make_image())))
-    (lower,) = await store.unpack(store.resolve("bare:1").digest)
-    assert (files_below(lower), lower.stat().st_mode & 0o777) == (set(), 0o755)
 
 
 async def test_import_of_garbage_leaves_nothing(store: ImageStore, tmp_path: Path) -> None:
