@@ -6,11 +6,11 @@ written again; encode_config is for images that are made here.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import field
 from datetime import datetime
-from typing import Any
+from typing import Any, TypeVar
 
 from swarmlet.fields.reader import AnyCase, Field
 from swarmlet.images.document import read_document, write_document
@@ -19,6 +19,8 @@ from swarmlet.images.manifest import LAYERS_MAX, Platform
 from swarmlet.images.reference import Digest, is_digest
 from swarmlet.quickclass import dataclass
 from swarmlet.texts import shared, shared_labels, shared_texts
+
+T = TypeVar("T")
 
 #: The file that the module of an OCI artifact for WebAssembly becomes.
 WASM_FILE = "module.wasm"
@@ -102,33 +104,32 @@ def decode_config_untrusted(data: bytes) -> ImageConfig:
     document = read_document(data, what="an image's configuration")
     if document["layerDigests"].is_given:
         return _read_module_config(document)
-    # Nix writes these names as its user typed them, and Docker reads them in any case.
     inner = document["config"]
-    with suppress(BadManifest):  # a stored image may have nonsense under a name that we ignored
-        return _read_config(document, AnyCase(inner.value, inner.path, inner.error))
-    return _read_config(document, inner)
 
+    def setting(name: str, read: Callable[[Field], T]) -> T:
+        """Nix writes the name as its user typed it, and Docker reads it in any case."""
+        with suppress(BadManifest):  # a stored image may have nonsense where we did not look
+            return read(AnyCase(inner.value, inner.path, inner.error)[name])
+        return read(inner[name])
 
-def _read_config(document: Field, inner: Field) -> ImageConfig:
-    health = inner["Healthcheck"]
     return ImageConfig(
         architecture=document["architecture"].text(""),
         os=document["os"].text("linux"),
         variant=document["variant"].text(""),
         created=document["created"].text(""),
         author=document["author"].text(""),
-        user=inner["User"].text(""),
-        env=_read_env(inner["Env"]),
-        entrypoint=_words_or_none(inner["Entrypoint"]),
-        cmd=_words_or_none(inner["Cmd"]),
-        working_dir=inner["WorkingDir"].text(""),
-        labels=shared_labels(inner["Labels"].text_map()),  # images repeat those of their base
-        exposed_ports=tuple(sorted(inner["ExposedPorts"].members())),
-        volumes=tuple(sorted(inner["Volumes"].members())),
-        stop_signal=inner["StopSignal"].text(""),
-        healthcheck=_read_healthcheck(health) if health.is_given else None,
-        on_build=inner["OnBuild"].texts(),
-        shell=_words_or_none(inner["Shell"]),
+        user=setting("User", _read_text),
+        env=setting("Env", _read_env),
+        entrypoint=setting("Entrypoint", _words_or_none),
+        cmd=setting("Cmd", _words_or_none),
+        working_dir=setting("WorkingDir", _read_text),
+        labels=shared_labels(setting("Labels", Field.text_map)),  # they repeat those of a base
+        exposed_ports=tuple(sorted(setting("ExposedPorts", Field.members))),
+        volumes=tuple(sorted(setting("Volumes", Field.members))),
+        stop_signal=setting("StopSignal", _read_text),
+        healthcheck=setting("Healthcheck", _read_healthcheck),
+        on_build=setting("OnBuild", Field.texts),
+        shell=setting("Shell", _words_or_none),
         diff_ids=_read_diff_ids(document["rootfs"].required()),
         history=_read_history(document["history"]),
     )
@@ -146,6 +147,10 @@ def _read_module_config(document: Field) -> ImageConfig:
     )
 
 
+def _read_text(entry: Field) -> str:
+    return entry.text("")
+
+
 def _words_or_none(entry: Field) -> tuple[str, ...] | None:
     """None and the empty list differ: an empty `Cmd` clears, an absent one inherits."""
     return entry.words() if entry.is_given else None
@@ -158,7 +163,9 @@ def _read_env(entry: Field) -> tuple[str, ...]:
     return shared_texts(entry.texts())
 
 
-def _read_healthcheck(entry: Field) -> Healthcheck:
+def _read_healthcheck(entry: Field) -> Healthcheck | None:
+    if not entry.is_given:
+        return None
     return Healthcheck(
         entry["Test"].texts(),
         entry["Interval"].integer(0, least=0),

@@ -287,6 +287,7 @@ def test_names_of_a_configuration_are_read_in_any_case() -> None:
 
 def test_nonsense_under_another_spelling_does_not_cost_a_stored_image() -> None:
     assert configured({"Cmd": ["sh"], "volumes": ["/data"]}).argv == ("sh",)
+    assert configured({"user": "app", "volumes": ["/data"]}).user == "app"
 
 
 @pytest.mark.parametrize(
