@@ -566,15 +566,10 @@ class Solver:
     @asynccontextmanager
     async def disk(self, snapshot: Snapshot) -> AsyncIterator[Stored]:
         """Give the files of *snapshot*, with a writable layer above them."""
-        layers = [str(self._folder / "empty")]
-        if snapshot.layers:
-            with self._images.builds.draft(
-                snapshot.layers, snapshot.diff_ids, self._platform.architecture
-            ) as digest:
-                layers = [str(path) for path in reversed(await self._images.unpack(digest))]
-                yield self._stored(layers)
-        else:
-            yield self._stored(layers)
+        with self._images.builds.draft(
+            snapshot.layers, snapshot.diff_ids, self._platform.architecture
+        ) as digest:
+            yield self._stored([str(path) for path in reversed(await self._images.unpack(digest))])
 
     def _stored(self, layers: Sequence[str]) -> Stored:
         place = self.new_folder("place")

@@ -466,7 +466,7 @@ class Assignments:
             log_only = was_stopped(task)
         drained = self._leaving.get(task.id)
         desired = Desired.RUNNING if drained is False else task.desired
-        if explains_stop(self._state, task) and task.desired is Desired.REMOVE:
+        if task.desired is Desired.REMOVE and explains_stop(self._state, task):
             desired, log_only = Desired.SHUTDOWN, True
         return TaskAssignment(
             id=task.id,

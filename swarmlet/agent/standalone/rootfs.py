@@ -321,9 +321,9 @@ def _mount_overlay(place: str, options: str) -> None:
 def _bind(root: int, bind: Bind) -> None:
     """Mount it as a start would; what cannot be mounted there is left out, and a start says why."""
     is_folder = os.path.isdir(bind.source)
-    follows = os.O_NOFOLLOW if bind.covers_link else 0
+    no_follow = os.O_NOFOLLOW if bind.covers_link else 0
     try:
-        target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC | follows)
+        target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC | no_follow)
     except FileNotFoundError:
         _make_target(root, real_path(root, bind.target), is_folder)
         target = open_in(root, bind.target, os.O_PATH | os.O_CLOEXEC)
