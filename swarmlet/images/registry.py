@@ -82,6 +82,8 @@ PAUSE_MAX = 30.0
 TOO_MANY = 429
 BUSY = frozenset({408, TOO_MANY, 500, 502, 503, 504})
 REFUSED = BUSY | {403, 405}
+#: What servers answer to HEAD that have a route only for GET.
+NO_HEAD = frozenset({404, 501})
 #: Seconds that a registry may ask for before it is tried again; a user is told of a longer time.
 WAIT_MAX = 5.0
 #: What to do when an image cannot be pulled.
@@ -191,8 +193,10 @@ class Registry:
         headers = {"accept": ACCEPT}
         path = f"{self._reference.repository}/manifests/{wanted}"
         async with self.ask("HEAD", path, headers) as response:
-            await self._check(response, wanted)
-            digest = response.headers.get("docker-content-digest", "")
+            digest = ""
+            if response.status not in NO_HEAD:
+                await self._check(response, wanted)
+                digest = response.headers.get("docker-content-digest", "")
             kind = response.headers.get("content-type", "").partition(";")[0]
             size = response.headers.get("content-length", "0")
         if is_digest(digest) and self._reference.digest in (None, digest):
@@ -209,7 +213,9 @@ class Registry:
                     "login page of the network stands before it"
                 ) from error
             raise RegistryError(f"{self._host} answers {wanted} with no image: {error}") from error
-        return Descriptor(digest_of(data), len(data), kind)
+        if self._reference.digest not in (None, found := digest_of(data)):
+            raise RegistryError(f"{self._host} answers {wanted} with another image: {found}")
+        return Descriptor(found, len(data), kind)
 
     @asynccontextmanager
     async def open_blob(

@@ -27,6 +27,7 @@ from swarmlet.images.proxies import find_proxy
 from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.registry import Registry, open_sources, resolve_by_first
 from swarmlet.images.trust import Trust
+from tests.images.making import make_image, tar_of
 from tests.images.registries import free_port, make_certificate, running_server
 
 MANIFEST = b'{"schemaVersion": 2}'
@@ -299,3 +300,26 @@ async def test_registry_behind_a_proxy(tmp_path: Path, monkeypatch: pytest.Monke
                 await registry.resolve()
         nursery.cancel_scope.cancel()
     assert len(asked) == 2
+
+
+@pytest.mark.parametrize("status", [404, 501])
+async def test_a_registry_that_answers_only_get_is_asked_that_way(status: int) -> None:
+    image = make_image(tar_of(("a", b"1")))
+    answers = [Answer(status), Answer(body=image.manifest)]
+    with answering(lambda path, sent: answers.pop(0)) as port:
+        assert await resolve(port) == image.digest
+
+
+async def test_another_image_than_the_digest_means_is_refused() -> None:
+    meant, other = (make_image(tar_of((name, b"1"))) for name in ("meant", "other"))
+    with (
+        answering(lambda path, sent: Answer(body=other.manifest)) as liar,
+        answering(lambda path, sent: Answer(body=meant.manifest)) as honest,
+    ):
+        name = parse_reference(f"127.0.0.1:{liar}/web@{meant.digest}")
+        async with Registry(name) as registry:
+            with pytest.raises(RegistryError, match=f"another image: {other.digest}"):
+                await registry.resolve()
+        name = parse_reference(f"127.0.0.1:{honest}/web@{meant.digest}")
+        async with Registry(name, host=f"127.0.0.1:{liar}") as mirror, Registry(name) as registry:
+            assert (await resolve_by_first([mirror, registry])).digest == meant.digest
