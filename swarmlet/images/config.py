@@ -118,7 +118,7 @@ def decode_config_untrusted(data: bytes) -> ImageConfig:
         variant=document["variant"].text(""),
         created=document["created"].text(""),
         author=document["author"].text(""),
-        user=setting("User", _read_text),
+        user=setting("User", _read_user),
         env=setting("Env", _read_env),
         entrypoint=setting("Entrypoint", _words_or_none),
         cmd=setting("Cmd", _words_or_none),
@@ -149,6 +149,11 @@ def _read_module_config(document: Field) -> ImageConfig:
 
 def _read_text(entry: Field) -> str:
     return entry.text("")
+
+
+def _read_user(entry: Field) -> str:
+    """An id without quotes counts, too: to pass it over would run the image as root."""
+    return str(entry.value) if type(entry.value) is int else entry.text("")
 
 
 def _words_or_none(entry: Field) -> tuple[str, ...] | None:
