@@ -85,7 +85,8 @@ class Bases:
     # Images.
 
     async def _resolve(self, name: str, platform: Platform) -> ImageRecord:
-        is_own = rank(self._images.platform, platform) is not None
+        # Not whether it runs here: a 64-bit Pi that builds for 32 bits needs another base.
+        is_own = platform == self._images.platform
         if not self._request.pull or _has_no_registry(name):
             try:
                 image = await find_image(self._images, name)
@@ -198,6 +199,10 @@ def can_run(host: Platform, platform: Platform) -> bool:
     It has to be one that the kernel keeps open (flag F): containers do not see the host's files.
     """
     if rank(host, platform) is not None:
+        return True
+    if platform.os != host.os:
+        return False
+    if platform.architecture == host.architecture == "amd64":  # its level shows when it runs
         return True
     name = QEMU.get(platform.architecture, platform.architecture)
     try:

@@ -185,7 +185,7 @@ def _read_stage(
             head.place_of(read.image),
         )
     try:
-        platform = read_platform(asked, host) if asked else target
+        platform = read_platform(asked, host, any_system=True) if asked else target
     except ValueError as error:
         raise head.fail(f"--platform={asked}: {error}", head.flags[0].place) from None
     base = _find(before, image)

@@ -129,7 +129,7 @@ class Solver:
         snapshot, config = self._built[target], self._evaluated[target].config
         if self._request.platforms:  # whatever its base says
             own = plain_platform(self._plan.platform)
-            config = replace(config, architecture=own.architecture, variant=own.variant)
+            config = replace(config, os=own.os, architecture=own.architecture, variant=own.variant)
         config = replace(config, labels={**config.labels, **self._request.labels})
         is_only_said = snapshot.said is not None and (snapshot.said or self._request.labels)
         if is_only_said and self._request.is_classic and snapshot.created and self._latest is None:
@@ -186,11 +186,11 @@ class Solver:
             for instruction in stage.instructions:
                 for origin in origins_of(instruction):
                     if origin != SCRATCH and self._plan.find(origin, stage.number) is None:
-                        key = (origin, stage.platform, False)
+                        key = (origin, self._plan.platform, False)
                         wanted.setdefault(key, (stage, instruction))
         async with trio.open_nursery() as nursery:
-            for (name, _, is_base), (stage, asking) in wanted.items():
-                if is_base or (name, stage.platform, True) not in wanted:
+            for (name, platform, is_base), (stage, asking) in wanted.items():
+                if is_base or (name, platform, True) not in wanted:
                     find = partial(self._find_image, name, stage, asking, is_base=is_base)
                     nursery.start_soon(find)
 
@@ -198,8 +198,10 @@ class Solver:
         self, name: str, stage: Stage, asking: Instruction | None = None, *, is_base: bool = False
     ) -> None:
         """*asking*: the instruction that names it, if that is not the one of *stage*."""
+        # As in Docker, `--from=IMAGE` is for the result, also in a stage for another platform.
+        platform = stage.platform if is_base else self._plan.platform
         try:
-            await self._bases.find(name, stage.platform, is_base=is_base)
+            await self._bases.find(name, platform, is_base=is_base)
         except ImageError as error:
             source = asking or stage.source.source
             text = str(error) if name in str(error) else f"{name}: {error}"
@@ -216,11 +218,8 @@ class Solver:
             base = self._evaluated[stage.base].config
             arguments = self._evaluated[stage.base].arguments
         elif stage.image == SCRATCH:
-            base = ImageConfig(
-                stage.platform.architecture,
-                variant=stage.platform.variant,
-                working_dir="/",
-            )
+            own = stage.platform
+            base = ImageConfig(own.architecture, own.os, own.variant, working_dir="/")
         else:
             base = self._bases.image(stage.image, stage.platform).config
         if not any(entry.startswith("PATH=") for entry in base.env):
@@ -318,7 +317,7 @@ class Solver:
         if (folder := self._bases.folder(name)) is not None:
             whole = Transfer(origin=FolderView(str(folder)), sources=(".",), target="/")
             return await self.digest((whole,))
-        return str(snapshot_of(self._bases.image(name, stage.platform)).chain)
+        return str(snapshot_of(self._bases.image(name, self._plan.platform)).chain)
 
     def recall(self, recipe: str, before: Snapshot) -> Done | None:
         done = self.recipes.used.get(recipe) or self._images.builds.find(recipe)
@@ -590,6 +589,6 @@ class Solver:
             if (folder := self._bases.folder(name)) is not None:
                 yield FolderView(str(folder))
                 return
-            snapshot = snapshot_of(self._bases.image(name, stage.platform))
+            snapshot = snapshot_of(self._bases.image(name, self._plan.platform))
         async with self.disk(snapshot) as disk:
             yield replace(disk, upper="")

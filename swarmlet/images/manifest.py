@@ -253,13 +253,19 @@ MACHINES: dict[str, tuple[str, str]] = {
     "s390x": ("s390x", ""),
     "loongarch64": ("loong64", ""),
 }
-#: What containerd takes besides.
-_OTHER_NAMES = {
+#: All names of processors that containerd reads as others: uname's, dpkg's and a few more.
+_NAMES = MACHINES | {
     "x86-64": ("amd64", ""),
     "arm64": ("arm64", "v8"),
     "armhf": ("arm", "v7"),
     "armel": ("arm", "v6"),
 }
+#: Go's other processors and systems. No node is one of them, but programs are compiled for them.
+_OTHER_PROCESSORS = frozenset({"mips", "mipsle", "mips64", "mips64le", "ppc64"})
+_OTHER_SYSTEMS = frozenset(
+    {"aix", "android", "darwin", "dragonfly", "freebsd", "illumos", "ios", "js", "netbsd"}
+    | {"openbsd", "plan9", "solaris", "windows"}
+)
 #: The systems and the processors of WebAssembly, which every node has an engine for.
 WASI = frozenset({"wasi", "wasip1", "wasip2"})
 WASM = frozenset({"wasm", "wasm32"})
@@ -267,6 +273,8 @@ WASM = frozenset({"wasm", "wasm32"})
 OF_ENGINE = 100
 #: ARM's variants, best first; each processor runs its own and all that follow.
 _ARM = ("v8", "v7", "v6", "v5")
+#: The same for the levels of x86-64. A host does not know its own, so users must ask for one.
+_AMD64 = ("v4", "v3", "v2", "")
 
 
 def host_platform(machine: str) -> Platform:
@@ -275,22 +283,28 @@ def host_platform(machine: str) -> Platform:
     return Platform("linux", architecture, variant)
 
 
-def read_platform(text: str, host: Platform) -> Platform:
-    """Read `linux/arm/v7`, `arm64` or `linux`, which is the *host* as it is.
+def read_platform(text: str, host: Platform, *, any_system: bool = False) -> Platform:
+    """Read `linux/arm/v7`, `arm64`, `wasi/wasm` or `linux`, which is the *host* as it is.
+
+    A build may be for *any_system*, also for one whose programs no node runs.
 
     Raises:
         ValueError: With what is wrong with it.
     """
+    systems = {"linux", *WASI, *(_OTHER_SYSTEMS if any_system else ())}
     system, _, rest = text.lower().partition("/")
-    if system != "linux" and not rest:
+    if system not in systems and not rest:
         system, rest = "linux", system
     machine, _, variant = rest.partition("/")
-    if system != "linux" or "/" in variant:
+    if system not in systems or "/" in variant:
         raise ValueError(f"{text!r} is not a platform such as linux/arm64")
-    architecture, _ = MACHINES.get(machine, (machine, ""))
-    if not rest or (architecture == host.architecture and variant in ("", host.variant)):
+    if system in WASI:
+        return Platform(system, machine or "wasm")
+    architecture, variant = _processor(Platform(system, machine or host.architecture, variant))
+    is_host = system == host.os and architecture == host.architecture
+    if is_host and variant in ("", host.variant):
         return host
-    if architecture not in {known for known, _ in MACHINES.values()}:
+    if architecture not in {known for known, _ in MACHINES.values()} | _OTHER_PROCESSORS | WASM:
         raise ValueError(f"{text!r}: this processor is not known here")
     if architecture == "arm":
         variant = variant or "v7"
@@ -305,8 +319,9 @@ def plain_platform(platform: Platform) -> Platform:
 
 
 def read_platforms(text: str, host: Platform) -> tuple[Platform, ...]:
-    """Read a list with commas; nothing for an empty one. Raises ValueError."""
-    found = [read_platform(one.strip(), host) for one in text.split(",") if one.strip()]
+    """Read what a build is for, with commas; nothing for an empty list. Raises ValueError."""
+    named = filter(None, map(str.strip, text.split(",")))
+    found = [read_platform(one, host, any_system=True) for one in named]
     return tuple(dict.fromkeys(found))
 
 
@@ -328,7 +343,7 @@ def rank(host: Platform, offered: Platform) -> int | None:
 def _processor(offered: Platform) -> tuple[str, str]:
     """Architecture and variant in Go's words; scripts that make images write uname's or dpkg's."""
     name = offered.architecture.lower()
-    architecture, usual = MACHINES.get(name) or _OTHER_NAMES.get(name, (name, ""))
+    architecture, usual = _NAMES.get(name, (name, ""))
     variant = offered.variant.lower().removesuffix(".0") or usual
     if variant.isdigit():
         variant = f"v{variant}"
@@ -343,7 +358,8 @@ def _runnable(host: Platform) -> list[tuple[str, str]]:
         first = _ARM.index(host.variant) if host.variant in _ARM else 1
         return [*arms[first:], ("arm", "")]
     if host.architecture == "amd64":
-        return [("amd64", ""), ("386", "")]
+        levels = _AMD64[_AMD64.index(host.variant) :] if host.variant in _AMD64 else ("",)
+        return [*(("amd64", level) for level in levels), ("386", "")]
     return [(host.architecture, host.variant)]
 
 
@@ -388,7 +404,7 @@ def select_platform(index: Index, host: Platform) -> Descriptor:
         for entry in index.manifests
         if entry.media_type in MANIFESTS and not is_attestation(entry)
     ]
-    if len(plain) == 1 and plain[0].platform is None:
+    if plain and all(entry.platform is None for entry in plain):
         return plain[0]
     there = sorted({str(entry.platform) for entry in plain if entry.platform})
     raise NoPlatform(

@@ -11,9 +11,12 @@ from swarmlet.build.bases import can_run
 from swarmlet.build.errors import BuildError
 from swarmlet.build.layouts import FolderStore
 from swarmlet.build.plan import platform_arguments
-from swarmlet.images.manifest import Descriptor, Platform, read_platform
+from swarmlet.images.manifest import Descriptor, Platform, read_platform, read_platforms
 from swarmlet.images.reference import parse_reference
+from swarmlet.images.registry import pull
 from tests.build.yard import Yard
+from tests.images.busybox import busybox_rootfs
+from tests.images.making import make_image, make_index, tar_of
 from tests.images.test_naming import OLD, Outside
 from tests.images.test_naming import outside as outside
 
@@ -95,6 +98,57 @@ async def test_images_for_other_platforms_are_copied_together(yard: Yard) -> Non
     assert image.config.platform == ARM
 
 
+def offer(outside: Outside, folder: Path, *platforms: str) -> None:
+    """Let every name mean an index of busybox, whose file /for names the platform."""
+    busybox_rootfs(folder / "base.tar")
+    base = (folder / "base.tar").read_bytes()
+    parts = []
+    for platform in platforms:
+        name, _, variant = platform.partition("/")
+        layer = tar_of(("for", platform.encode()))
+        image = make_image(base, layer, compress=False, architecture=name, variant=variant)
+        parts.append((image, platform))
+    outside.means = index = make_index(*parts)
+    outside.blobs.update(index.blobs)
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize("has_own", [False, True])
+@pytest.mark.parametrize("asked", ["386", "amd64/v2"])
+async def test_a_platform_that_runs_here_has_its_own_base(
+    yard: Yard, outside: Outside, tmp_path: Path, asked: str, has_own: bool
+) -> None:
+    offer(outside, tmp_path, "amd64", "amd64/v2", "386")
+    if has_own:
+        await pull(yard.images, parse_reference("base"))
+    platform = read_platform(f"linux/{asked}", HERE)
+    image = await yard.build("FROM base\nRUN cat /for\n", platforms=(platform,))
+    assert (yard.said, image.platform) == (asked, platform)
+    image = await yard.build(f"FROM --platform=linux/{asked} base\nRUN cat /for /for\n")
+    assert (yard.said, image.platform) == (asked * 2, platform)
+
+
+@pytest.mark.level4
+async def test_files_of_an_image_are_for_the_result_in_every_stage(
+    yard: Yard, outside: Outside, tmp_path: Path
+) -> None:
+    offer(outside, tmp_path, "amd64", "arm64")
+    text = "FROM --platform=$BUILDPLATFORM base\nCOPY --from=base /for /copied\n"
+    text += "RUN --mount=from=base,target=/m grep -h . /for /copied /m/for\n"
+    await yard.build(text, platforms=(ARM,))
+    assert yard.said.split() == ["amd64", "arm64", "arm64"]
+
+
+@pytest.mark.level4
+@pytest.mark.parametrize("asked", ["darwin/arm64", "windows/amd64", "wasi/wasm", "js/wasm"])
+async def test_programs_are_compiled_for_other_systems(yard: Yard, asked: str) -> None:
+    text = CROSS.replace("TARGETARCH", "TARGETPLATFORM").replace("> /program", "| tee /program")
+    image = await yard.build(text, platforms=read_platforms(asked, HERE))
+    assert yard.said.strip() == str(image.platform) == asked
+    image = await yard.build(f"FROM --platform={asked} scratch\nCOPY a /\n", {"a": ""})
+    assert str(image.platform) == asked
+
+
 @pytest.mark.level4
 async def test_only_the_result_that_was_asked_for_is_kept_without_a_tag(
     yard: Yard, outside: Outside
@@ -146,3 +200,4 @@ def test_emulators_count_if_containers_can_use_them(
     assert not can_run(HERE, ARM)
     (tmp_path / "qemu-aarch64").write_text(said.format("OCF"))
     assert can_run(HERE, ARM)
+    assert not can_run(HERE, Platform("darwin", "arm64"))

@@ -35,6 +35,7 @@ from swarmlet.images.manifest import (
     encode_manifest,
     host_platform,
     rank,
+    read_platform,
     select_platform,
 )
 from swarmlet.images.reference import Digest, digest_of
@@ -290,6 +291,10 @@ def test_nonsense_under_another_spelling_does_not_cost_a_stored_image() -> None:
     assert configured({"user": "app", "volumes": ["/data"]}).user == "app"
 
 
+def test_a_user_that_is_a_number_is_not_root() -> None:
+    assert configured({"user": 5}).user == configured({"User": 5}).user == "5"
+
+
 @pytest.mark.parametrize(
     ("config", "complaint"),
     [
@@ -343,6 +348,27 @@ def test_best_platform_is_selected(machine: str, offered: list[str], chosen: str
     assert selected.digest == digest_of(chosen.encode())
 
 
+@pytest.mark.parametrize(
+    ("asked", "chosen"),
+    [
+        ("amd64", "amd64"),
+        ("x86-64/v1", "amd64"),
+        ("amd64/v2", "amd64/v2"),
+        ("amd64/v4", "amd64/v3"),
+        ("i386", "386"),
+        ("armhf", "arm/v7"),
+        ("armel", "arm/v6"),
+        ("armv6l", "arm/v6"),
+        ("mips64le", "mips64le"),
+    ],
+)
+def test_the_platform_that_is_asked_for_is_selected(asked: str, chosen: str) -> None:
+    offered = ("amd64/v3", "amd64/v2", "amd64", "386", "arm/v7", "arm/v6", "mips64le")
+    index = index_of(*(f"linux/{one}" for one in offered))
+    platform = read_platform(f"linux/{asked}", host_platform("x86_64"))
+    assert select_platform(index, platform).digest == digest_of(f"linux/{chosen}".encode())
+
+
 def test_index_without_our_platform_says_what_there_is() -> None:
     index = index_of("linux/arm64/v8", "windows/amd64", "unknown/unknown")
     with pytest.raises(NoPlatform, match="linux/arm64/v8, windows/amd64"):
@@ -359,6 +385,11 @@ def test_attestations_are_no_images() -> None:
     kind = {"vnd.docker.reference.type": "attestation-manifest"}
     beside = Index((*lone.manifests, Descriptor(B, 1, OCI_MANIFEST, None, kind)))
     assert select_platform(beside, host_platform("x86_64")).digest == A
+
+
+def test_of_images_without_a_platform_the_first_is_taken() -> None:
+    index = Index((Descriptor(A, 1, OCI_MANIFEST), Descriptor(B, 1, OCI_MANIFEST)))
+    assert select_platform(index, host_platform("x86_64")).digest == A
 
 
 def test_every_host_runs_its_own_best() -> None:

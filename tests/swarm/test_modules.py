@@ -30,6 +30,11 @@ async def test_a_module_runs_by_hand_and_as_a_service(tmp_path: Path) -> None:
         missing = await h1.run("swarmlet", "run", "./none.wasm", check=False)
         assert missing.stderr == "swarmlet: ./none.wasm: there is no such file\n"
 
+        (tmp_path / "Dockerfile").write_text('FROM scratch\nCOPY Hello* /a.wasm\nCMD ["/a.wasm"]\n')
+        await h1.run("swarmlet", "build", "--platform", "wasi/wasm", "-t", "built", str(tmp_path))
+        done = await h1.run("swarmlet", "run", "--rm", "built", check=False)
+        assert (done.code, done.stdout, done.stderr) == (3, "hello\n", "")
+
         create = ("service", "create", "--name", "all", "--mode", "global")
         made = await h1.run("swarmlet", *create, str(tmp_path / "loop.wasm"))
         assert "registry" not in made.stderr

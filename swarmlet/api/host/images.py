@@ -51,7 +51,7 @@ from swarmlet.images.errors import (
     RegistryDenied,
     RegistryUnavailable,
 )
-from swarmlet.images.manifest import WASI, Descriptor, Platform, read_platform
+from swarmlet.images.manifest import Descriptor, Platform, read_platform
 from swarmlet.images.reference import (
     DEFAULT_REGISTRY,
     LEGACY_REGISTRY,
@@ -261,9 +261,6 @@ def _read_platform(call: Call, text: str) -> Platform | None:
             fields = Fields(parse_json(text))
             parts = [fields.text(key) for key in ("os", "architecture", "variant")]
             text = "/".join(part for part in parts if part)
-        system, _, architecture = text.partition("/")
-        if system in WASI:
-            return Platform(system, architecture or "wasm")
         return read_platform(text, call.node.images.platform) if text else None
     except ValueError as exc:
         raise ApiError(400, f"platform: {exc}") from exc
