@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 from swarmlet.codec import BadMessage, pack, partition, unpack_untrusted
 from swarmlet.model import PortConfig
+from swarmlet.model.identifiers import digest_in
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     LARGE_ITEM_BYTES,
@@ -103,7 +104,7 @@ class Assignment:
         needed = {one for cluster in self.all(Kind.CLUSTER, ClusterView) for one in cluster.images}
         for task in self.all(Kind.TASK, TaskAssignment):
             if task.id not in tasks:
-                needed |= {c.image.partition("@")[2] for c in task.template.containers}
+                needed |= {digest_in(c.image) for c in task.template.containers}
         return frozenset(needed)
 
     def find(self, kind: Kind, id_: str, cls: type[R]) -> R | None:

@@ -44,6 +44,7 @@ from swarmlet.model import (
     PortConfig,
     TaskTemplate,
 )
+from swarmlet.model.identifiers import digest_in
 from swarmlet.model.validation import path_of
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
@@ -160,7 +161,7 @@ def build(
         SpecError: a value that the runtime cannot do.
     """
     template = task.template
-    digest = template.container.image.partition("@")[2]
+    digest = digest_in(template.container.image)
     partners, own = template.shares if host.partner else (), template.container
     if not template.network_mode:
         # On its own networks it asks the swarm's resolver, and that asks these servers.

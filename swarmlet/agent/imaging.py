@@ -23,6 +23,7 @@ from swarmlet.images.errors import (
     BlobNotFound,
     ImageError,
     ImageNotFound,
+    NoPlatform,
     advice_for_services,
 )
 from swarmlet.images.reference import Digest, parse_reference
@@ -395,6 +396,11 @@ class Images:
                 await trio.sleep(FETCH_PAUSE)
             try:
                 await self._fetch_once(name, digest, registry_auth)
+            except NoPlatform as exc:
+                raise ImageNotFound(
+                    f"image {name} is not made for this node ({exc}): a constraint on "
+                    "node.platform.arch keeps a service away from it"
+                ) from exc
             except (ImageError, OSError) as exc:
                 failure, advice = str(exc), advice_for_services(exc, registry_auth or "")
                 continue

@@ -53,6 +53,7 @@ from swarmlet.manager.membership import (
 )
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.rebirth import forget_keys, is_reborn, rebirth, without_retired
+from swarmlet.manager.survey import LookUp, Survey, unknown
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Cluster,
@@ -128,7 +129,9 @@ class Manager:
         least_round_trips: Callable[[], Collection[float]] = tuple,
         missing_quorum: Callable[[], str] = str,
         is_after_boot: Callable[[], bool] = bool,
+        look_up_image: LookUp = unknown,
     ) -> None:
+        self._look_up_image = look_up_image
         self._is_after_boot = is_after_boot
         self._missing_quorum = missing_quorum
         self.store = Store()
@@ -229,15 +232,18 @@ class Manager:
                 await trio.sleep(1.0)
                 nursery.cancel_scope.cancel()
                 return
+            observations = Observations()
+            survey = Survey(observations, self._look_up_image, self._boundary)
             leadership = Leadership(
                 self.store,
-                Observations(),
+                observations,
                 own=self._node,
                 term=status.term,
                 rng=self._rng,
                 boundary=self._boundary,
                 round_trips=self._least_round_trips,
                 after_boot=self._is_after_boot(),
+                survey=survey,
             )
             control = Control(
                 leadership,
@@ -263,6 +269,7 @@ class Manager:
                 logger.info("first leader after a boot, other hosts may be booting")
             try:
                 nursery.start_soon(leadership.run_roles)
+                nursery.start_soon(survey.run)
                 nursery.start_soon(self._give_way)
                 nursery.start_soon(self._boundary.keep_up, rivals.run)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)

@@ -39,6 +39,7 @@ from swarmlet.daemon.machine import machine_facts
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
 from swarmlet.daemon.roots import RootFollower
+from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.daemon.twins import Twins
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
@@ -416,6 +417,9 @@ class Node:
         term = self.manager.term if self.manager is not None else None
         return term.leadership if term is not None else None
 
+    async def _look_up_image(self, image: str, login: str) -> frozenset[str]:
+        return await NodeSharing(self, self.pinner, self._leadership()).runs_on(image, login)
+
     def _make_manager(self) -> Manager:
         # Workers need nothing of them.
         from swarmlet.daemon.manager import Manager
@@ -439,6 +443,7 @@ class Node:
             is_after_boot=lambda: self.agent.is_after_boot,
             report_copy=self.gossip.report_copy,
             pin_image=self.pinner.choose,
+            look_up_image=self._look_up_image,
             dial_api=partial(self.calls.dial, looks=True),
             boundary=self._boundary,
             rng=self._rng,

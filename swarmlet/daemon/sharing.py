@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.sharing import Shared, read_shared_untrusted
 from swarmlet.images.errors import BadReference, ImageNotFound
+from swarmlet.images.manifest import Descriptor, architectures_for
 from swarmlet.images.reference import Digest, parse_reference
+from swarmlet.images.transfer import SOURCE_FAULTS
 from swarmlet.images.whole import fetch_parts
 from swarmlet.model import Table
 from swarmlet.session import NodeView
@@ -78,6 +81,27 @@ class NodeSharing:
         if self._node is not None and any(self._node.agent.images.has(d) for d in digests):
             found.add(self._node.id)
         return tuple(node_view(state.nodes[id_]) for id_ in sorted(found) if id_ in state.nodes)
+
+    async def runs_on(self, image: str, login: str) -> frozenset[str]:
+        """On the leader: the architectures that run *image*, which has a digest; none if unknown.
+
+        Its registry is asked last: that may be out of reach, or count the request as a pull.
+        """
+        if self._node is None:
+            return frozenset()
+        from swarmlet.images.lookup import platforms_at, platforms_of
+
+        images, reference = self._node.agent.images, parse_reference(image)
+        target = Descriptor(Digest(str(reference.digest)), 0, "")
+        with suppress(*SOURCE_FAULTS):
+            return architectures_for(await platforms_at([images.store], target))
+        found = await self.find(image)
+        for peer in images.sources_of(found.nodes if found else ()):
+            with suppress(*SOURCE_FAULTS):
+                return architectures_for(await platforms_at([peer], target))
+        with suppress(*SOURCE_FAULTS):
+            return architectures_for(await platforms_of(reference, images.store.registries, login))
+        return frozenset()
 
     async def bring(self, name: str, *, runs: bool = False) -> bool:
         try:

@@ -24,12 +24,12 @@ from swarmlet.images.manifest import (
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Reference, digest_of
 from swarmlet.images.registry import (
-    Registry,
     check_registry,
     decode_credentials_untrusted,
     open_sources,
     resolve_by_first,
 )
+from swarmlet.images.transfer import BlobSource
 
 
 async def look_up(
@@ -66,19 +66,22 @@ async def platforms_of(
 
     Raises what look_up() does.
     """
+    check_registry(reference)
     credentials = decode_credentials_untrusted(registry_auth)
     async with open_sources(reference, policy, credentials=credentials, connects=1) as sources:
-        target = await resolve_by_first(sources)
-        found = decode_manifest_untrusted(
-            await read_first(sources, target), target.media_type or None
-        )
-        if isinstance(found, Manifest):
-            return (decode_config_untrusted(await read_first(sources, found.config)).platform,)
+        return await platforms_at(sources, await resolve_by_first(sources))
+
+
+async def platforms_at(sources: Sequence[BlobSource], target: Descriptor) -> tuple[Platform, ...]:
+    """The same of the manifest or index *target*, from any kind of source."""
+    found = decode_manifest_untrusted(await read_first(sources, target), target.media_type or None)
+    if isinstance(found, Manifest):
+        return (decode_config_untrusted(await read_first(sources, found.config)).platform,)
     entries = (entry for entry in found.manifests if not is_attestation(entry))
     return tuple(entry.platform for entry in entries if entry.platform is not None)
 
 
-async def read_first(sources: Sequence[Registry], document: Descriptor) -> bytes:
+async def read_first(sources: Sequence[BlobSource], document: Descriptor) -> bytes:
     """Return the bytes of *document* from the first of *sources* that gives them."""
     for mirror in sources[:-1]:
         with suppress(BlobNotFound, DigestMismatch, RegistryError):
@@ -86,7 +89,7 @@ async def read_first(sources: Sequence[Registry], document: Descriptor) -> bytes
     return await _read_from(sources[-1], document)
 
 
-async def _read_from(source: Registry, document: Descriptor) -> bytes:
+async def _read_from(source: BlobSource, document: Descriptor) -> bytes:
     data = b""
     async with source.open_blob(document.digest, media_type=document.media_type) as stream:
         async for chunk in stream.chunks:

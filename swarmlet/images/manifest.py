@@ -9,7 +9,7 @@ input is a stranger's: it comes from a registry, a peer or an archive.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field
 from typing import Any
@@ -370,15 +370,28 @@ def is_attestation(entry: Descriptor) -> bool:
     return kind == "attestation-manifest" or unknown
 
 
-def parts_of(index: Index) -> dict[str, Digest]:
-    """Return the manifest that nodes take of *index*, by the architecture that they report.
+def _nodes() -> dict[str, Platform]:
+    """Return the platforms of nodes, by the architecture that they report.
 
     Of the 32-bit ARM machines only v7 reports "arm"; the others go by their uname.
     """
     hosts = {name: host_platform(name) for name in ("armv5tel", "armv6l", "armv8l")}
-    hosts |= {name: Platform("linux", name) for name, _ in MACHINES.values()}
+    return hosts | {name: Platform("linux", name) for name, _ in MACHINES.values()}
+
+
+def architectures_for(offered: Collection[Platform]) -> frozenset[str]:
+    """Return the architectures of the nodes that run an image for the *offered* platforms."""
+    return frozenset(
+        name
+        for name, host in _nodes().items()
+        if any(rank(host, platform) is not None for platform in offered)
+    )
+
+
+def parts_of(index: Index) -> dict[str, Digest]:
+    """Return the manifest that nodes take of *index*, by the architecture that they report."""
     parts = {}
-    for name, host in hosts.items():
+    for name, host in _nodes().items():
         with suppress(NoPlatform):
             parts[name] = select_platform(index, host).digest
     return parts

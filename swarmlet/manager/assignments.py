@@ -63,6 +63,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
+from swarmlet.model.identifiers import digest_in
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     ClusterView,
@@ -329,7 +330,7 @@ class Assignments:
         if id(template) not in self._files:
             files = (item for one in template.containers for item in self._payload_items(one))
             self._files[id(template)] = dict(files)
-        digests = tuple(container.image.partition("@")[2] for container in template.containers)
+        digests = tuple(digest_in(container.image) for container in template.containers)
         return (own, self._files[id(template)]), digests
 
     def parcels(self, told: Plan, plan: Plan) -> list[Parcel]:

@@ -76,21 +76,31 @@ class Pool:
             else:
                 self.refused[reason] += 1
         spread = needs.placement.spread
-        self.nodes = _arrange(self.able.values(), spread)
+        # The others are not refused: they may have an emulator, or the image a wrong label.
+        self._native = {
+            id_: load
+            for id_, load in (self.able.items() if needs.architectures else ())
+            if load.node.facts.architecture in needs.architectures
+        } or self.able
+        self.nodes = _arrange(self._native.values(), spread)
         #: Each gets tasks only when those before it are full. A node on which tasks fail has the
         #: fewest, so it would get the next of every service, and stop every update.
         self.tiers = [self.nodes]
-        ailing = {id_: load for id_, load in self.able.items() if is_ailing(view, id_)}
-        if 0 < len(ailing) < len(self.able):
-            sound = [load for id_, load in self.able.items() if id_ not in ailing]
+        ailing = {id_: load for id_, load in self._native.items() if is_ailing(view, id_)}
+        if 0 < len(ailing) < len(self._native):
+            sound = [load for id_, load in self._native.items() if id_ not in ailing]
             self.tiers = [_arrange(sound, spread), _arrange(ailing.values(), spread)]
+        if len(self._native) < len(self.able):
+            foreign = [load for id_, load in self.able.items() if id_ not in self._native]
+            self.tiers.append(_arrange(foreign, spread))
 
     def beyond_share(self, nodes: Sequence[NodeId], total: int) -> Iterator[int]:
         """Which of some tasks must move for an even spread of *total*: as few as can be.
 
         *nodes* has the node of each; the last move first. The answers are indexes into it.
         """
-        claims = [(rank, self.able[node]) for rank, node in enumerate(nodes) if node in self.able]
+        native = self._native
+        claims = [(rank, native[node]) for rank, node in enumerate(nodes) if node in native]
         return _beyond_share(self.nodes, claims, total)
 
 

@@ -32,6 +32,7 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.devices import count_of, has, task_counts
+from swarmlet.model.identifiers import digest_in
 from swarmlet.model.subnets import SANDBOXES_MAX
 from swarmlet.quickclass import dataclass
 from swarmlet.state import ClusterState
@@ -59,6 +60,8 @@ class Needs:
     protocols: tuple[str, ...]  # of its ports
     networks: tuple[tuple[bool, levels.Asked], ...]  # whether encrypted, and what else they ask
     free_ports: frozenset[HostPort]  # that no other program may have
+    #: Of the nodes that come first, since its images are made for them; none: all are alike.
+    architectures: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +191,22 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
         bridge_ports=0 if template.network_mode else 1,
         starts_first=task.service in state.services and starts_first(state.services[task.service]),
     )
+
+
+def is_mixed(state: ClusterState) -> bool:
+    """Whether the swarm has nodes of several architectures."""
+    return len({node.facts.architecture for node in state.nodes.values()} - {""}) > 1
+
+
+def architectures_of(
+    template: TaskTemplate, runs_on: Mapping[str, frozenset[str]]
+) -> frozenset[str] | None:
+    """Those that run all images of *template*; None while one of them is being looked up."""
+    digests = {digest_in(container.image) for container in template.containers} - {""}
+    if not digests <= runs_on.keys():
+        return None
+    known = [runs_on[digest] for digest in digests if runs_on[digest]]
+    return frozenset.intersection(*known) if known else frozenset()
 
 
 def why_away(view: View, node: Node) -> str | None:

@@ -33,6 +33,7 @@ from swarmlet.manager.gossippreset import PresetChoice
 from swarmlet.manager.lulls import Lulls
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.recordsteps import Step
+from swarmlet.manager.survey import Survey
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Table, TaskId
 from swarmlet.session import in_pieces
@@ -89,6 +90,7 @@ class Leadership:
         round_trips: Callable[[], Collection[float]] = tuple,
         wall: Callable[[], float] = time.time,
         after_boot: bool = False,
+        survey: Survey | None = None,
     ) -> None:
         """*own* is this node, *wall* what its clock says, and *round_trips* are its distances."""
         self.store = store
@@ -101,6 +103,7 @@ class Leadership:
         self._refused: dict[str, set[str]] = {}  # what was logged already
         self._preset = PresetChoice(round_trips)
         self._misfits = scheduler.Misfits()
+        self._survey = survey
         self._heard_by = math.inf
         self.writing = trio.Lock()  #: held from the look at the state to the commit
         self._census = Census()  # used under that lock
@@ -250,6 +253,8 @@ class Leadership:
             view, attempt, census, self._misfits
         )
         self.observations.explain(explanations)
+        if self._survey is not None and census.waiting:
+            self._survey.ask(view.state, census.waiting.values())
         return decisions
 
     async def _take_step(self, next_step: Callable[[View], Step], began: float) -> float | None:

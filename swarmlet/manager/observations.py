@@ -42,6 +42,7 @@ class Observations:
         self._holders: dict[str, frozenset[NodeId]] | None = None  # None: to be worked out
         #: The parts that holders do not have: the same object until that changes.
         self.lacks: Lacks = {}
+        self.runs_on: Mapping[str, frozenset[str]] | None = None  #: as in View
         self._hosts: dict[NodeId, HostView] = {}
         self._replicas: dict[NodeId, tuple[Replica, ...]] = {}
         self._connections: Mapping[NodeId, Connection] = {}
@@ -153,6 +154,11 @@ class Observations:
         for digest in had - has:
             if others := holders.pop(digest) - {node}:
                 holders[digest] = others
+
+    def see_images(self, runs_on: Mapping[str, frozenset[str]]) -> None:
+        if runs_on != self.runs_on:
+            self.runs_on = runs_on
+            self._change()
 
     def see_host(self, node: NodeId, host: HostView) -> None:
         if self._hosts.get(node) != host:
@@ -290,6 +296,7 @@ class Observations:
             led_from=led_from,
             wrong_clocks=wrong_clocks or {},
             after_boot=after_boot,
+            runs_on=self.runs_on,
         )
 
     def _change(self) -> None:

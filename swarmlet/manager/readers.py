@@ -12,6 +12,7 @@ from typing import TypeAlias
 from swarmlet.manager.copies import kind_of
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NodeId, Task
+from swarmlet.model.identifiers import digest_in
 
 #: The digest of an image, and a kind of processor.
 _Key: TypeAlias = tuple[str, str]
@@ -47,7 +48,7 @@ class Readers:
         for task in sorted(state.tasks.values(), key=lambda task: (task.created_at, task.id)):
             if self._reads(task) and (template := state.template_of(task)) is not None:
                 for container in template.containers:
-                    digest = container.image.partition("@")[2]
+                    digest = digest_in(container.image)
                     found.setdefault((digest, kind_of(state, task.node)), task)
         return found
 

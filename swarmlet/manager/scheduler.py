@@ -35,6 +35,8 @@ from swarmlet.manager.fitting import (
     Needs,
     Version,
     VersionId,
+    architectures_of,
+    is_mixed,
     read_version,
     size_of,
     version_id,
@@ -218,6 +220,8 @@ def _place(
     """The placement of *task*, or why there is none."""
     if home is not None and (at_home := places.go_home(task, home)) is not None:
         return at_home
+    if places.awaits_images(task):
+        return None
     candidates = places.candidates_for(task)
     if candidates is None:
         return None  # the orchestrator retires it
@@ -298,7 +302,7 @@ class _Places:
             return Candidates(Pool(self._view, only, version.needs), version, ())
         known = self._candidates.get(task.service)
         if known is None or known.version is not version:
-            pool = self._pool_for(version.needs)
+            pool = self._pool_for(version)
             key = pool, size_of(version)
             known = Candidates(pool, version, self._used_by(task.service), self._tried.get(key))
             self._candidates[task.service] = self._tried[key] = known
@@ -309,7 +313,21 @@ class _Places:
         for node in (self._crews[service].nodes() & self._loads.keys()) | self._given[service]:
             yield self._loads[node]
 
-    def _pool_for(self, needs: Needs) -> Pool:
+    def awaits_images(self, task: Task) -> bool:
+        """Whether its node depends on what the leader is just finding out (survey.py)."""
+        if self._runs_on is None or task.only_node:
+            return False
+        version = self._version_of(task)
+        return version is not None and architectures_of(version.template, self._runs_on) is None
+
+    @cached_property
+    def _runs_on(self) -> Mapping[str, frozenset[str]] | None:
+        return self._view.runs_on if is_mixed(self._view.state) else None
+
+    def _pool_for(self, version: Version) -> Pool:
+        needs = version.needs
+        if self._runs_on and (native := architectures_of(version.template, self._runs_on)):
+            needs = replace(needs, architectures=native)
         if needs.free_ports:  # each service has others, but most are free on all nodes
             needs = replace(needs, free_ports=needs.free_ports & self._in_use_somewhere)
         if (pool := self._pools.get(needs)) is None:
@@ -370,7 +388,7 @@ class _Places:
             return {}
         if not isinstance(mode, Replicated):
             return lasts  # forcing only runs a job, and runs overlap only where its user lets them
-        pool, new = self._pool_for(version.needs), version.template
+        pool, new = self._pool_for(version), version.template
         lasts = {slot: t for slot, t in lasts.items() if t.node in pool.able and not is_wanted(t)}
         movable = {
             number

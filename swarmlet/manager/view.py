@@ -71,6 +71,9 @@ class View:
     led_for: float = math.inf
     #: its host has just booted, and found the swarm without a leader: others may still be off
     after_boot: bool = False
+    #: by digest, the architectures that run an image: none if that could not be found out.
+    #: None if nobody looks images up (survey.py)
+    runs_on: Mapping[str, frozenset[str]] | None = None
 
     def for_node(self, node: NodeId) -> View:
         """What *node* may know as a worker: the services that it has tasks of, ended ones too, and

@@ -1,4 +1,4 @@
-"""Ids of objects: 25 characters of base 36, as Docker's. Pure."""
+"""Ids of objects, 25 characters of base 36 as in Docker, and of their images. Pure."""
 
 from __future__ import annotations
 
@@ -18,3 +18,8 @@ def row_id(container: str) -> TaskId:
         number, place = divmod(number, len(ID_ALPHABET))
         characters.append(ID_ALPHABET[place])
     return TaskId("".join(characters))
+
+
+def digest_in(image: str) -> str:
+    """Return the digest that the name *image* ends with; "" if it has none."""
+    return image.partition("@")[2]

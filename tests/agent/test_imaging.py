@@ -14,7 +14,7 @@ import trio
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.imaging import FETCH_ATTEMPTS, READER_PATIENCE, Images, telling
 from swarmlet.images import registry
-from swarmlet.images.errors import BlobComing, BlobNotFound, ImageNotFound
+from swarmlet.images.errors import BlobComing, BlobNotFound, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -262,3 +262,13 @@ async def test_tasks_that_wait_for_one_image_share_its_failure(
     assert fetch.call_count == 2 * FETCH_ATTEMPTS
     await fail()
     assert fetch.call_count == 3 * FETCH_ATTEMPTS
+
+
+async def test_an_image_for_other_processors_is_asked_for_once(
+    site: Site, autojump_clock: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fetch = AsyncMock(side_effect=NoPlatform("it is for linux/arm64"))
+    monkeypatch.setattr(site.store, "fetch", fetch)
+    with pytest.raises(ImageNotFound, match=r"linux/arm64\): a constraint on node.platform.arch"):
+        await site.images.ensure(f"localhost/web:1@{DIGEST}")
+    assert fetch.call_count == 1

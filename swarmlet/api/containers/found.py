@@ -25,6 +25,7 @@ from swarmlet.api.host.turns import in_turns
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous
+from swarmlet.model.identifiers import digest_in
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.session import Kind, TaskAssignment
@@ -332,7 +333,7 @@ def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None
         addresses = [node.standalone.bridge_address_of(task_of(state.id))]
     if runs:
         config = _amended(node, state, config)
-    digest = config.image.partition("@")[2] or config.image
+    digest = digest_in(config.image) or config.image
     given = node.standalone.amendments.name_of(state.id)
     return Found(
         record=ContainerRecord(
