@@ -29,6 +29,7 @@ from swarmlet.images.manifest import (
     LAYERS_MAX,
     OCI_MANIFEST,
     Descriptor,
+    as_oci_layer,
     chain_ids,
     describe,
     read_descriptor,
@@ -186,6 +187,6 @@ def write_manifest(config: bytes, layers: Sequence[Descriptor]) -> bytes:
             "schemaVersion": 2,
             "mediaType": OCI_MANIFEST,
             "config": describe(described),
-            "layers": [describe(layer) for layer in layers],
+            "layers": [describe(as_oci_layer(layer)) for layer in layers],
         }
     )

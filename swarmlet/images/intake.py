@@ -32,6 +32,7 @@ from swarmlet.images.manifest import (
     Index,
     Manifest,
     Platform,
+    as_oci_layer,
     decode_manifest_untrusted,
     encode_index,
     encode_manifest,
@@ -105,7 +106,8 @@ class Intake:
         def put() -> ImageRecord:
             hold(digest_of(data))
             described = Descriptor(self.blobs.put(data), len(data), OCI_CONFIG)
-            manifest = Manifest(described, tuple(layers), annotations=annotations or {})
+            typed = tuple(map(as_oci_layer, layers))
+            manifest = Manifest(described, typed, annotations=annotations or {})
             hold(digest_of(encoded := encode_manifest(manifest)))
             return read_image(self.blobs, self.blobs.put(encoded), names, self.platform)
 

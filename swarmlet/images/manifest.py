@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import field, replace
 from typing import Any
 
 from swarmlet.fields.reader import Field
@@ -194,6 +194,15 @@ def encode_manifest(manifest: Manifest) -> bytes:
             **_annotations(manifest.annotations),
         }
     )
+
+
+def as_oci_layer(layer: Descriptor) -> Descriptor:
+    """Return *layer* for a manifest of ours: podman and skopeo refuse Docker's types in OCI's."""
+    for theirs, ours in ((DOCKER_LAYER, OCI_LAYER), (DOCKER_FOREIGN_LAYER, FOREIGN_LAYER)):
+        if layer.media_type.startswith(theirs):
+            compression = layer.media_type.removeprefix(theirs).replace(".", "+")
+            return replace(layer, media_type=ours + compression)
+    return layer
 
 
 def index_type(media_types: Iterable[str]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,15 @@ from swarmlet.build.bases import can_run
 from swarmlet.build.errors import BuildError
 from swarmlet.build.layouts import FolderStore
 from swarmlet.build.plan import platform_arguments
-from swarmlet.images.manifest import Descriptor, Platform, read_platform, read_platforms
-from swarmlet.images.reference import parse_reference
+from swarmlet.images.manifest import (
+    DOCKER_LAYER,
+    OCI_LAYER,
+    Descriptor,
+    Platform,
+    read_platform,
+    read_platforms,
+)
+from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.registry import pull
 from tests.build.yard import Yard
 from tests.images.busybox import busybox_rootfs
@@ -174,6 +182,17 @@ async def test_pull_leaves_a_base_of_the_site_as_it_is(yard: Yard) -> None:
     assert image.manifest.layers == base.manifest.layers
     with pytest.raises(BuildError, match="never pulled"):
         await yard.build("FROM localhost/other\n", pull=True)
+
+
+@pytest.mark.level4
+async def test_an_image_on_one_of_dockers_has_layers_of_one_family(
+    yard: Yard, outside: Outside
+) -> None:
+    manifest = OLD.manifest.replace(f"{OCI_LAYER}+".encode(), f"{DOCKER_LAYER}.".encode())
+    outside.means = replace(OLD, digest=digest_of(manifest), manifest=manifest)
+    outside.blobs[digest_of(manifest)] = manifest
+    image = await yard.build("FROM base\nCOPY a /\n", {"a": ""})
+    assert [layer.media_type for layer in image.manifest.layers] == [f"{OCI_LAYER}+gzip"] * 2
 
 
 def test_platforms_as_people_write_them() -> None:

@@ -242,7 +242,7 @@ def test_heredoc_alone_is_the_script() -> None:
         ("RUN x", (1, 1), "no build stage yet"),
         ("FROM a AS 1x", (1, 11), "invalid name for build stage"),
         ("FROM $X", (1, 6), "base name ($X) should not be blank"),
-        ("FROM --platform=windows/amd64 a", (1, 6), "is not a platform such as"),
+        ("FROM --platform=amiga/amd64 a", (1, 6), "is not a platform such as"),
         ("FROM a\nCOPY --form=b c /", (2, 6), "unknown flag: --form; COPY has --chmod"),
         ("FROM a\nCOPY --from=3 c /", (2, 8), "there are 0 stages before"),
         ("FROM a AS b\nCOPY --from=b c /", (2, 8), "cannot copy from itself"),

@@ -21,6 +21,7 @@ from swarmlet.images.errors import BadManifest, NoPlatform
 from swarmlet.images.manifest import (
     DOCKER_INDEX,
     DOCKER_MANIFEST,
+    FOREIGN_LAYER,
     OCI_CONFIG,
     OCI_INDEX,
     OCI_LAYER,
@@ -29,6 +30,7 @@ from swarmlet.images.manifest import (
     Index,
     Manifest,
     Platform,
+    as_oci_layer,
     chain_ids,
     decode_manifest_untrusted,
     describe,
@@ -104,6 +106,7 @@ def test_foreign_layers_are_layers(kind: str) -> None:
     read = decode(document(layers=[{"mediaType": kind, "digest": B, "size": 1}]))
     assert isinstance(read, Manifest)
     assert read.layers[0].media_type == kind
+    assert as_oci_layer(read.layers[0]).media_type == f"{FOREIGN_LAYER}+gzip"
 
 
 def test_configuration_may_be_misnamed_in_a_manifest_of_docker_only() -> None:
