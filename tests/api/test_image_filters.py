@@ -58,6 +58,8 @@ EVERY = [(), (), ALL[2].references, ALL[1].references, ALL[0].references]
         ({"reference": ["*/*/old-?"]}, [("reg:5000/team/old-c:1",)]),
         ({"reference": ["[^a-n]*:[0-9]"]}, [("old-a:1", "old-a:2")]),
         ({"reference": ["none"]}, []),
+        ({"reference": [f"old-b@{ALL[1].digest}"]}, [()]),
+        ({"reference": [f"old-b@{ALL[0].digest}"]}, []),
         ({"before": ["busybox:latest"]}, EVERY[4:]),
         ({"since": ["busybox:latest"]}, EVERY[:3]),
         ({"since": ["alpine:latest"], "before": ["reg:5000/team/old-c:1"]}, EVERY[3:4]),

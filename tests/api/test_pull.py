@@ -5,7 +5,9 @@ from __future__ import annotations
 import base64
 import json
 import shutil
+import time
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -28,7 +30,7 @@ pytestmark = [
 IMAGE = make_image(tar_of(("a", b"1")))
 
 
-def told(text: bytes) -> list[dict[str, str]]:
+def told(text: bytes) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.splitlines()]
 
 
@@ -44,6 +46,8 @@ async def test_image_is_pulled_by_name_and_by_digest(api: Api, tmp_path: Path) -
         assert first == {"status": "Pulling from team/web", "id": "1"}
         assert last == {"status": f"Status: Downloaded newer image for {name}:1"}
         assert between[-2]["status"] == "Pull complete"
+        (event,) = told((await api.call("GET", f"/events?since=1&until={time.time()}")).text)
+        assert event["Actor"] == {"ID": f"{name}:1", "Attributes": {"name": name}}
         again = told((await api.call("POST", f"/images/create?fromImage={name}&tag=1")).text)
         assert again[-1] == {"status": f"Status: Image is up to date for {name}:1"}
         assert (await api.call("GET", f"/images/{name}:1/json")).json["Id"] == IMAGE.id

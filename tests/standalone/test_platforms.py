@@ -40,6 +40,8 @@ async def test_each_platform_gets_its_own_files(client: str, tmp_path: Path) -> 
         assert await b.out(*run, "app:1", "cat", "/for") == "amd64"
 
         await b.docker("create", "--name", "kept", "--platform", "arm64", "app:1", "cat", "/for")
+        listed = ("ps", "-a", "--filter", "ancestor=app:1", "--format", "{{.Names}} {{.Image}}")
+        assert await b.out(*listed) == "kept app:1"
         await b.docker("image", "prune", "-f")
         assert await b.out("start", "-a", "kept") == "arm64"
 

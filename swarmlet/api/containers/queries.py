@@ -244,6 +244,7 @@ def around_of(node: LocalNode) -> Around:
         volumes=str(local.volumes.folder),
         now=time.time(),
         image_of=cache(partial(_image_of, node.images)),
+        ids_of=cache(partial(_ids_of, node.images)),
         manifest_of=cache(partial(_manifest_of, node.images)),
     )
 
@@ -260,6 +261,14 @@ def _image_of(images: ImageStore, name: str) -> str:
         return images.resolve(name).digest
     except ImageError:
         return ""
+
+
+def _ids_of(images: ImageStore, name: str) -> set[str]:
+    try:
+        image = images.resolve(name)
+    except ImageError:
+        return set()
+    return {one.id for one in (image, *image.variants)}
 
 
 async def container_logs(call: Call) -> Answer:
@@ -436,9 +445,8 @@ class _Ancestors:
     def __init__(self, node: LocalNode, filters: Filters) -> None:
         self._images = node.images
         self._are_asked = "ancestor" in filters
-        self._wanted = [
-            image for text in filters.get("ancestor", ()) if (image := self._find(text)) is not None
-        ]
+        named = filter(None, map(self._find, filters.get("ancestor", ())))
+        self._wanted = [one for image in named for one in (image, *image.variants)]
 
     def include(self, found: Found) -> bool:
         if not self._are_asked:

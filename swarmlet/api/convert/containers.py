@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
@@ -66,6 +66,8 @@ class Around:
     image_of: Callable[[str], str]  # the digest of what a name means now; "": nothing
     #: the manifest that a container of the image with this digest is made of; None: it is gone
     manifest_of: Callable[[str], dict[str, Any] | None] = lambda _: None
+    #: the ids of what a name means now, one for each platform
+    ids_of: Callable[[str], Collection[str]] = lambda _: ()
 
 
 def command_text(words: Iterable[str]) -> str:
@@ -76,7 +78,11 @@ def command_text(words: Iterable[str]) -> str:
 def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> dict[str, Any]:
     """A row of `docker ps`. *aliases* are its names in containers with a `--link` to it."""
     record, config = container.record, container.config
-    is_renamed = container.standalone is not None and around.image_of(config.image) != record.image
+    is_renamed = (
+        container.standalone is not None
+        and around.image_of(config.image) != record.image
+        and record.image_id not in around.ids_of(config.image)
+    )
     annotations = without_empty({"Annotations": dict(config.annotations)})
     return {
         "Id": record.id,

@@ -51,7 +51,11 @@ def choose(
             image = replace(
                 image,
                 references=tuple(n for n in image.references if _is_meant(n, patterns)),
-                repositories=tuple(n for n in image.repositories if _is_meant(n, patterns)),
+                repositories=tuple(
+                    name
+                    for name in image.repositories
+                    if _is_meant(name, patterns) or f"{name}@{image.digest}" in filters["reference"]
+                ),
             )
             if not (image.references or image.repositories):
                 continue

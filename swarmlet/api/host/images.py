@@ -300,7 +300,7 @@ def _pull(call: Call) -> Answer:
         for now in wanted:
             before = _content_of(store, now)
             image = await pull(store, now, credentials=credentials, platform=platform)
-            tell_of_image(call, "pull", now.familiar)
+            tell_of_image(call, "pull", now.familiar, now.familiar_name)
             lines += _write_pulled(now, image, before)
         return lines
 
@@ -553,7 +553,7 @@ async def push_image(call: Call) -> Answer:
                 platform=platform,
                 source=source,
             )
-            tell_of_image(call, "push", one.familiar)
+            tell_of_image(call, "push", one.familiar, one.familiar_name)
             size = f"{done.tag}: digest: {done.digest} size: {done.size}"
             aux = {"Tag": done.tag, "Digest": done.digest, "Size": done.size}
             lines += [{"status": size}, {"progressDetail": {}, "aux": aux}]
