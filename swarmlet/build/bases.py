@@ -88,20 +88,9 @@ class Bases:
         # Not whether it runs here: a 64-bit Pi that builds for 32 bits needs another base.
         is_own = platform == self._images.platform
         if not self._request.pull or _has_no_registry(name):
-            try:
-                image = await find_image(self._images, name)
-                with suppress(BlobNotFound):  # its registry is asked then
-                    await complete_image(self._images, image.digest)
-                image = self._images.resolve(name)
-                if not is_own:
-                    image = await self._images.fetch_for(platform, image.digest)
-                if self._images.is_ready(image.digest) or not is_own:
-                    return await self._check(name, image, platform)
-            except (ImageNotFound, NoPlatform):
-                pass
-            except ImageError:
-                if is_own:
-                    raise
+            found = await (self._find_own(name) if is_own else self._find_for(name, platform))
+            if found is not None:
+                return await self._check(name, found, platform)
         from swarmlet.images.registry import (
             check_registry,
             decode_credentials_untrusted,
@@ -123,6 +112,28 @@ class Bases:
             pinned = await resolve_by_first(sources)
             image = await self._images.fetch_for(platform, pinned.digest, *sources)
         return await self._check(name, image, platform)
+
+    async def _find(self, name: str) -> ImageRecord:
+        image = await find_image(self._images, name)
+        with suppress(BlobNotFound):  # its registry is asked then
+            await complete_image(self._images, image.digest)
+        return self._images.resolve(name)
+
+    async def _find_own(self, name: str) -> ImageRecord | None:
+        """Return the image for this host, if some node has it."""
+        with suppress(ImageNotFound, NoPlatform):
+            image = await self._find(name)
+            return image if self._images.is_ready(image.digest) else None
+        return None
+
+    async def _find_for(self, name: str, platform: Platform) -> ImageRecord | None:
+        """The same for another platform. Other nodes are asked for its part if it is not here."""
+        with suppress(ImageError):
+            return await self._images.fetch_for(platform, (await self._find(name)).digest)
+        with suppress(ImageError):
+            await self._images.ask_for_parts(name)
+            return await self._images.fetch_for(platform, self._images.resolve(name).digest)
+        return None
 
     async def _check(self, name: str, image: ImageRecord, platform: Platform) -> ImageRecord:
         if rank(platform, image.config.platform) is None:

@@ -77,6 +77,7 @@ class Daemon:
             is_lean=settings.keep_images == "unpacked",
         )
         self.images.ask_others = lambda name: self.sharing.bring(name)
+        self.images.ask_for_parts = lambda name: self.sharing.gather(name)
         self.supervisor = Supervisor(
             run_dir=settings.run_dir,
             state_dir=settings.state_dir,

@@ -116,6 +116,8 @@ class ImageStore:
         self._unpacking = Unpacking(self._blobs, self._layers, self.workers, self._fetcher)
         #: Has other nodes give an image by its name; False if none does. The daemon sets it.
         self.ask_others: Callable[[str], Awaitable[bool]] = _ask_nobody
+        #: The same for its parts for other platforms.
+        self.ask_for_parts: Callable[[str], Awaitable[object]] = _ask_nobody
         #: The images that containers have at this moment; none is removed. The daemon sets it.
         self.in_use: Callable[[], Collection[Digest]] = tuple
         self._ledger = Ledger(root, self._blobs, self.workers, self.changed, lambda: self.in_use())

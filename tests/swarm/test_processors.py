@@ -98,3 +98,19 @@ async def test_registries_tell_what_no_node_has(tmp_path: Path) -> None:
         await h1.run("swarmlet", *login, stdin="hunter2\n")
         image = "127.0.0.1:5001/x86:1"
         assert await hosts_for(s, "x86", image, "--with-registry-auth") == ["h1", "h2"]
+
+
+async def test_another_platform_comes_from_the_node_that_has_it(tmp_path: Path) -> None:
+    write_images(tmp_path)
+    (tmp_path / "context").mkdir()
+    (tmp_path / "context/Dockerfile").write_text("FROM localhost/both:1\nLABEL a=1\n")
+    async with swarm(1, 2, image=False) as s:
+        h1, h2, h3 = s.hosts
+        await h1.run("swarmlet", "load", "-i", str(tmp_path / "both"))
+        runs = partial(h2.run, "swarmlet", "run", "--rm", "localhost/both:1", "true", check=False)
+        await eventually(runs, until=lambda done: done.code == 0)  # it takes only its own part
+        await h2.run("swarmlet", "build", "--platform", "amd64,arm64", str(tmp_path / "context"))
+        await h3.run("swarmlet", "create", "--platform", "arm64", "localhost/both:1")
+        await h1.run("swarmlet", "load", "-i", str(tmp_path / "arm64"))
+        create = ("swarmlet", "create", "--platform", "arm64", "localhost/arm64:1")
+        await eventually(partial(h3.run, *create, check=False), until=lambda done: done.code == 0)

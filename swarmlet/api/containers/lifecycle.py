@@ -44,6 +44,7 @@ from swarmlet.api.host.images import read_asked_platform
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import ImageNotFound
+from swarmlet.images.manifest import Platform
 from swarmlet.runtime.others.programs import notices
 from swarmlet.runtime.spec import signal_number
 from swarmlet.waiting import Turns
@@ -88,10 +89,7 @@ async def create_container(call: Call) -> Answer:
             # image.
             needed = {p.source: None for p in config.mounts if p.kind is MountKind.IMAGE}
             for image, wanted in {**needed, config.image: platform}.items():
-                try:
-                    await choose_image(images, image, wanted)
-                except ImageNotFound:
-                    await call.node.sharing.bring(image, runs=True)
+                await _take_from_others(call, image, wanted)
             container = await create()
     except ImageNotFound as exc:
         raise ApiError(404, str(exc)) from exc
@@ -111,6 +109,23 @@ async def create_container(call: Call) -> Answer:
     if (host := Fields(body).child("HostConfig")) is not None:
         warnings += discarded_of_host(host)
     return json_response({"Id": container.id, "Warnings": warnings}, 201)
+
+
+async def _take_from_others(call: Call, image: str, platform: Platform | None) -> None:
+    """Have *image* for *platform* here, if it is not and another node has it."""
+    images, sharing = call.node.images, call.node.sharing
+
+    async def is_missing() -> bool:
+        try:
+            await choose_image(images, image, platform)
+        except ImageNotFound:
+            return True
+        return False
+
+    if platform not in (None, images.platform) and await is_missing():
+        await sharing.gather(image)
+    if await is_missing():
+        await sharing.bring(image, runs=True)
 
 
 async def start_container(call: Call) -> Answer:
