@@ -130,9 +130,12 @@ class Bases:
         """The same for another platform. Other nodes are asked for its part if it is not here."""
         with suppress(ImageError):
             return await self._images.fetch_for(platform, (await self._find(name)).digest)
-        with suppress(ImageError):
+        try:
             await self._images.ask_for_parts(name)
             return await self._images.fetch_for(platform, self._images.resolve(name).digest)
+        except ImageError as error:
+            if isinstance(error, NoPlatform) and _has_no_registry(name):
+                raise
         return None
 
     async def _check(self, name: str, image: ImageRecord, platform: Platform) -> ImageRecord:

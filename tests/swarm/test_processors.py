@@ -110,6 +110,8 @@ async def test_another_platform_comes_from_the_node_that_has_it(tmp_path: Path) 
         runs = partial(h2.run, "swarmlet", "run", "--rm", "localhost/both:1", "true", check=False)
         await eventually(runs, until=lambda done: done.code == 0)  # it takes only its own part
         await h2.run("swarmlet", "build", "--platform", "amd64,arm64", str(tmp_path / "context"))
+        build = ("swarmlet", "build", "--platform", "s390x", str(tmp_path / "context"))
+        assert "it is for linux/amd64, linux/arm64" in (await h2.run(*build, check=False)).stderr
         await h3.run("swarmlet", "create", "--platform", "arm64", "localhost/both:1")
         await h1.run("swarmlet", "load", "-i", str(tmp_path / "arm64"))
         create = ("swarmlet", "create", "--platform", "arm64", "localhost/arm64:1")
