@@ -18,6 +18,7 @@ import io
 import json
 import posixpath
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import BinaryIO
 
 from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter
@@ -229,7 +230,9 @@ def _oci_names(target: Descriptor) -> Iterator[Reference]:
     short = target.annotations.get(SHORT_NAME, "")
     text = target.annotations.get(FULL_NAME) or (short if set(short) & set("/:") else "")
     if text:
-        yield _name(text)
+        name = _name(text)
+        # containerd names an image as it was pulled, as in nginx:1@sha256:…
+        yield replace(name, digest=None) if name.tag else name
 
 
 def _read_docker(contents: _Contents, blobs: Blobs, hold: Callable[[Digest], bool]) -> list[Loaded]:

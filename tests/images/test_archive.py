@@ -133,3 +133,10 @@ async def test_null_stands_for_no_layers_only_if_the_image_has_none(tmp_path: Pa
     await store.load(stream(archive(make_image())))
     (lower,) = await store.unpack(store.resolve("bare:1").digest)
     assert (list(lower.iterdir()), lower.stat().st_mode & 0o777) == ([], 0o755)
+
+
+async def test_a_name_with_a_tag_and_a_digest_is_that_tag(tmp_path: Path) -> None:
+    store = await open_store(tmp_path)
+    await store.load(stream(oci_archive(ONE, f"x:1@{ONE.digest}")))
+    assert store.resolve("x:1").references == ("x:1",)
+    assert store.resolve(f"x:1@{ONE.digest}").id == ONE.id
