@@ -216,8 +216,6 @@ def can_run(host: Platform, platform: Platform) -> bool:
         return True
     if platform.os != host.os:
         return False
-    if platform.architecture == host.architecture == "amd64":  # its level shows when it runs
-        return True
     name = QEMU.get(platform.architecture, platform.architecture)
     try:
         said = (EMULATORS / f"qemu-{name}").read_text().splitlines()

@@ -282,7 +282,7 @@ WASM = frozenset({"wasm", "wasm32"})
 OF_ENGINE = 100
 #: ARM's variants, best first; each processor runs its own and all that follow.
 _ARM = ("v8", "v7", "v6", "v5")
-#: The same for the levels of x86-64. A host does not know its own, so users must ask for one.
+#: The same for the levels of x86-64.
 _AMD64 = ("v4", "v3", "v2", "")
 
 
@@ -367,8 +367,12 @@ def _runnable(host: Platform) -> list[tuple[str, str]]:
         first = _ARM.index(host.variant) if host.variant in _ARM else 1
         return [*arms[first:], ("arm", "")]
     if host.architecture == "amd64":
-        levels = _AMD64[_AMD64.index(host.variant) :] if host.variant in _AMD64 else ("",)
-        return [*(("amd64", level) for level in levels), ("386", "")]
+        levels = [("amd64", level) for level in _AMD64]
+        if host.variant and host.variant in _AMD64:
+            return [*levels[_AMD64.index(host.variant) :], ("386", "")]
+        # Nodes give each other their parts, so all take the same one, whatever their level is.
+        plain, *higher = reversed(levels)
+        return [plain, ("386", ""), *higher]
     return [(host.architecture, host.variant)]
 
 

@@ -331,6 +331,7 @@ def index_of(*platforms: str) -> Index:
         ("x86_64", ["linux/386", "linux/amd64"], "linux/amd64"),
         ("x86_64", ["windows/amd64", "linux/386"], "linux/386"),
         ("x86_64", ["linux/amd64/v3", "linux/amd64/v1"], "linux/amd64/v1"),
+        ("x86_64", ["linux/amd64/v3", "linux/amd64/v2", "linux/arm64"], "linux/amd64/v2"),
         ("aarch64", ["linux/arm/v7", "linux/arm64"], "linux/arm64"),
         ("aarch64", ["linux/arm/v6", "linux/arm/v7"], "linux/arm/v7"),
         ("armv7l", ["linux/arm/v5", "linux/arm/v6", "linux/arm/v7"], "linux/arm/v7"),
