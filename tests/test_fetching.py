@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -45,6 +46,19 @@ def test_a_file_comes_after_some_interim_answers() -> None:
         assert fetched(f"http://{host}") == b"soup"
         with pytest.raises(NotFetched, match="interim answers"):
             fetched(f"http://{host}")
+
+
+def test_a_file_that_was_packed_for_the_way_is_unpacked() -> None:
+    head = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Encoding: gzip\r\n\r\n"
+    packed = gzip.compress(b"soup")
+    with answering(head + packed, head + packed[:-6], head + packed[:10] + b"\xff" * 20) as (
+        host,
+        _,
+    ):
+        assert fetched(f"http://{host}") == b"soup"
+        for _damage in range(2):
+            with pytest.raises(NotFetched):
+                fetched(f"http://{host}")
 
 
 def test_a_function_answers_after_an_interim_answer() -> None:

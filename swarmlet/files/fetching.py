@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import zlib
 from base64 import b64encode
 from collections.abc import Callable
 from email.message import Message
+from gzip import GzipFile
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, InvalidURL
 from string import punctuation
 from urllib.error import HTTPError
@@ -92,7 +94,10 @@ def fetch(url: str, write: Callable[[bytes], object], *, seconds: float) -> Mess
         request = Request(_as_sent(url), headers={"User-Agent": "swarmlet"})
         opener = build_opener(_PlainHandler, _SecureHandler, _Login(url))
         with opener.open(request, timeout=seconds) as answer:
-            while piece := answer.read(PIECE_BYTES):
+            # Object stores send a file as it was uploaded, whatever the client accepts.
+            is_packed = answer.headers.get("Content-Encoding", "").lower() == "gzip"
+            body = GzipFile(fileobj=answer) if is_packed else answer
+            while piece := body.read(PIECE_BYTES):
                 write(piece)
             if answer.length:  # reading in pieces ends without a word when the connection does
                 raise NotFetched(f"the answer broke off, {answer.length} bytes too early")
@@ -101,7 +106,7 @@ def fetch(url: str, write: Callable[[bytes], object], *, seconds: float) -> Mess
     except HTTPError as error:
         error.close()
         raise NotFetched(str(error.reason or error)) from None
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, EOFError, zlib.error) as error:
         raise NotFetched(str(getattr(error, "reason", None) or error)) from None
     except InvalidURL:  # its text has what it took for the port, which may be half a password
         raise NotFetched("the host or port is wrong; in a password write / as %2F") from None
