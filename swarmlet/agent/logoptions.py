@@ -129,7 +129,7 @@ def tag_words(
         "ImageName": image,
         "ImageID": digest[:12],
         "ImageFullID": image_id,
-        "DaemonName": host,
+        "DaemonName": "docker",  # rules of syslog servers look for this word
         # Docker's manual leaves these out, but a tag has all of its logger.Info.
         "Hostname": host,
         "Command": " ".join(argv),
@@ -205,7 +205,7 @@ def _server(
     attributes: Mapping[str, str],
 ) -> runtime.LogServer | None:
     """The server that gets a copy of the log. Raises UnusableTemplate."""
-    host = words["DaemonName"]
+    host = words["Hostname"]
     facts = {
         "container_id": words["FullID"],
         "container_name": words["Name"],

@@ -91,7 +91,7 @@ class RemoteLog:
             self._stream.send(stream, texts, at_ns)
             return
         for text in texts:
-            for line in _lines(text):
+            for line in self._lines(text):
                 try:
                     for datagram in self._datagrams(line, SEVERITIES[stream], at_ns):
                         self._socket.sendto(datagram, self._to)
@@ -107,8 +107,13 @@ class RemoteLog:
         (self._stream or self._socket).close()
         self._file.close()
 
+    def _lines(self, text: bytes) -> list[bytes]:
+        """As in Docker, only fluentd gets empty ones: Graylog takes them for faulty messages."""
+        lines = text.removesuffix(b"\n").split(b"\n")
+        return lines if self._form.startswith("fluentd") else [line for line in lines if line]
+
     def _messages(self, stream: str, text: bytes, at_ns: int) -> Iterator[tuple[bytes, bytes]]:
-        for line in _lines(text):
+        for line in self._lines(text):
             receipt = os.urandom(12).hex() if self._confirms else ""
             yield self._message(line, stream, at_ns, receipt), receipt.encode()
 
@@ -160,10 +165,6 @@ class RemoteLog:
             f'"short_message":{encode_basestring(line)},'
             f'"timestamp":{at_ns / 1e9:.3f},"level":{severity}{self._fields}}}'
         ).encode(errors="replace")
-
-
-def _lines(text: bytes) -> list[bytes]:
-    return text.removesuffix(b"\n").split(b"\n")
 
 
 def packed(text: str) -> bytes:

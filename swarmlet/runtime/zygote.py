@@ -78,7 +78,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 21
+VERSION = 22
 #: An upgrade of the system removes the last Python, and with it what a zygote loads late.
 PYTHON = "{}.{}".format(*sys.version_info)
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"

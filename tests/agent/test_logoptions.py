@@ -115,6 +115,7 @@ def test_no_log_takes_the_options_of_any_other() -> None:
     ("tag", "meant"),
     [
         ("{{.Hostname}} {{.ContainerName}} {{.ContainerImageName}}", "h1 /web box"),
+        ("{{.DaemonName}}/{{.Name}}", "docker/web"),
         ('{{index .ContainerLabels "shop.tier"}}', "front"),
         ('{{index .ContainerLabels "absent"}}{{.Command}}', "httpd -f"),
         ("{{(.ExtraAttributes nil).SITE}}", "7"),

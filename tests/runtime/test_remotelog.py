@@ -48,13 +48,13 @@ def test_syslog_gets_each_line(tmp_path: Path, form: str, head: bytes) -> None:
         log = RemoteLog(
             file, path, form, facility=3, host="box", tag="web", fields={}, poller=Poller()
         )
-        log.append("stderr", [b"two\nlines\n"], SECOND)
+        log.append("stderr", [b"two\n\nlines\n"], SECOND)
         heard = [server.recv(1000) for _ in range(2)]
     for datagram, line in zip(heard, (b"two", b"lines"), strict=True):
         assert re.fullmatch(head + line, datagram), datagram
     log.append("stdout", [b"nobody hears\n"], SECOND)
     log.close()
-    assert (tmp_path / "log").read_text().count("\n") == 3
+    assert (tmp_path / "log").read_text().count("\n") == 4
 
 
 def test_gelf_comes_in_pieces_that_networks_carry(tmp_path: Path) -> None:
