@@ -113,7 +113,7 @@ async def test_a_volume_is_a_folder_of_a_server() -> None:
         for kind in ("nfs", "cifs"):
             folder = f"/mnt/{kind}"
             binds = ("-v", f"{folder}:/rw", "-v", f"{folder}:/ro:ro", "-v", f"{folder}/old:/file")
-            script = f"cat /file; echo bound > /rw/{kind}; cat /ro/{kind}; ! touch /ro/no"
+            script = f"cat /file; echo bound > /rw/{kind}; cat /ro/{kind}; ! touch /ro/no 2>&1"
             said = await run("docker", "run", "--rm", *binds, "busybox", "sh", "-ec", script)
             assert said.splitlines() == ["kept", "bound", "touch: /ro/no: Read-only file system"]
             await run("umount", folder)
