@@ -265,6 +265,7 @@ class HostView:
     lacks_address: bool = False  # the one that it advertises
     shuts_down: bool = False  # for a reboot, or to be off: it starts no task any more
     is_ahead: bool = False  # it keeps what a newer state than the leader's has given it
+    emulates: tuple[str, ...] = ()  # architectures, beside its own
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

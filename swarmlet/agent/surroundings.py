@@ -23,6 +23,7 @@ from overlay.surroundings import Surrounding, read_links_ipv6, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.agent.cards import is_lost
 from swarmlet.agent.disk import disk_fault
+from swarmlet.agent.emulators import emulated
 from swarmlet.agent.gateways import ports_without_address
 from swarmlet.agent.listeners import RELEASE, Memory
 from swarmlet.agent.protocols import missing_protocols
@@ -83,6 +84,7 @@ class Surroundings:
         self.overlap: Surrounding | None = None  # this host's own addresses in that subnet
         self._devices: tuple[str, ...] = ()
         self._lacks: tuple[str, ...] = ()
+        self._emulates: tuple[str, ...] = ()
         self.view = HostView()
         self.changed = Bell()
 
@@ -96,6 +98,7 @@ class Surroundings:
                 disk_fault, self._state_dir, self._disk_fault
             )
             self._devices = (await trio.to_thread.run_sync(read_registry)).names
+            self._emulates = await trio.to_thread.run_sync(emulated)
             took = trio.current_time() - began
             # A router may have a million routes: at most a hundredth of the time goes into them.
             until = trio.current_time() + min(max(LOOKS * LOOK, 100 * took), LOOKS_MAX * LOOK)
@@ -226,6 +229,7 @@ class Surroundings:
             bridge_ports=self.sandboxes + ports_without_address(self._gateway),
             lacks_address=is_lost(self._advertised()),
             shuts_down=self.view.shuts_down,
+            emulates=self._emulates,
         )
         if view != self.view:
             self.view = view

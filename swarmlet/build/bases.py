@@ -12,6 +12,7 @@ from pathlib import Path
 
 import trio
 
+from swarmlet.agent.emulators import is_emulated
 from swarmlet.agent.standalone.rootfs import Folder, Stored
 from swarmlet.build import work
 from swarmlet.build.copying import Transfer
@@ -26,9 +27,6 @@ from swarmlet.images.reference import NO_REGISTRY, is_digest, parse_reference
 from swarmlet.images.whole import complete_image, find_image
 
 IMAGE, LAYOUT, LOCAL = "docker-image://", "oci-layout://", "local:"
-#: Where the kernel has what runs programs for other processors, and what qemu calls those.
-EMULATORS = Path("/proc/sys/fs/binfmt_misc")
-QEMU = {"amd64": "x86_64", "386": "i386", "arm64": "aarch64", "loong64": "loongarch64"}
 
 
 class Bases:
@@ -208,19 +206,7 @@ def plain_name(name: str) -> str:
 
 
 def can_run(host: Platform, platform: Platform) -> bool:
-    """Whether programs for *platform* run here, if need be with an emulator.
-
-    It has to be one that the kernel keeps open (flag F): containers do not see the host's files.
-    """
+    """Whether programs for *platform* run here, if need be with an emulator."""
     if rank(host, platform) is not None:
         return True
-    if platform.os != host.os:
-        return False
-    name = QEMU.get(platform.architecture, platform.architecture)
-    try:
-        said = (EMULATORS / f"qemu-{name}").read_text().splitlines()
-    except OSError:
-        return False
-    return "enabled" in said and any(
-        line.startswith("flags:") and "F" in line.removeprefix("flags:") for line in said
-    )
+    return platform.os == host.os and is_emulated(platform.architecture)

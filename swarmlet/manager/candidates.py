@@ -76,7 +76,7 @@ class Pool:
             else:
                 self.refused[reason] += 1
         spread = needs.placement.spread
-        # The others are not refused: they may have an emulator, or the image a wrong label.
+        # The others have an emulator, which is slow.
         self._native = {
             id_: load
             for id_, load in (self.able.items() if needs.architectures else ())

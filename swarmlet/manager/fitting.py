@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 
 from swarmlet.manager import levels
 from swarmlet.manager.encrypting import can_encrypt
-from swarmlet.manager.hosts import devices_of, lacks_protocol, ports_in_use, shuts_down
+from swarmlet.manager.hosts import devices_of, emulated_by, lacks_protocol, ports_in_use, shuts_down
 from swarmlet.manager.orders import starts_first
 from swarmlet.manager.placement import first_unmet
 from swarmlet.manager.view import View
@@ -60,7 +60,7 @@ class Needs:
     protocols: tuple[str, ...]  # of its ports
     networks: tuple[tuple[bool, levels.Asked], ...]  # whether encrypted, and what else they ask
     free_ports: frozenset[HostPort]  # that no other program may have
-    #: Of the nodes that come first, since its images are made for them; none: all are alike.
+    #: That its images are made for; none if that is not known, or shall not count.
     architectures: frozenset[str] = frozenset()
 
 
@@ -229,6 +229,10 @@ def why_unfit(view: View, node: Node, needs: Needs) -> str | None:
     unmet = first_unmet(needs.placement, node)
     if unmet is not None:
         return f"constraint {unmet}"
+    if needs.architectures and needs.architectures.isdisjoint(
+        (node.facts.architecture, *emulated_by(view, node.id))
+    ):
+        return f"image not for {node.facts.architecture}"
     if unknown := levels.unknown_of(needs.release, node):
         return unknown
     for request in needs.devices:

@@ -15,6 +15,7 @@ from typing import TypeAlias
 from swarmlet.manager.addresses import parse_subnet
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
+    MACHINES,
     Network,
     NetworkSpec,
     Node,
@@ -64,6 +65,7 @@ def usable_host(host: HostView) -> HostView:
         lacks_address=host.lacks_address,
         shuts_down=host.shuts_down,
         is_ahead=host.is_ahead,
+        emulates=tuple(name for name in MACHINES if name in host.emulates),
     )
 
 
@@ -214,6 +216,11 @@ def is_ailing(view: View, node: NodeId) -> bool:
 def devices_of(view: View, node: NodeId) -> tuple[str, ...]:
     """What *node* has of vendors' devices."""
     return view.hosts.get(node, _UNTOLD).devices
+
+
+def emulated_by(view: View, node: NodeId) -> tuple[str, ...]:
+    """The architectures for which *node* has an emulator."""
+    return view.hosts.get(node, _UNTOLD).emulates
 
 
 def bridge_ports_of(view: View, node: NodeId) -> int:

@@ -59,6 +59,7 @@ from swarmlet.model import (
     Desired,
     Node,
     NodeId,
+    Placement,
     PublishMode,
     Replicated,
     Service,
@@ -108,7 +109,7 @@ class Misfits:
         kept = {version_id(task) for task, _, _ in self._known.values()}
         self.versions = {id_: version for id_, version in self.versions.items() if id_ in kept}
         # All that why_unfit() reads, beside what a task needs.
-        grounds = state.nodes, dict(view.connections), dict(view.hosts)
+        grounds = state.nodes, dict(view.connections), dict(view.hosts), view.runs_on
         if grounds != self._grounds:
             self._known = {}
         self._grounds, self._networks = grounds, state.networks
@@ -268,6 +269,7 @@ class _Places:
         self._versions = versions
         self._candidates: dict[ServiceId, Candidates] = {}
         self._pools: dict[Needs, Pool] = {}
+        self._has_natives: dict[tuple[frozenset[str], Placement], bool] = {}
         #: Since a task was last placed: by the pool and the size.
         self._tried: dict[tuple[Pool, Hashable], Candidates] = {}
         self._crews: Mapping[ServiceId, Crew] = {}
@@ -324,10 +326,31 @@ class _Places:
     def _runs_on(self) -> Mapping[str, frozenset[str]] | None:
         return self._view.runs_on if is_mixed(self._view.state) else None
 
-    def _pool_for(self, version: Version) -> Pool:
+    def _needs_of(self, version: Version) -> Needs:
+        """With the architectures of its images, if it is meant for a node that has one of them.
+
+        Else its user knows better: an image that was built on x86 is labelled so, whatever it has.
+        """
         needs = version.needs
-        if self._runs_on and (native := architectures_of(version.template, self._runs_on)):
-            needs = replace(needs, architectures=native)
+        native = architectures_of(version.template, self._runs_on) if self._runs_on else None
+        if not native:
+            return needs
+        key = native, needs.placement
+        if key not in self._has_natives:
+            nodes = self._view.state.nodes
+            meant = (nodes[id_] for id_ in self._index.sift(needs.placement.constraints)[0])
+            self._has_natives[key] = any(
+                node.facts.architecture in native and may_keep(version.template, node)
+                for node in meant
+            )
+        return replace(needs, architectures=native) if self._has_natives[key] else needs
+
+    @cached_property
+    def _index(self) -> NodeIndex:
+        return NodeIndex(self._view.state.nodes.values())
+
+    def _pool_for(self, version: Version) -> Pool:
+        needs = self._needs_of(version)
         if needs.free_ports:  # each service has others, but most are free on all nodes
             needs = replace(needs, free_ports=needs.free_ports & self._in_use_somewhere)
         if (pool := self._pools.get(needs)) is None:
@@ -469,7 +492,6 @@ class Room(_Places):
         #: A task of each version that waits for a node, by the node that it has to be.
         self._waiting: dict[NodeId, dict[VersionId, Task]] = {}
         self._is_counted = False
-        self._index = NodeIndex(view.state.nodes.values())
 
     def count_all(self) -> Steps[None]:
         """Count what the nodes have, unless that is done. It comes before any question."""
@@ -506,4 +528,5 @@ class Room(_Places):
         version = self._version_of(like)
         if version is None:
             return False
-        return not (why_full(load, version) or why_unfit(self._view, load.node, version.needs))
+        needs = version.needs if like.only_node else self._needs_of(version)
+        return not (why_full(load, version) or why_unfit(self._view, load.node, needs))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.build import bases
+from swarmlet.agent import emulators
 from swarmlet.build.bases import can_run
 from swarmlet.build.errors import BuildError
 from swarmlet.build.layouts import FolderStore
@@ -211,7 +211,9 @@ def test_platforms_as_people_write_them() -> None:
 def test_emulators_count_if_containers_can_use_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bases, "EMULATORS", tmp_path)
+    monkeypatch.setattr(emulators, "EMULATORS", tmp_path)
+    monkeypatch.setattr(emulators, "FILE_SYSTEMS", tmp_path / "filesystems")
+    (tmp_path / "filesystems").write_text("nodev\tbinfmt_misc\n")
     assert can_run(HERE, Platform("linux", "386"))
     assert not can_run(HERE, ARM)
     said = "enabled\ninterpreter /usr/bin/qemu-aarch64-static\nflags: {}\noffset 0\n"
@@ -220,3 +222,4 @@ def test_emulators_count_if_containers_can_use_them(
     (tmp_path / "qemu-aarch64").write_text(said.format("OCF"))
     assert can_run(HERE, ARM)
     assert not can_run(HERE, Platform("darwin", "arm64"))
+    assert emulators.emulated() == ("arm64",)

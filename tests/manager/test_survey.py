@@ -1,17 +1,23 @@
-"""In a swarm of several architectures, the nodes that an image is made for get its tasks first."""
+"""In a swarm of several architectures, the nodes that an image is made for get its tasks."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from ipaddress import ip_network
+from pathlib import Path
 
 import pytest
 import trio
 
+from swarmlet.agent import surroundings
 from swarmlet.boundary import UNMARKED
+from swarmlet.manager.hosts import usable_host
 from swarmlet.manager.survey import AGAIN, PATIENCE, LookUp, Survey
-from swarmlet.model import NodeId, Placement
+from swarmlet.model import NodeId, Placement, ServiceId
+from swarmlet.session import HostView
+from tests.lab import eventually
 from tests.manager.world import World, service_spec, with_task
 
 A, B = (f"sha256:{digit * 64}" for digit in "ab")
@@ -38,10 +44,10 @@ def mixed() -> World:
         (frozenset(), Placement(), "n1 n1 n2 n3"),
         (frozenset({"s390x"}), Placement(), "n1 n1 n2 n3"),
         (X86, Placement(constraints=("node.hostname==n3",)), "n3 n3 n3 n3"),
-        (PI, Placement(max_replicas_per_node=2), "n1 n2 n3 n3"),
+        (PI, Placement(max_replicas_per_node=2), "n3 n3"),
     ],
 )
-def test_other_nodes_get_only_what_fits_nowhere_else(
+def test_tasks_go_to_the_nodes_of_their_image(
     runs_on: frozenset[str], placement: Placement, nodes: str
 ) -> None:
     world = mixed()
@@ -53,6 +59,50 @@ def test_other_nodes_get_only_what_fits_nowhere_else(
     world.told.see_images({A: runs_on})
     world.tick(5)
     assert sorted(world.nodes_of(web)) == nodes.split()
+
+
+def on_the_pi(world: World, replicas: int) -> ServiceId:
+    world.told.see_images({A: PI, B: PI})
+    spec = service_spec(replicas=replicas, image=f"web@{A}")
+    web = world.add_service(with_task(spec, placement=Placement(max_replicas_per_node=1)))
+    world.tick(5)
+    return web
+
+
+def test_what_does_not_fit_there_waits_or_goes_to_an_emulator() -> None:
+    world = mixed()
+    web = on_the_pi(world, 2)
+    assert world.nodes_of(web) == ["n3"]
+    (why,) = world.explanations.values()
+    assert "image not for amd64 on 2 nodes" in why
+    world.hosts[NodeId("n2")] = usable_host(HostView(emulates=("arm64",)))
+    world.tick(5)
+    assert world.nodes_of(web) == ["n2", "n3"]
+
+
+def test_an_emulator_is_the_last_choice() -> None:
+    world = mixed()
+    world.hosts[NodeId("n1")] = HostView(emulates=("arm64",))
+    assert world.nodes_of(on_the_pi(world, 1)) == ["n3"]
+
+
+def test_tasks_wait_for_their_only_node_while_it_is_away() -> None:
+    world = mixed()
+    web = on_the_pi(world, 1)
+    world.lose("n3")
+    world.tick(60)
+    assert {task.node for task in world.tasks(web)} == {"n3", ""}
+
+
+def test_an_update_takes_the_place_of_its_predecessor_there() -> None:
+    world = mixed()
+    web = on_the_pi(world, 1)
+    spec = world.state.services[web].spec
+    task = spec.task.changed_containers(lambda one: dataclasses.replace(one, image=f"web@{B}"))
+    world.update(web, dataclasses.replace(spec, task=task))
+    world.tick(60)
+    assert world.images(web) == [f"web@{B}"]
+    assert {task.node for task in world.tasks(web)} == {"n3"}
 
 
 @asynccontextmanager
@@ -126,3 +176,14 @@ async def test_tasks_are_placed_without_an_answer_and_later_ones_ask_again(
         assert world.told.runs_on == {A: frozenset()}
         await ask(world, survey)
         assert world.told.runs_on == {A: PI}
+
+
+async def test_a_host_tells_of_its_emulators(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(surroundings, "emulated", lambda: ("arm64",))
+    around = surroundings.Surroundings(ip_network("172.31.192.0/20"), tmp_path)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(around.run)
+        await eventually(around.look, until=lambda view: view.emulates == ("arm64",))
+        nursery.cancel_scope.cancel()
