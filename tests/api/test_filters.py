@@ -319,7 +319,8 @@ async def test_nothing_is_an_empty_list_or_null(api: Api) -> None:
 
 def test_an_image_that_adds_no_layer_has_its_base_as_an_ancestor() -> None:
     def image(*steps: str) -> Any:
-        return SimpleNamespace(id=steps, chain=("layer",), config=SimpleNamespace(history=steps))
+        config = SimpleNamespace(history=steps)
+        return SimpleNamespace(id=steps, chain=("layer",), config=config, variants=())
 
     images = {"base": image("ADD"), "child": image("ADD", "ENV"), "other": image("ADD", "CMD")}
     node: Any = SimpleNamespace(images=SimpleNamespace(resolve=images.get))
