@@ -17,6 +17,7 @@ from swarmlet.docker.logins import HUB, LoginError, Logins, registry_of, server_
 
 KEEPER = """#!/bin/sh
 case $1 in
+  list) echo '{"a": "max"}' ;;
   get) read server; cat "$0.$(basename "$server")" 2>/dev/null ||
        { echo credentials not found in native keychain; exit 1; } ;;
   store) cat > "$0.stored" ;;
@@ -106,6 +107,20 @@ def test_a_program_may_keep_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     with pytest.raises(LoginError, match="docker-credential-gone, which keeps the logins"):
         logins.find("b")
     assert "secret" not in path.read_text()
+
+
+def test_a_build_gets_every_login_that_can_be_had(tmp_path, monkeypatch) -> None:
+    keeper = tmp_path / "docker-credential-box"
+    keeper.write_text(KEEPER)
+    keeper.chmod(0o755)
+    keeper.with_suffix(".a").write_text('{"Username": "max", "Secret": "s"}')
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    path = tmp_path / "config.json"
+    path.write_text('{"credsStore": "box", "credHelpers": {"0": "gone", "1": "gone"}}')
+    faults: list[str] = []
+    assert list(Logins(path).find_all(faults.append)) == ["a"]
+    (fault,) = faults
+    assert "docker-credential-gone" in fault
 
 
 def test_logins_at_the_same_time_are_all_kept(tmp_path):

@@ -374,16 +374,17 @@ def _logins() -> dict[str, str]:
     """This user's logins, for base images that not everybody may have."""
     from swarmlet.docker.logins import LoginError, Logins
 
+    def warn(fault: object) -> None:
+        progress(f"warning: {fault}; asking without a login")
+
     try:
-        logins = Logins()
-        found = {server: logins.find(server) for server in logins.servers()}
+        found = Logins().find_all(warn)
     except LoginError as exc:
-        progress(f"warning: {exc}; asking without a login")
+        warn(exc)
         return {}
     return {
         server: base64.urlsafe_b64encode(json.dumps(login).encode()).decode()
         for server, login in found.items()
-        if login is not None
     }
 
 

@@ -12,7 +12,7 @@ import fcntl
 import json
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -111,10 +111,25 @@ class Logins:
         return credentials(user, password, server) if colon else None
 
     def servers(self) -> list[str]:
-        """The registries that this user has a login for. A program that keeps them leaves their
-        names here."""
-        helped = self._document.get("credHelpers") or {}
-        return sorted({server_name(key) for key in (*self._entries(), *helped)})
+        """The registries that this user has a login for."""
+        keys = [*self._entries(), *(self._document.get("credHelpers") or {})]
+        if store := self._document.get("credsStore"):
+            with suppress(LoginError, ValueError, TypeError):  # not every such program has a list
+                keys += json.loads(_ask(f"docker-credential-{store}", "list", "") or "{}")
+        return sorted({server_name(str(key)) for key in keys})
+
+    def find_all(self, warn: Callable[[str], object]) -> dict[str, dict[str, str]]:
+        """The logins by their servers. One that cannot be had does not cost the others."""
+        found, faults = {}, set()
+        for server in self.servers():
+            try:
+                if (login := self.find(server)) is not None:
+                    found[server] = login
+            except LoginError as exc:
+                faults.add(str(exc))
+        for fault in sorted(faults):
+            warn(fault)
+        return found
 
     def store(self, server: str, user: str, password: str) -> str:
         """Keep them; return where. Raises LoginError."""
