@@ -238,9 +238,10 @@ class Solver:
             if isinstance(step.work, Copy) and step.work.has_empty_source:
                 await self._site.note(EMPTY_WARNING.format(line=step.source.line))
             if isinstance(step.work, Run) and not can_run(self._platform, base.platform):
+                emulator = "install qemu-user-static, or " if base.os == "linux" else ""
                 raise step.source.fail(
                     f"this node ({self._platform}) cannot run programs for {base.platform}; "
-                    "install qemu-user-static, or run the command in a stage FROM "
+                    f"{emulator}run the command in a stage FROM "
                     "--platform=$BUILDPLATFORM and copy what it makes"
                 )
         self._evaluated[stage.number] = evaluated

@@ -254,7 +254,7 @@ def _read_options(given: dict[str, Any]) -> dict[str, Any]:
         return {
             "Names": given["names"],
             "Target": given["target"],
-            "BuildArgs": dict(_pairs(given["arguments"])),
+            "BuildArgs": _proxies() | dict(_pairs(given["arguments"])),
             "Labels": parse_pairs(given["labels"]),
             "Secrets": dict(map(_read_secret, given["secrets"])) | given.get("stack_secrets", {}),
             "SSH": dict(_read_agent(text) for text in given["agents"]),
@@ -368,6 +368,16 @@ def _read_agent(text: str) -> tuple[str, str]:
     if not Path(socket).is_socket():
         raise ValueError(f"--ssh {text}: {socket} is not the socket of an SSH agent")
     return id_, os.path.abspath(socket)
+
+
+def _proxies() -> dict[str, str]:
+    """This user's proxies, which steps get as with Docker's client."""
+    from swarmlet.docker.logins import LoginError, Logins
+
+    try:
+        return Logins().proxies()
+    except LoginError:
+        return {}  # _logins() says why
 
 
 def _logins() -> dict[str, str]:

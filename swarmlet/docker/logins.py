@@ -131,6 +131,18 @@ class Logins:
             warn(fault)
         return found
 
+    def proxies(self) -> dict[str, str]:
+        """The variables for the proxies that the same file names, each in both cases."""
+        proxies = self._document.get("proxies")
+        named = proxies.get("default") if isinstance(proxies, dict) else None
+        return {
+            spelt: value
+            for kind in ("http", "https", "ftp", "no", "all")
+            if isinstance(named, dict) and isinstance(value := named.get(f"{kind}Proxy"), str)
+            for spelt in (f"{kind}_proxy", f"{kind.upper()}_PROXY")
+            if value
+        }
+
     def store(self, server: str, user: str, password: str) -> str:
         """Keep them; return where. Raises LoginError."""
         if helper := self._helper(server):

@@ -330,7 +330,8 @@ def plain_platform(platform: Platform) -> Platform:
 def read_platforms(text: str, host: Platform) -> tuple[Platform, ...]:
     """Read what a build is for, with commas; nothing for an empty list. Raises ValueError."""
     named = filter(None, map(str.strip, text.split(",")))
-    found = [read_platform(one, host, any_system=True) for one in named]
+    # `local` is buildx's word.
+    found = [host if one == "local" else read_platform(one, host, any_system=True) for one in named]
     return tuple(dict.fromkeys(found))
 
 

@@ -202,6 +202,7 @@ def test_platforms_as_people_write_them() -> None:
     assert platform_arguments(HERE, pi)["BUILDPLATFORM"] == "linux/arm64"
     assert read_platform("linux/arm64/v8", HERE) == ARM
     assert read_platform("linux/arm64", HERE) == ARM
+    assert read_platforms("local, arm64", HERE) == (HERE, ARM)
     assert read_platform("linux/arm", HERE) == Platform("linux", "arm", "v7")
     for text in ("windows/amd64", "linux/arm/v7/x", "linux/z80"):
         with pytest.raises(ValueError, match=text):

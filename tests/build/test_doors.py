@@ -176,3 +176,20 @@ async def test_nothing_is_left_of_a_build_whose_daemon_was_killed(yard: tuple[Bo
     (folder / "Dockerfile").write_text("FROM busybox\nRUN true\n")
     await b.swarmlet("build", str(folder))
     assert os.listdir(b.host.state_dir / "build" / "run") == []
+
+
+async def test_steps_get_the_proxies_of_dockers_settings(yard: tuple[Box, Path]) -> None:
+    b, folder = yard
+    proxies = {"httpProxy": "http://proxy.test:3128", "noProxy": "plant", "ftpProxy": 5}
+    (folder / "config.json").write_text(json.dumps({"proxies": {"default": proxies}}))
+    (folder / "Dockerfile").write_text("FROM busybox\nRUN env | grep -i _proxy > /seen\n")
+    build = ("swarmlet", "build", "-t", "shop", "--build-arg", "NO_PROXY=mine", str(folder))
+    await b.host.run("env", f"DOCKER_CONFIG={folder}", *build)
+    assert (
+        await b.out("run", "--rm", "shop", "sh", "-c", "sort /seen; env | grep -i proxy; :")
+    ).split() == [
+        "HTTP_PROXY=http://proxy.test:3128",
+        "NO_PROXY=mine",
+        "http_proxy=http://proxy.test:3128",
+        "no_proxy=plant",
+    ]
