@@ -87,7 +87,7 @@ class NodeSharing:
 
         Its registry is asked last: that may be out of reach, or count the request as a pull.
         """
-        if self._node is None:
+        if self._node is None or self._leadership is None:
             return frozenset()
         from swarmlet.images.lookup import platforms_at, platforms_of
 
@@ -96,7 +96,10 @@ class NodeSharing:
         with suppress(*SOURCE_FAULTS):
             return architectures_for(await platforms_at([images.store], target))
         found = await self.find(image)
-        for peer in images.sources_of(found.nodes if found else ()):
+        # Not the lost node that it was pushed to: its tasks would wait for that in vain.
+        is_up = self._leadership.view.is_up
+        holders = [node for node in found.nodes if is_up(node.id)] if found else []
+        for peer in images.sources_of(holders):
             with suppress(*SOURCE_FAULTS):
                 return architectures_for(await platforms_at([peer], target))
         with suppress(*SOURCE_FAULTS):

@@ -30,6 +30,7 @@ from swarmlet.model import (
 )
 from swarmlet.session import HeldImage
 from tests.images.making import make_image, oci_archive, stream, tar_of
+from tests.images.shelf import Shelf
 from tests.manager.leading import lead
 from tests.manager.world import World, service_spec, with_task
 
@@ -289,3 +290,19 @@ async def test_a_pushed_image_that_went_with_its_node_gets_a_warning(
     assert ("push it again" in pinned.warning) == (node != "n1")
     hold(leadership, "n1", PUSHED, 1.0)
     assert not (await pinner.choose(NAME + end, "", ask_registry=False)).warning
+
+
+async def test_a_node_that_is_down_is_not_asked_what_an_image_runs_on(tmp_path: Path) -> None:
+    image = make_image(tar_of(("a", b"1")), architecture="arm64")
+    world = World(3)
+    world.edit_node("n2", state=NodeState.DOWN)
+    leadership, store = lead(world), ImageStore(tmp_path)
+    await store.open()
+    for name in ("n2", "n3"):
+        leadership.observations.hold_images(NodeId(name), [HeldImage(image.digest)])
+    images = Mock(store=store, has=lambda _: False)
+    images.sources_of.return_value = [Shelf(image.blobs)]
+    pinner = ImagePinner(store, lambda: leadership)
+    sharing = NodeSharing(Mock(agent=Mock(images=images)), pinner, leadership)
+    assert await sharing.runs_on(f"localhost/web@{image.digest}", "") == {"arm64"}
+    assert [node.id for node in images.sources_of.call_args.args[0]] == ["n3"]
