@@ -73,8 +73,12 @@ async def test_a_copied_disk_is_reported_though_both_claim_one_address() -> None
         async with _monitored(h1) as (news, _):
             await _heard(h1, news)
             await h2.start_daemon()
-            for host in (h1, h3):
-                await _wait_logged(host, "two nodes have the same identity", within=60)
+            await _wait_logged(h1, "two nodes have the same identity")
+            # The one that withdraws may do so before gossip has told it.
+            await eventually(
+                lambda: h3.log.read_text(errors="replace"),
+                until=lambda log: "have the same identity" in log or "copies of one disk" in log,
+            )
             # Gossip may hold either of the two for the member by now: the warning names both.
             shown = await h1.run("swarmlet", "members")
             warning = shown.stdout.splitlines()[-1]
