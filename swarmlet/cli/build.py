@@ -250,11 +250,12 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
 
 def _read_options(given: dict[str, Any]) -> dict[str, Any]:
     """Return what is asked, but for the Dockerfile. Raises Misuse, Failure."""
+    logins, proxies = _users_settings()
     try:
         return {
             "Names": given["names"],
             "Target": given["target"],
-            "BuildArgs": _proxies() | dict(_pairs(given["arguments"])),
+            "BuildArgs": proxies | dict(_pairs(given["arguments"])),
             "Labels": parse_pairs(given["labels"]),
             "Secrets": dict(map(_read_secret, given["secrets"])) | given.get("stack_secrets", {}),
             "SSH": dict(_read_agent(text) for text in given["agents"]),
@@ -278,7 +279,7 @@ def _read_options(given: dict[str, Any]) -> dict[str, Any]:
             "CpuQuota": given["cpu_quota"],
             "CpusetCpus": given["cpuset_cpus"],
             "CpusetMems": given["cpuset_mems"],
-            "Logins": _logins(),
+            "Logins": logins,
             "Question": given["question"],
         }
     except ValueError as exc:
@@ -370,32 +371,23 @@ def _read_agent(text: str) -> tuple[str, str]:
     return id_, os.path.abspath(socket)
 
 
-def _proxies() -> dict[str, str]:
-    """This user's proxies, which steps get as with Docker's client."""
-    from swarmlet.docker.logins import LoginError, Logins
-
-    try:
-        return Logins().proxies()
-    except LoginError:
-        return {}  # _logins() says why
-
-
-def _logins() -> dict[str, str]:
-    """This user's logins, for base images that not everybody may have."""
+def _users_settings() -> tuple[dict[str, str], dict[str, str]]:
+    """This user's logins, for base images that not everybody may have, and proxies for steps."""
     from swarmlet.docker.logins import LoginError, Logins
 
     def warn(fault: object) -> None:
         progress(f"warning: {fault}; asking without a login")
 
     try:
-        found = Logins().find_all(warn)
+        file = Logins()
     except LoginError as exc:
         warn(exc)
-        return {}
-    return {
+        return {}, {}
+    logins = {
         server: base64.urlsafe_b64encode(json.dumps(login).encode()).decode()
-        for server, login in found.items()
+        for server, login in file.find_all(warn).items()
     }
+    return logins, file.proxies()
 
 
 def _find_context(

@@ -76,12 +76,14 @@ class Pool:
             else:
                 self.refused[reason] += 1
         spread = needs.placement.spread
-        # The others have an emulator, which is slow.
-        self._native = {
-            id_: load
-            for id_, load in (self.able.items() if needs.architectures else ())
-            if load.node.facts.architecture in needs.architectures
-        } or self.able
+        #: Those that need no emulator, which is slow; all if there is none of them.
+        self._native = self.able
+        if needs.architectures:
+            self._native = {
+                id_: load
+                for id_, load in self.able.items()
+                if load.node.facts.architecture in needs.architectures
+            } or self.able
         self.nodes = _arrange(self._native.values(), spread)
         #: Each gets tasks only when those before it are full. A node on which tasks fail has the
         #: fewest, so it would get the next of every service, and stop every update.
