@@ -82,6 +82,8 @@ def test_logins_that_cannot_be_read_hold_up_no_public_image(
     for document, told in (
         ('{"credsStore": "gone"}', "docker-credential-gone, which keeps the logins"),
         ("[]", "does not hold a JSON object"),
+        ('{"credHelpers": ["a"]}', "credHelpers is not a JSON object"),
+        ('{"auths": {"a:1": 5}}', "the login to a:1 is not a JSON object"),
         ('{"auths": {"a:1": {"auth": "abc"}}}', "the login to a:1 is not in base64"),
     ):
         (tmp_path / "config.json").write_text(document)

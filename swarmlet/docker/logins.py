@@ -102,6 +102,8 @@ class Logins:
                 return {"identitytoken": secret, "serveraddress": server}
             return credentials(user, secret, server)
         entry = self._entries().get(self._key(server)) or {}
+        if not isinstance(entry, dict):
+            raise LoginError(f"{self.path}: the login to {server} is not a JSON object")
         if token := entry.get("identitytoken"):
             return {"identitytoken": token, "serveraddress": server}
         try:
@@ -182,6 +184,9 @@ class Logins:
             document = json.loads(decode(self.path.read_bytes()).strip() or "{}")
             if not isinstance(document, dict):
                 raise ValueError("it does not hold a JSON object")
+            for name in ("auths", "credHelpers"):
+                if not isinstance(document.get(name) or {}, dict):
+                    raise ValueError(f"{name} is not a JSON object")
         except FileNotFoundError:
             return {}
         except (OSError, ValueError) as exc:
