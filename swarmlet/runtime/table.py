@@ -418,8 +418,13 @@ class ContainerTable:
 
         *steps* are the child's, in order: asked for when one of them has failed.
         """
+        waits_for_next = not self._connected.is_set()
         answer = await self.request(operation, descriptors, id=container_id, **fields)
         if "failed" in answer.fields:
+            if waits_for_next and answer.fields["failed"]["errno"] == errno.ESRCH:
+                # The next zygote adopts what runs: a container that was only created is gone.
+                text = "the container ended while the zygote was gone"
+                raise ZygoteLost(container_id, text, errno=errno.ESRCH, advice="start it again")
             known = await steps() if steps is not None else ()
             await self._raise_failed(container_id, answer.fields["failed"], known)
         return answer

@@ -151,6 +151,21 @@ async def test_killed_zygote_is_replaced_and_containers_run_on(lab: Lab) -> None
     assert host_picture(lab)["cgroups"] == []
 
 
+@pytest.mark.parametrize("operation", ["start", "attach"])
+async def test_a_request_that_waits_for_the_next_zygote_learns_what_the_last_took_with_it(
+    lab, operation
+):
+    async with lab.supervisor() as supervisor:
+        await supervisor.create("c", lab.spec("sleep", "100"))
+        kill_zygote(supervisor.table.zygote_pid)
+        await wait_for(lambda: supervisor.table.client is None)
+        with pytest.raises(ZygoteLost, match="ended while the zygote was gone"):
+            await getattr(supervisor, operation)("c")
+        lab.zygotes.add(supervisor.table.zygote_pid)
+        assert supervisor.containers["c"].status is Status.EXITED
+        await supervisor.remove("c")
+
+
 async def test_an_exec_and_a_terminal_outlive_their_zygote(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         await supervisor.create("c", lab.spec("sh", terminal=True, stdin=True), start=True)
