@@ -222,9 +222,17 @@ class Control(Protocol):
         ...
 
     async def create_service(
-        self, spec: ServiceSpec, *, registry_auth: str = "", ask_registry: bool = True
+        self,
+        spec: ServiceSpec,
+        *,
+        registry_auth: str = "",
+        ask_registry: bool = True,
+        awaits_images: bool = False,
     ) -> Service:
-        """Without *ask_registry* the image's tag means what a node of the swarm has, if any."""
+        """Without *ask_registry* the image's tag means what a node of the swarm has, if any.
+
+        With *awaits_images* an image that nobody has is not a reason to refuse the service.
+        """
         ...
 
     async def update_service(
@@ -238,6 +246,7 @@ class Control(Protocol):
         if_changed: bool = False,
         registry_auth: str = "",
         ask_registry: bool = True,
+        awaits_images: bool = False,
     ) -> Service:
         """With *rollback* the service returns to its previous spec and *spec* is not looked at.
 

@@ -30,6 +30,7 @@ from swarmlet.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.daemon.autoscaling import Autoscaler, Dial
 from swarmlet.daemon.config import RAFT_FOLDER
 from swarmlet.daemon.faults import ManagerFault, explain
+from swarmlet.daemon.lateimages import LateImages
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
 from swarmlet.daemon.raftlink import RaftLink
 from swarmlet.daemon.rivals import Rivals
@@ -37,7 +38,7 @@ from swarmlet.identity import Vault, new_key
 from swarmlet.identity.certificates import digest_of
 from swarmlet.manager import autolock
 from swarmlet.manager.confirming import ReachNode
-from swarmlet.manager.control import Control, PinImage
+from swarmlet.manager.control import Control
 from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
 from swarmlet.manager.gossipkeys import first_key
 from swarmlet.manager.leadership import Leadership, new_gossip_key
@@ -52,6 +53,7 @@ from swarmlet.manager.membership import (
     voters_wanted,
 )
 from swarmlet.manager.observations import Observations
+from swarmlet.manager.pins import PinImage
 from swarmlet.manager.rebirth import forget_keys, is_reborn, rebirth, without_retired
 from swarmlet.manager.survey import LookUp, Survey, unknown
 from swarmlet.manager.view import View
@@ -270,6 +272,8 @@ class Manager:
             try:
                 nursery.start_soon(leadership.run_roles)
                 nursery.start_soon(survey.run)
+                late = LateImages(leadership, self._pin_image)
+                nursery.start_soon(self._boundary.keep_up, late.run)
                 nursery.start_soon(self._give_way)
                 nursery.start_soon(self._boundary.keep_up, rivals.run)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)

@@ -24,8 +24,9 @@ from swarmlet.images.errors import (
 )
 from swarmlet.images.reference import NO_REGISTRY, parse_reference
 from swarmlet.images.store import ImageStore
-from swarmlet.manager.control import Pinned
 from swarmlet.manager.errors import ControlError
+from swarmlet.manager.errors import NoSuchImage as NoSuchImage  # here in the first release
+from swarmlet.manager.pins import Pinned
 from swarmlet.model import ImageTag, NodeState, Role, Table
 
 if TYPE_CHECKING:
@@ -40,10 +41,6 @@ NO_IMAGE = "scratch:latest"
 SHORT_DIGEST = 19
 #: Seconds for the only node with an image to open its next session, on a long line, too.
 RETURN_PATIENCE = 15.0
-
-
-class NoSuchImage(ControlError):
-    status = 404
 
 
 class ImagePinner:

@@ -12,12 +12,11 @@ import logging
 import secrets
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeVar
 
 import trio
 
 from swarmlet.codec import pack
-from swarmlet.docker.logins import login_for
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     CertificateAuthority,
@@ -41,12 +40,14 @@ from swarmlet.manager import (
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import check_same_kind, delete_service, new_id, put_size, put_spec
 from swarmlet.manager.encrypting import NEW, may_yet_encrypt
-from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, TooLarge
+from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, NoSuchImage, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hosts import port_faults, usable_host
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.logins import login_of, with_login
 from swarmlet.manager.payloads import P
+from swarmlet.manager.pins import PinImage as PinImage  # here in the first release
+from swarmlet.manager.pins import hold_update, images_in, pin, with_images
 from swarmlet.manager.placement import address_faults
 from swarmlet.manager.rows import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
@@ -83,24 +84,6 @@ T = TypeVar("T")
 TOKEN_LIFE_MAX = 365 * 86400.0
 #: Seconds that the removal of a network waits for tasks that are stopping.
 STOPPING_PATIENCE = 30.0
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class Pinned:
-    """An image with its digest, "busybox:1@sha256:…", and what to tell the user of the choice."""
-
-    image: str
-    warning: str = ""
-
-
-class PinImage(Protocol):
-    """Finds out which image a name means, or raises ControlError."""
-
-    async def __call__(
-        self, image: str, registry_auth: str, *, ask_registry: bool = True
-    ) -> Pinned | str: ...
-
-
 #: Raises ValueError if gossip has no such preset or knobs, or they do not go together.
 CheckGossip = Callable[[str, Mapping[str, str]], object]
 
@@ -149,11 +132,20 @@ class Control:
     # Services.
 
     async def create_service(
-        self, spec: ServiceSpec, *, registry_auth: str = "", ask_registry: bool = True
+        self,
+        spec: ServiceSpec,
+        *,
+        registry_auth: str = "",
+        ask_registry: bool = True,
+        awaits_images: bool = False,
     ) -> Service:
-        """Create it; its nodes may show *registry_auth* (X-Registry-Auth) to the registry."""
+        """Create it; its nodes may show *registry_auth* (X-Registry-Auth) to the registry.
+
+        *awaits_images*: an image that nobody has is not a reason to refuse it.
+        """
         self._check(spec)
-        spec = await self._pinned(spec, registry_auth, ask_registry=ask_registry)
+        late = images_in(spec) if awaits_images else ()
+        spec, _ = await self._pinned(spec, registry_auth, ask_registry=ask_registry, may_lack=late)
 
         def write(state: ClusterState, draft: Draft) -> Service:
             levels.check_service(state, spec)
@@ -195,16 +187,20 @@ class Control:
         if_changed: bool = False,
         registry_auth: str = "",
         ask_registry: bool = True,
+        awaits_images: bool = False,
     ) -> Service:
         """Replace the spec of *service*; *rollback* goes back to the one before instead.
 
         *registry_auth* takes the place of the one that it has; "" keeps that.
         """
         known: Service | None = self._leadership.store.state.services.get(service)
+        lacking: list[str] = []
         if not rollback:
             self._check(spec)
             auth = registry_auth or login_of(known, spec.task)
-            spec = await self._pinned(spec, auth, ask_registry=ask_registry)
+            # An image that it awaits already does not hinder a change of something else.
+            late = images_in(spec if awaits_images or not known else known.spec)
+            spec, lacking = await self._pinned(spec, auth, ask_registry=ask_registry, may_lack=late)
 
         def write(state: ClusterState, draft: Draft) -> Service:
             current: Service = find_row(state, Table.SERVICE, service)
@@ -231,7 +227,8 @@ class Control:
             if if_changed and wanted.task == current.spec.task:
                 draft.put(current)
                 return current
-            return put_spec(draft, current, wanted, allocator, now, update=update)
+            changed = put_spec(draft, current, wanted, allocator, now, update=update)
+            return hold_update(draft, changed, lacking)
 
         await networks.hear_hosts_for(spec, self._leadership)
         changed = await self._write(write, bytes_max=STEP_BYTES_MAX)
@@ -535,19 +532,26 @@ class Control:
         self.warnings += address_faults(spec.task.placement)
 
     async def _pinned(
-        self, spec: ServiceSpec, registry_auth: str, *, ask_registry: bool
-    ) -> ServiceSpec:
-        images, own = {}, spec.task.container.image
-        for asked in dict.fromkeys(container.image for container in spec.task.containers):
-            more = {} if ask_registry else {"ask_registry": False}  # 0.1.0's functions lack it
-            found = await self._pin_image(asked, login_for(asked, registry_auth, own), **more)
-            pinned = Pinned(found) if isinstance(found, str) else found
+        self, spec: ServiceSpec, login: str, *, ask_registry: bool, may_lack: Collection[str] = ()
+    ) -> tuple[ServiceSpec, list[str]]:
+        """Return *spec* with digests, and the images of *may_lack* that nobody has.
+
+        Those keep their names until the leader finds them (daemon/lateimages.py).
+        """
+        images, lacking = {}, []
+        for asked in images_in(spec):
+            try:
+                pinned = await pin(self._pin_image, asked, spec, login, ask_registry=ask_registry)
+            except NoSuchImage as exc:
+                if asked not in may_lack:
+                    raise
+                lacking.append(asked)
+                self.warnings.append(f"{exc}. The service takes it once it is there")
+                continue
             self.warnings.extend(filter(None, [pinned.warning]))
             images[asked] = pinned.image
-        task = spec.task.changed_containers(
-            lambda container: dataclasses.replace(container, image=images[container.image])
-        )
-        return spec if task == spec.task else dataclasses.replace(spec, task=task)
+        task = with_images(spec.task, images)
+        return spec if task == spec.task else dataclasses.replace(spec, task=task), lacking
 
 
 def _with_new_root(cluster: Cluster, *, compromised: bool) -> Cluster:

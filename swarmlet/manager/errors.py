@@ -12,6 +12,7 @@ __all__ = [
     "Denied",
     "Exhausted",
     "NoPreviousSpec",
+    "NoSuchImage",
     "NotFound",
     "OutOfSequence",
     "SpecError",
@@ -48,6 +49,10 @@ class NotFound(ControlError):
 
     def __init__(self, kind: str, reference: str) -> None:
         super().__init__(f"{kind} {reference} not found")
+
+
+class NoSuchImage(ControlError):
+    status = 404
 
 
 class Ambiguous(ControlError):

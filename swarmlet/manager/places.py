@@ -180,6 +180,8 @@ def _start_again(
     held = last.updated_at - last.created_at
     if policy.window and (held > policy.window or _outlasted_window(policy, ended)):
         attempt = 1  # it held long enough: the count begins again
+    if rejected and last.created_at < service.image_at:
+        attempt = 1  # its image has come since
     if policy.max_attempts and attempt > policy.max_attempts:
         return Decisions()
     tries = 1 if held > HELD_AFTER and not rejected else attempt

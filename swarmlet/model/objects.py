@@ -231,7 +231,8 @@ class UpdateStatus:
     started_at: float = 0.0
     completed_at: float = 0.0
     message: str = ""
-    #: Whether it has paused because its version takes hosts down. None: an older leader wrote it.
+    #: Whether it has paused because its version takes hosts down, or lacks its image: no task of
+    #: that version is made then. None: an older leader wrote it.
     halted: bool | None = None
 
 

@@ -179,7 +179,12 @@ class FakeCluster:
         """It is the machine of the tests, which is none of the cluster's."""
 
     async def create_service(
-        self, spec: ServiceSpec, *, registry_auth: str = "", ask_registry: bool = True
+        self,
+        spec: ServiceSpec,
+        *,
+        registry_auth: str = "",
+        ask_registry: bool = True,
+        awaits_images: bool = False,
     ) -> Service:
         check_service(spec)
         spec = self._resolve(spec)

@@ -12,9 +12,10 @@ from trio.testing import MockClock
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import reaper
-from swarmlet.manager.control import Control, Pinned
+from swarmlet.manager.control import Control
 from swarmlet.manager.errors import BadRequest, Conflicting, OutOfSequence, TooLarge
 from swarmlet.manager.leadership import Leadership
+from swarmlet.manager.pins import Pinned
 from swarmlet.manager.rows import cluster_of
 from swarmlet.model import (
     Availability,

@@ -13,6 +13,7 @@ from swarmlet.manager import orchestrator, reaper
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import TASKS_A_STEP, straight
 from swarmlet.manager.orchestrator import reconcile_in_steps
+from swarmlet.manager.pins import put_image
 from swarmlet.manager.placement import is_met, parse_choice
 from swarmlet.manager.resting import Resting
 from swarmlet.model import (
@@ -226,6 +227,21 @@ def test_a_task_that_nodes_reject_goes_to_another_at_once_and_then_waits() -> No
     assert waits[2] >= 5
     assert waits[3] >= 2 * 5
     assert len(rejected) <= 6
+
+
+def test_a_rejected_task_is_tried_at_once_when_its_image_has_come() -> None:
+    world = World(1)
+    web = world.add_service(service_spec(replicas=1))
+    for _ in range(200):
+        world.tick(1)
+        for task in world.tasks(web):
+            if task.outcome is None and task.node:
+                world.observe(task.id, TaskState.REJECTED, error="No such image")
+    draft = Draft(world.state)
+    put_image(draft, world.state.services[web], "busybox:1", "busybox:1@sha256:1", world.now)
+    assert world.commit(draft.change())
+    world.tick(6)
+    assert world.images(web) == ["busybox:1@sha256:1"]
 
 
 def test_a_task_that_held_is_tried_again_as_if_for_the_first_time() -> None:

@@ -22,7 +22,8 @@ from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.attempts import Attempts
-from swarmlet.manager.control import Control, Pinned
+from swarmlet.manager.control import Control
+from swarmlet.manager.pins import Pinned
 from swarmlet.model import Cluster, ClusterId, NodeId, Observation, Role, TaskState
 from swarmlet.session import Kind, Report, TaskAssignment
 from swarmlet.state import SCHEMA

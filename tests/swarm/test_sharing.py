@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab import Lab, eventually
-from tests.swarm.cluster import Swarm, swarm
+from tests.swarm.cluster import STOPS_SOON, Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
@@ -141,3 +141,30 @@ async def test_builds_mounts_and_the_mirror_take_images_from_other_nodes(tmp_pat
             url = f"http://127.0.0.2:5000/v2/registry.invalid/{name}/manifests/{reference}"
             said = await eventually(partial(h2.run, "curl", "--silent", "--fail", url))
             assert f"sha256:{sha256(said.stdout.encode()).hexdigest()}" == digests[name]
+
+
+async def test_dockers_client_deploys_before_the_image_is_there() -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        create = ["docker", "service", "create", "-d", "--name", "web", *STOPS_SOON]
+        create += ["--constraint", "node.hostname==h2", "localhost/late:1", "sleep", "1000"]
+        assert "takes it once it is there" in (await h1.run(*create)).stderr
+        await eventually(
+            lambda: s.tasks("web"),
+            until=lambda tasks: any("No such image" in t["Status"].get("Err", "") for t in tasks),
+        )
+        await h1.run("docker", "tag", "busybox", "localhost/late:1")
+        (first,) = await s.wait_running("web", 1)
+        assert (await h2.run("docker", "ps", "-q")).stdout, "it has fetched the image from h1"
+
+        update = ["docker", "service", "update", "--image", "localhost/late:2", "web"]
+        paused = await h1.run(*update, check=False)
+        assert (paused.code, "No such image: localhost/late:2" in paused.stderr) == (1, True)
+        assert [task["ID"] for task in await s.running("web")] == [first["ID"]]
+        await h1.run("docker", "tag", "busybox", "localhost/late:2")
+        await eventually(
+            lambda: s.running("web"),
+            until=lambda tasks: any(
+                "late:2@" in t["Spec"]["ContainerSpec"]["Image"] for t in tasks
+            ),
+        )

@@ -104,7 +104,10 @@ async def create_service(call: Call) -> Sequence[str]:
     control = call.control
     control.see_own_host(await call.node.standalone.networks.look_around())
     await control.create_service(
-        _in_range(spec), registry_auth=_registry_auth(call), ask_registry=_asks_registry(call, spec)
+        _in_range(spec),
+        registry_auth=_registry_auth(call),
+        ask_registry=_asks_registry(call, spec),
+        awaits_images=not call.request.is_of_own_cli,  # as Docker; our commands refuse a typo
     )
     return [*control.warnings, *_warnings_of(spec, body)]
 
@@ -169,6 +172,7 @@ async def update_service(call: Call) -> Sequence[str]:
         if_changed=query.flag("ifChanged"),  # ours, for `stack deploy`
         registry_auth=_registry_auth(call),
         ask_registry=_asks_registry(call, spec),
+        awaits_images=not call.request.is_of_own_cli,
     )
     warnings = [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
     if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:
