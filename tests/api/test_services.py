@@ -177,6 +177,20 @@ async def test_a_global_service_wants_its_tasks_before_they_are_made_and_placed(
     assert service_status(again, ended, view)["DesiredTasks"] == 2
 
 
+async def test_a_global_service_wants_its_tasks_between_two_tries(api: Api) -> None:
+    await create(api, Mode={"Global": {}})
+    api.fake.cluster.set_down(H3)
+    view = api.fake.cluster.view
+    (service,) = view.state.services.values()
+    outcome = Outcome(state=TaskState.REJECTED, at=view.now)
+    rejected = [
+        replace(task, outcome=outcome, attempt=5, created_at=view.now, updated_at=view.now)
+        for task in view.state.tasks.values()
+    ]
+    status = service_status(service, rejected, view)
+    assert (status["RunningTasks"], status["DesiredTasks"]) == (0, 2)
+
+
 async def test_status_counts_what_is_wanted_and_up(api: Api) -> None:
     await create(api, Mode={"Replicated": {"Replicas": 3}})
 

@@ -43,11 +43,13 @@ from swarmlet.docker.placement import spread_faults
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
 from swarmlet.manager.hosts import port_faults
 from swarmlet.manager.placement import may_start
+from swarmlet.manager.places import tried_again_at
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Desired,
     Global,
     GlobalJob,
+    NodeId,
     Replicated,
     ReplicatedJob,
     Service,
@@ -250,11 +252,26 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
             desired = sum(may_start(service.spec.task, node) for node in view.state.nodes.values())
         case Global() | GlobalJob():
             # A task is seen to be complete a moment before its outcome is stored.
-            desired = len({t.only_node or t.node for t in wanted if t.place not in completed})
+            places = {t.only_node or t.node for t in wanted if t.place not in completed}
+            desired = len(places | _tried_again_on(view, service, tasks))
     return {
         "RunningTasks": len(running),
         "DesiredTasks": desired,
         "CompletedTasks": len(completed),
+    }
+
+
+def _tried_again_on(view: View, service: Service, tasks: Sequence[Task]) -> set[NodeId]:
+    """The nodes that have rejected a global task, and have no other until its next try."""
+    places: dict[NodeId, list[Task]] = {}
+    for task in tasks:
+        places.setdefault(task.only_node or task.node, []).append(task)
+    return {
+        task.node
+        for task in tasks
+        if task.outcome and task.outcome.state is TaskState.REJECTED and view.is_up(task.node)
+        if may_start(service.spec.task, view.state.nodes[task.node])
+        if tried_again_at(view, task, places[task.only_node or task.node]) is not None
     }
 
 
