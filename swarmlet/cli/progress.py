@@ -36,6 +36,8 @@ MONITOR_SECONDS = 5.0
 FAILURES_MAX = 3
 #: Seconds that a global job may be without any node: one that has just joined is not up yet.
 NO_NODE_SECONDS = 10.0
+#: Seconds that the leader has to make a successor for a task that had failed before.
+SUCCESSOR_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +83,7 @@ class Convergence:
         self._stable_since: float | None = None
         self._was_stable = False
         self._no_node_since: float | None = None
+        self._stuck_since: float | None = None
 
     def forgive(self, tasks: Sequence[Document]) -> None:
         """Let the failures so far be no reason to stop waiting while the swarm keeps trying."""
@@ -141,7 +144,22 @@ class Convergence:
         if self._stable_since is not None and not is_next_node:
             lines.append(Line("verify", "Detected task failure", is_error=True))
         self._stable_since = None
-        return Look(tuple(lines), error=left_out or self._hopeless(service, tasks, current))
+        error = left_out or self._hopeless(service, tasks, current)
+        return Look(tuple(lines), error=error or self._given_up(service, current, now))
+
+    def _given_up(self, service: Document, current: Mapping[str, Document], now: float) -> str:
+        """Name a task that failed before the change and gets no successor, once all others run."""
+        policy = service["Spec"]["TaskTemplate"].get("RestartPolicy") or {}
+        may_end = policy.get("Condition") == "none" or policy.get("MaxAttempts")
+        left = [t for t in current.values() if not _is_running(t) and not _is_finished(t, service)]
+        if not (may_end and left and all(map(_is_last_try, left))):
+            self._stuck_since = None
+            return ""
+        if self._stuck_since is None:
+            self._stuck_since = now
+        if now - self._stuck_since < SUCCESSOR_SECONDS:
+            return ""
+        return self._explain(left[:1], _failures_of(left[0]), for_good=True)
 
     def _left_out(self, service: Document, state: str, current: Mapping[str, Document]) -> str:
         """Name a place where start-first has ended with the old task; "" if there is none."""
@@ -357,6 +375,12 @@ def _is_job(service: Document) -> bool:
 
 def _is_complete(task: Document) -> bool:
     return bool(task["Status"]["State"] == "complete")
+
+
+def _is_last_try(task: Document) -> bool:
+    """Whether it has failed, and the leader does not say when it tries again."""
+    status = task["Status"]
+    return status["State"] in ("failed", "rejected") and not _why(task).startswith("tried again")
 
 
 def _was_stopped(task: Document) -> bool:

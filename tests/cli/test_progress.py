@@ -342,3 +342,21 @@ def test_a_global_job_is_given_up_when_no_node_is_to_run_it(desired: int) -> Non
     job["Spec"]["Mode"] = {"GlobalJob": {}}
     assert not Convergence("web").step(job, [], NODES, 100.0).error
     assert ("no node can run web" in last_look(job, []).error) is (desired == 0)
+
+
+@pytest.mark.parametrize("policy", [{"Condition": "none"}, {"Condition": "any", "MaxAttempts": 1}])
+def test_a_task_that_was_given_up_before_the_change_is_not_waited_for(policy) -> None:
+    dead = task(1, "failed", error="task: non-zero exit (1)")
+    core, web = Convergence("web", old_failures=count_failures([dead])), service(policy=policy)
+    for now in (0.0, 60.0):
+        assert not core.step(web, [dead, task(2, "preparing")], NODES, now).error
+    assert not core.step(web, [dead, task(2)], NODES, 61.0).error
+    error = core.step(web, [dead, task(2)], NODES, 70.0).error
+    assert "web.1 failed: task: non-zero exit (1). Its restart policy does not start" in error
+
+
+def test_a_rejected_task_that_will_be_tried_again_is_waited_for() -> None:
+    rejected = task(1, "rejected", error="tried again in 2 minutes: no such mount")
+    core = Convergence("web", old_failures=count_failures([rejected]))
+    web = service(1, policy={"Condition": "any", "MaxAttempts": 9})
+    assert not any(core.step(web, [rejected], NODES, now).error for now in (0.0, 60.0))
