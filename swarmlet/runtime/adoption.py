@@ -61,8 +61,9 @@ async def adopt(table: ContainerTable, client: Client) -> None:
         if await _dies(table, container_id, deadline):
             await table.sweep(container_id)
     for container_id, record in list(table.records.items()):
-        with table.contained(container_id):
-            await _adopt_one(table, client, record, known.get(container_id), deadline)
+        if table.has(record):
+            with table.contained(container_id):
+                await _adopt_one(table, client, record, known.get(container_id), deadline)
     for key in [key for key, end in table.execs.items() if end.facts and key not in items]:
         await _adopt_exec(table, client, key)
     if not table.records:
@@ -84,11 +85,16 @@ async def _adopt_one(
         if record.lock.locked():
             return  # an operation of this daemon is at it, and will clean up itself
         logger.warning("container half made or removed id=%s", container_id)
-        await client.request("forget", id=container_id)
-        if await _dies(table, container_id, deadline):
-            await table.sweep(container_id)
-        else:  # the table removes it later
-            table.change(record, status=Status.REMOVING, spec=changed(record.state.spec, mounts=()))
+        record.lock.acquire_nowait()
+        try:
+            await client.request("forget", id=container_id)
+            if await _dies(table, container_id, deadline):
+                await table.sweep(container_id)
+            else:  # the table removes it later
+                spec = changed(record.state.spec, mounts=())
+                table.change(record, status=Status.REMOVING, spec=spec)
+        finally:
+            record.lock.release()
     elif facts is not None:
         await table.take_facts(record, facts)
     elif status is not Status.EXITED:

@@ -399,6 +399,8 @@ class Supervisor(TableMembers):
             await self.table.execute(container_id, self.table.removal_of(container_id))
             return
         async with record.lock:
+            if not self.table.has(record):
+                return
             if record.state.status.running and not force:
                 advice = "stop it first, or force its removal"
                 raise RuntimeFailure(container_id, "the container is running", advice=advice)

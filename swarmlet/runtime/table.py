@@ -371,6 +371,10 @@ class ContainerTable:
         record = self.records.get(container_id)
         return record.state if record is not None else None
 
+    def has(self, record: Record) -> bool:
+        """Whether it is not removed. If it is, its id may be that of the next run already."""
+        return self.records.get(record.state.id) is record
+
     def find(self, container_id: str) -> Record:
         record = self.records.get(container_id)
         if record is None:
@@ -521,7 +525,8 @@ class ContainerTable:
                 if not self.driver.processes(container_id):
                     with self.contained(container_id):
                         async with record.lock:
-                            await self.sweep(container_id)
+                            if self.has(record):
+                                await self.sweep(container_id)
             with trio.move_on_after(LOOK_AGAIN if found else math.inf):
                 await self.left_over.wait_beyond(rung)
 
