@@ -252,7 +252,7 @@ def test_no_registry_is_asked_for_an_image_that_the_stack_builds(
 ) -> None:
     asks, create = {}, shell.fake.cluster.create_service
 
-    async def note(spec: ServiceSpec, *, registry_auth: str, ask_registry: bool) -> Service:
+    async def note(spec: ServiceSpec, *, ask_registry: bool, **_: Any) -> Service:
         asks[spec.name] = ask_registry
         return await create(spec)
 
