@@ -17,6 +17,7 @@ import trio
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.codec import BadMessage
+from swarmlet.images.catalog import NO_SUCH
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import (
     BlobComing,
@@ -277,9 +278,10 @@ class Images:
         registry_auth: str = "",
         *,
         ask_registry: bool = True,
+        by_name: bool = True,
         tell: Callable[[str], None] = lambda _: None,
     ) -> UnpackedImage:
-        """Return *image* ("name:tag@digest", or a name that this node knows), ready to run.
+        """Return *image* ("name:tag@digest", or *by_name* as this node knows it), ready to run.
 
         *tell* hears how far it is while it is fetched.
 
@@ -290,8 +292,10 @@ class Images:
             ImageError: it is not to be had; the text says what was tried and what to do.
         """
         name, _, digest = image.partition("@")
-        if not digest:
-            digest = self.store.resolve(name).digest
+        if not digest and not by_name:
+            advice = "the service takes it once a node or its registry has it"
+            raise ImageNotFound(f"{NO_SUCH}: {name}; {advice}")
+        digest = digest or self.store.resolve(name).digest
         auth = registry_auth if ask_registry else None
         await self._have(name, digest, auth, tell)
         try:

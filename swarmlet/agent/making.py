@@ -97,8 +97,10 @@ class Making:
     async def image_of(self, task: TaskAssignment, tell: Callable[[str], None]) -> UnpackedImage:
         """*tell* hears how far it is. Raises ImageError."""
         image, policy = task.template.container.image, task.template.container.pull_policy
-        may_ask = policy != "never"
-        return await self._images.ensure(image, task.registry_auth, ask_registry=may_ask, tell=tell)
+        # The leader says what a name means: only an image with a digest is kept from `rmi`.
+        return await self._images.ensure(
+            image, task.registry_auth, ask_registry=policy != "never", by_name=False, tell=tell
+        )
 
     async def recall_image(self, task: TaskAssignment) -> UnpackedImage:
         """Of an adopted container; an empty one if its name is gone: the spec's checks hold."""

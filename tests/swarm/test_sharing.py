@@ -144,18 +144,27 @@ async def test_builds_mounts_and_the_mirror_take_images_from_other_nodes(tmp_pat
 
 
 async def test_dockers_client_deploys_before_the_image_is_there() -> None:
+    async def wait_without_image(service):
+        await eventually(
+            lambda: s.tasks(service),
+            until=lambda tasks: any("No such image" in t["Status"].get("Err", "") for t in tasks),
+        )
+
     async with swarm(1, 1) as s:
         h1, h2 = s.hosts
         create = ["docker", "service", "create", "-d", "--name", "web", *STOPS_SOON]
-        create += ["--constraint", "node.hostname==h2", "localhost/late:1", "sleep", "1000"]
+        on_h2 = ["--constraint", "node.hostname==h2"]
+        create += [*on_h2, "localhost/late:1", "sleep", "1000"]
         assert "takes it once it is there" in (await h1.run(*create)).stderr
-        await eventually(
-            lambda: s.tasks("web"),
-            until=lambda tasks: any("No such image" in t["Status"].get("Err", "") for t in tasks),
-        )
+        await wait_without_image("web")
         await h1.run("docker", "tag", "busybox", "localhost/late:1")
         (first,) = await s.wait_running("web", 1)
         assert (await h2.run("docker", "ps", "-q")).stdout, "it has fetched the image from h1"
+
+        # A name that never gets a digest: the node's own image of that name does not count.
+        await h2.run("docker", "tag", first["Spec"]["ContainerSpec"]["Image"], "scratch")
+        await h1.run("docker", "service", "create", "-d", "--name", "bare", *on_h2, "scratch", "sh")
+        await wait_without_image("bare")
 
         update = ["docker", "service", "update", "--image", "localhost/late:2", "web"]
         paused = await h1.run(*update, check=False)
