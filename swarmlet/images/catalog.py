@@ -52,6 +52,8 @@ class ImageRecord:
         former_names: Those with a digest that it has lost, which still tell a push where its blobs
             are. They are not stored.
         lacks: The architectures of nodes whose image in the index is not here.
+        pushed: Its digest in those repositories of its names that it was pushed to. That is another
+            than here if layers were compressed on the way, or one platform of several was sent.
     """
 
     target: Descriptor
@@ -67,6 +69,7 @@ class ImageRecord:
     is_loaded: bool = False
     former_names: frozenset[Reference] = field(default=frozenset(), compare=False)
     lacks: tuple[str, ...] = ()
+    pushed: frozenset[Reference] = frozenset()
 
     @property
     def digest(self) -> Digest:
@@ -95,7 +98,7 @@ class ImageRecord:
     @cached_property
     def table_entries(self) -> tuple[bytes, ...]:
         """Its part of the table on the disk, all of which is written at each change."""
-        row = Row(self.names, self.tagged_at, self.kept_at, self.is_loaded)
+        row = Row(self.names, self.tagged_at, self.kept_at, self.is_loaded, self.pushed)
         return encode_entries(self.target, row)
 
     @property
@@ -237,7 +240,7 @@ class Catalog:
             reference = None
         if reference is not None:
             found = self.by_digest(reference.digest) if reference.digest else self._named(reference)
-            if found is not None:
+            if found := found or self._pushed_as(reference):
                 return found
         start, aliases = f"sha256:{prefix}", self._uses.aliases if _is_prefix(prefix) else ()
         candidates = [one for key in aliases if key.startswith(start) for one in self._having(key)]
@@ -284,6 +287,10 @@ class Catalog:
     def _named(self, reference: Reference) -> ImageRecord | None:
         key = self._by_name.get(reference)
         return self.images[key] if key else None
+
+    def _pushed_as(self, reference: Reference) -> ImageRecord | None:
+        wanted, images = replace(reference, tag=None), self if reference.digest else ()
+        return next((image for image in images if wanted in image.pushed), None)
 
     # Changing.
     def with_image(self, image: ImageRecord) -> Catalog:
@@ -339,6 +346,14 @@ class Catalog:
         at = self.images[digest].tagged_at if at is None else at
         named = replace(self.images[digest], names=(name,), tagged_at=at, kept_at=0.0)
         return self.with_image(named)
+
+    def with_push(self, digest: Digest, name: Reference) -> Catalog:
+        """Note that the image *digest* is *name*, which has a digest, at a registry."""
+        image = self.images.get(digest)
+        if image is None or name in image.pushed or not _in_repositories([name], image.names):
+            return self
+        pushed = frozenset({name, *(one for one in image.pushed if one.name != name.name)})
+        return self._next(self.images | {digest: replace(image, pushed=pushed)}, self._by_name)
 
     def without_names(self, names: Collection[Reference]) -> Catalog:
         images, owners = self.images.copy(), self._by_name.copy()
@@ -422,7 +437,12 @@ def _merged(image: ImageRecord, known: ImageRecord | None, new: Iterable[Referen
         kept_at=kept_at,
         is_loaded=image.is_loaded or bool(known and known.is_loaded),
         former_names=former,
+        pushed=known.pushed if known else image.pushed,
     )
+
+
+def _in_repositories(pushed: Iterable[Reference], of: Sequence[Reference]) -> frozenset[Reference]:
+    return frozenset(one for one in pushed if any(one.name == name.name for name in of))
 
 
 def _take_names(
@@ -436,7 +456,8 @@ def _take_names(
         left = tuple(name for name in images[key].names if name not in gone)
         lost = {name for name in images[key].names if name.digest and name in gone}
         former = images[key].former_names | lost
-        images[key] = replace(images[key], names=left, former_names=former)
+        pushed = _in_repositories(images[key].pushed, left)
+        images[key] = replace(images[key], names=left, former_names=former, pushed=pushed)
 
 
 def _has_own_of(now: ImageRecord, before: ImageRecord) -> bool:

@@ -20,7 +20,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
-from dataclasses import field
+from dataclasses import field, replace
 from functools import partial
 from typing import TypeAlias
 from urllib.parse import urlencode
@@ -153,9 +153,8 @@ async def push(
             " give the image a name that begins with its registry, such as"
             f" {NO_REGISTRY}:5000/{name.repository}"
         )
-    image = store.resolve(source or str(name))
-    if platform:
-        image = image.on(platform)
+    whole = store.resolve(source or str(name))
+    image = whole.on(platform) if platform else whole
     with store.holding() as hold:
         for blob in image.content:
             hold(blob.digest)
@@ -168,6 +167,10 @@ async def push(
         )
     document = parcel.documents[-1]
     logger.info("image pushed reference=%s digest=%s", name.familiar, document.digest)
+    try:
+        await store.note_push(whole.digest, replace(name, tag=None, digest=document.digest))
+    except OSError as exc:  # a full disk: the push has worked all the same
+        logger.warning("digest at the registry not stored reference=%s reason=%s", name, exc)
     return Pushed(name.tag or "", document.digest, len(document.data))
 
 

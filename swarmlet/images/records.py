@@ -178,7 +178,11 @@ def read_catalog(root: Path, blobs: Blobs, host: Platform) -> Catalog:
             image = read_image(blobs, digest, row.names, host)
             images.append(
                 replace(
-                    image, tagged_at=row.tagged_at, kept_at=row.kept_at, is_loaded=row.is_loaded
+                    image,
+                    tagged_at=row.tagged_at,
+                    kept_at=row.kept_at,
+                    is_loaded=row.is_loaded,
+                    pushed=row.pushed,
                 )
             )
         except ImageError as error:

@@ -28,6 +28,8 @@ class Sizes:
     def summary(self, image: ImageRecord) -> ImageSummary:
         unpacked = [self._layers.find(chain_id) for chain_id in image.chain]
         layers = self.of(image)
+        pushed = {name.familiar_name: name.digest for name in image.pushed}
+        repositories = dict.fromkeys(name.familiar_name for name in image.names)
         return ImageSummary(
             image.id,
             image.digest,
@@ -37,10 +39,11 @@ class Sizes:
             image.config.created_at,
             dict(image.config.labels),
             image.config.platform,
-            tuple(sorted({name.familiar_name for name in image.names})),
+            tuple(sorted(repositories, key=lambda name: name not in pushed)),
             image.tagged_at,
             layers,
             self.parts(image),
+            pushed,
         )
 
     def of(self, image: ImageRecord) -> dict[Digest, int]:

@@ -439,6 +439,11 @@ class ImageStore:
             await self._ledger.commit(self.catalog.with_name(image.digest, name, time.time()))
         logger.info("image tagged reference=%s digest=%s", name.familiar, image.digest)
 
+    async def note_push(self, digest: Digest, name: Reference) -> None:
+        async with self._ledger.changing:
+            if (catalog := self.catalog.with_push(digest, name)) is not self.catalog:
+                await self._ledger.commit(catalog)
+
     async def remove(
         self,
         text: str,

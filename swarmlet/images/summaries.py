@@ -27,10 +27,17 @@ class ImageSummary:
     created_at: float
     labels: dict[str, str]
     platform: Platform
-    repositories: tuple[str, ...] = ()  # of all names, those that came with a digest as well
+    #: Of all names, also those with a digest. Scripts take the first for one that a registry has:
+    #: so first those that it was pushed to, then the one that it came by.
+    repositories: tuple[str, ...] = ()
     tagged_at: float = 0.0  # 0.0 if unknown
     layers: dict[Digest, int] = field(default_factory=dict)
     parts: dict[Digest, int] = field(default_factory=dict)
+    pushed: dict[str, Digest | None] = field(default_factory=dict)  # by repository
+
+    def name_in(self, repository: str) -> str:
+        """With the digest that it has there."""
+        return f"{repository}@{self.pushed.get(repository) or self.digest}"
 
 
 @dataclass(frozen=True, slots=True)

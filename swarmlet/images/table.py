@@ -15,7 +15,7 @@ from json.encoder import encode_basestring as quoted
 
 from swarmlet.images.document import read_object, write_document
 from swarmlet.images.manifest import Descriptor, describe, read_descriptor
-from swarmlet.images.reference import Digest, Reference, parse_reference
+from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.quickclass import dataclass
 
 LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
@@ -28,6 +28,8 @@ TAGGED_AT = "io.swarmlet.image.tagged-at"
 KEPT_AT = "io.swarmlet.image.kept-at"
 #: Ours: an archive gave it a name with a digest, which otherwise says that it was fetched.
 LOADED = "io.swarmlet.image.loaded"
+#: Ours: its digest in the repository of this name, to which it was pushed.
+PUSHED_AS = "io.swarmlet.image.pushed-as"
 #: Entries of about 400 bytes each, all of which are written at each change.
 ENTRIES_MAX = 8_000
 
@@ -40,6 +42,7 @@ class Row:
     tagged_at: float = 0.0
     kept_at: float = 0.0
     is_loaded: bool = False
+    pushed: frozenset[Reference] = frozenset()
 
 
 def encode_table(entries: Iterable[tuple[Descriptor, Sequence[Reference]]]) -> bytes:
@@ -60,9 +63,10 @@ def encode_entries(descriptor: Descriptor, row: Row) -> tuple[bytes, ...]:
     kept = f',"{KEPT_AT}":"{row.kept_at}"' if row.kept_at else ""
     kept += f',"{LOADED}":"true"' if row.is_loaded else ""
     tagged = f'{kept},"{TAGGED_AT}":"{row.tagged_at}"' if row.tagged_at else kept
+    pushed = {one.name: f',"{PUSHED_AS}":"{one.digest}"' for one in row.pushed}
     return tuple(
         f'{head}{quoted(name.canonical)},"{SHORT_NAME}":{quoted(name.familiar)}'
-        f"{tagged if name.tag else kept}}}}}".encode()
+        f"{pushed.get(name.name, '')}{tagged if name.tag else kept}}}}}".encode()
         for name in row.names
     ) or (entry,)
 
@@ -81,12 +85,16 @@ def decode_rows(data: bytes) -> dict[Digest, Row]:
     for entry in document["manifests"].required().items(most=ENTRIES_MAX):
         descriptor = read_descriptor(entry)
         row, name = table.get(descriptor.digest, Row()), descriptor.annotations.get(FULL_NAME)
+        pushed = row.pushed
         if name:
-            names.setdefault(descriptor.digest, []).append(parse_reference(name))
+            names.setdefault(descriptor.digest, []).append(reference := parse_reference(name))
+            if is_digest(there := descriptor.annotations.get(PUSHED_AS, "")):
+                pushed |= {replace(reference, tag=None, digest=Digest(there))}
         table[descriptor.digest] = Row(
             tagged_at=max(row.tagged_at, _time(descriptor, TAGGED_AT)),
             kept_at=max(row.kept_at, _time(descriptor, KEPT_AT)),
             is_loaded=row.is_loaded or LOADED in descriptor.annotations,
+            pushed=pushed,
         )
     return {key: replace(row, names=tuple(names.get(key, ()))) for key, row in table.items()}
 

@@ -194,6 +194,29 @@ async def test_plain_layers_are_compressed_on_the_way(
     assert states(departures) == ["Layer already exists"] * 3
 
 
+async def test_an_image_is_shown_and_found_by_its_digest_at_the_registry(tmp_path, store, registry):
+    name = named(registry, "team/known:1")
+    await load(store, parse_reference("app:1"), oci_archive(PLAIN))
+    await store.tag("app:1", str(name))
+    there = f"{name.familiar_name}@{(await push(store, name)).digest}"
+    await store.tag("app:1", "app:2")
+    await store.load(stream(oci_archive(PLAIN), 100_000))
+
+    again = await new_store(tmp_path / "images")
+    for one in (store, again):
+        summary = one.summary(one.resolve(there))
+        assert list(map(summary.name_in, summary.repositories)) == [there, f"app@{PLAIN.digest}"]
+    assert (await again.remove(there)).untagged == (name.familiar,)
+    with pytest.raises(ImageNotFound):
+        again.resolve(there)
+
+
+async def test_the_repository_that_an_image_came_by_is_its_first(store):
+    await load(store, parse_reference("registry.plant/shop:1"))
+    await store.tag("registry.plant/shop:1", "app")
+    assert store.summary(store.resolve("app")).repositories == ("registry.plant/shop", "app")
+
+
 async def test_whole_index_is_pushed_and_of_a_part_the_manifest(
     tmp_path: Path, store: ImageStore, registry: RunningRegistry
 ) -> None:

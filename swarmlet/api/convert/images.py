@@ -30,7 +30,7 @@ def write_image_row(image: ImageSummary, containers: int = -1) -> dict[str, Any]
         "ParentId": "",
         "RepoTags": names,
         # One that was fetched for a task came with a name and a digest, and without a tag.
-        "RepoDigests": [f"{name}@{image.digest}" for name in image.repositories],
+        "RepoDigests": [image.name_in(name) for name in image.repositories],
         "Created": int(image.created_at),
         "Size": image.size,
         "VirtualSize": image.size,  # what clients before API 1.44 show
@@ -95,7 +95,7 @@ def write_image(
     return {
         "Id": image.id,
         "RepoTags": names,
-        "RepoDigests": [f"{name}@{image.digest}" for name in summary.repositories],
+        "RepoDigests": [summary.name_in(name) for name in summary.repositories],
         "Parent": "",
         "Comment": config.history[-1].comment if config.history else "",
         "Created": config.created or timestamp(0),

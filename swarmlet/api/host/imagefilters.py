@@ -54,7 +54,7 @@ def choose(
                 repositories=tuple(
                     name
                     for name in image.repositories
-                    if _is_meant(name, patterns) or f"{name}@{image.digest}" in filters["reference"]
+                    if _is_meant(name, patterns) or image.name_in(name) in filters["reference"]
                 ),
             )
             if not (image.references or image.repositories):
