@@ -123,6 +123,15 @@ async def test_the_leader_is_asked_in_a_version_that_its_release_takes(api: Api)
         assert reply.text == f"{passed}/t/echo?a=/b".encode()
 
 
+async def test_the_leader_takes_a_client_for_what_it_is(api: Api) -> None:
+    async def tell(call: Call) -> Answer:
+        return Response(200, str(call.request.is_of_own_cli).encode())
+
+    api.fake.more_routes = (Route("GET", "/t/tell", tell, Right.READ),)
+    for version, is_own in (("/v1.57", b"False"), ("/v1.50", b"True")):
+        assert (await api.call("GET", f"{version}/t/tell", node=H2)).text == is_own
+
+
 async def test_large_answer_passes_with_its_headers(long_api: Api) -> None:
     reply = await long_api.call("GET", "/t/large", node=H2)
     assert len(reply.text) == WHOLE_BYTES_MAX + 1

@@ -220,6 +220,9 @@ async def _ask(
         *end_to_end(tuple(request.headers.items())),
         (FORWARDED, str(node.status.node_id)),
     )
+    if request.version > VERSION_BETWEEN_NODES and "user-agent" not in request.headers:
+        # In the lowered version it would be taken for the command line of the first release.
+        headers += (("user-agent", "unnamed"),)
     try:
         with trio.fail_after(patience) as scope:
             return await upstream.request(
