@@ -105,8 +105,10 @@ class HostNetwork:
             self._gateway,
             state_dir,
             self._six_ports.inodes,
-            lambda: self._needs.address() if self._in_cluster else "",
+            lambda: (self.card or self._needs.address()) if self._in_cluster else "",
         )
+        #: This host's own address, where a router forwards the advertised one of a LAN to it.
+        self.card = ""
         #: To be held while a new sandbox is asked for, and descriptors are opened for it. Each
         #: service is a group, and so are the containers that are run by hand.
         self.turns = FairTurns(ATTACH_AT_ONCE)
@@ -574,7 +576,12 @@ class HostNetwork:
         self.surroundings.watch_ingress(topology.ingress_subnets.get(6))
         return replace(
             topology,
-            underlay=replace(topology.underlay, card=card_toward(topology.underlay.address)),
+            underlay=replace(topology.underlay, card=self._card_for(topology.underlay.address)),
             listeners=topology.listeners | self._disputed,
             has_ipv6=(PROC_SYS_NET / "ipv6").exists() and not self.surroundings.overlap,
         )
+
+    def _card_for(self, address: IPAddress) -> IPAddress | None:
+        if self.card and self._in_cluster and str(address) == self._needs.address():
+            return ipaddress.ip_address(self.card)
+        return card_toward(address)

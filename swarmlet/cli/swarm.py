@@ -46,7 +46,8 @@ LISTEN = option(
     "--listen-addr",
     default="",
     metavar="ADDRESS",
-    help="Address to listen on for other nodes (default: the daemon's setting).",
+    help="Address to listen on for other nodes (default: the daemon's setting). Needed if a router "
+    "forwards a private --advertise-addr to this host.",
 )
 _availability = option(
     "--availability",

@@ -96,7 +96,9 @@ class Settings:
         Raises:
             ValueError, OSError: as reach_of(), or the address is where containers have theirs.
         """
-        reach = reach_of(listen or self.listen, advertise or self.advertise, toward)
+        together = bool(listen) == bool(advertise)
+        listened, advertised = listen or self.listen, advertise or self.advertise
+        reach = reach_of(listened, advertised, toward, may_be_forwarded=together)
         host, port = parse_address(reach.listen)
         is_apart = host not in (ANY_ADDRESS, reach.advertise) and is_own(reach.advertise)
         # A first manager calls itself at that address; a node that joins may only dial out.
@@ -120,6 +122,7 @@ class Reach:
     advertise: str
     follows_address: bool = False  # the address was found, not given: it may change (DHCP)
     interface: str = ""  # where it is found, if the user named one
+    card: str = ""  # the host's own, if a router forwards an address of a LAN to it
 
     @property
     def port(self) -> int:
@@ -139,6 +142,7 @@ class Membership:
     interface: str = ""
     settings: list[str] = field(default_factory=list)  # Settings.where when the above was found
     data_address: str = ""  # as in NodeFacts
+    card: str = ""
 
     def with_managers(self, places: Iterable[tuple[str, int]]) -> Membership:
         """With these in place of the addresses of before. Domains that it joined by stay.
@@ -173,16 +177,19 @@ class Membership:
             raise TypeError("managers and settings must be lists")
         names = self.cluster, self.node, self.advertise, self.interface, self.data_address
         places = self.listen, *self.managers
-        if not all(isinstance(text, str) for text in (*names, *places, *self.settings)):
+        if not all(isinstance(text, str) for text in (*names, self.card, *places, *self.settings)):
             raise TypeError("a name or an address is not a text")
         for place in places:
             parse_address(place)
+        if self.card:
+            ipaddress.ip_address(self.card)
         return self
 
     def store(self, state_dir: Path) -> None:
         document = {"swarmlet-node": FORMAT, **asdict(self)}
-        if not self.data_address:
-            del document["data_address"]  # an earlier release would not start with it
+        for newer in ("data_address", "card"):
+            if not document[newer]:
+                del document[newer]  # an earlier release would not start with it
         write_atomically(self.path(state_dir), json.dumps(document, indent=1).encode())
 
     @classmethod
@@ -326,21 +333,26 @@ def _may_lead_here(text: str) -> bool:
     return not is_local and (_is_public(text) or is_own(text))
 
 
-def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
+def reach_of(
+    listen: str, advertise: str, toward: str | None, *, may_be_forwarded: bool = False
+) -> Reach:
     """Return how this host is reached: at *advertise*, or where *toward* finds it if that is "".
 
     Both may name an interface instead of an address, as Docker's flags, and *advertise* a domain,
     as of a line whose address changes; they are then followed.
+
+    An address of a LAN that the host lacks is mostly a mistake in typing. It *may_be_forwarded* if
+    its user has named *listen* beside it, and that is the card which a router forwards it to.
 
     Raises:
         ValueError, OSError: others cannot reach this host so; the text says why.
     """
     if every := re.fullmatch(r"::|\[::\]|(?:\[::\])?(:\d+)", listen):  # as Docker writes it
         listen = ANY_ADDRESS + (every[1] or f":{DEFAULT_PORT}")
-    host, port = parse_address(listen)
+    (host, port), card = parse_address(listen), ""
     if host != ANY_ADDRESS:
         host = _given(host)[0]
-        listen = format_address((host, port))
+        listen, card = format_address((host, port)), host
         if not advertise and _takes_place_of_route(host, toward):
             return Reach(listen=listen, advertise=host)
     if not advertise:
@@ -353,6 +365,13 @@ def reach_of(listen: str, advertise: str, toward: str | None) -> Reach:
         )
     if _is_public(host) and not is_own(host):
         return Reach(listen=listen, advertise=host)  # something on the way translates it
+    if _is_of_other_lan(host):
+        if may_be_forwarded and card and _may_lead_here(card) and (":" in card) == (":" in host):
+            return Reach(listen=listen, advertise=host, card=card)
+        raise ValueError(
+            f"{_not_own(host)}. If a router forwards it to this host, name the address that it "
+            "is forwarded to as well: --listen-addr ADDRESS"
+        )
     address, interface = _given(host)
     return Reach(
         listen=listen, advertise=address, follows_address=bool(interface), interface=interface
@@ -385,15 +404,19 @@ def data_address_of(text: str, reach: Reach) -> str:
 
 
 def _is_public(text: str) -> bool:
-    """Of the internet: clouds give hosts such addresses that their cards do not have.
-
-    One of a LAN that the host lacks is a mistake in typing.
-    """
+    """Of the internet: clouds give hosts such addresses that their cards do not have."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
         return False
     return address.is_global and not address.is_multicast
+
+
+def _is_of_other_lan(text: str) -> bool:
+    if not _is_address(text) or is_own(text):
+        return False
+    address = ipaddress.ip_address(text)
+    return not (address.is_unspecified or address.is_multicast or address.is_link_local)
 
 
 def check_apart(gateway_subnet: str, address: str) -> None:
@@ -407,26 +430,33 @@ def check_apart(gateway_subnet: str, address: str) -> None:
 
 def _given(text: str) -> tuple[str, str]:
     """Return the address of this host that *text* names, and *text* if it is a name for one."""
-    found = f"it has {', '.join(_own_addresses()) or 'none'}"
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
-        return _named(text, found), text
+        return _named(text), text
     if address.is_unspecified or address.is_multicast or not is_own(text):
-        raise ValueError(f"{text} is not an address of this host; {found}")
+        raise ValueError(_not_own(text))
     return text, ""
 
 
-def _named(text: str, found: str) -> str:
+def _not_own(address: str) -> str:
+    return f"{address} is not an address of this host; {_it_has()}"
+
+
+def _it_has() -> str:
+    return f"it has {', '.join(_own_addresses()) or 'none'}"
+
+
+def _named(text: str) -> str:
     try:
         return present_address(text)
     except (OSError, UnicodeError):
         raise ValueError(
             f"{text} is neither an address of this host nor an interface with one, nor a name "
-            f"that is known; {found}"
+            f"that is known; {_it_has()}"
         ) from None
     except ValueError as exc:
-        raise ValueError(f"{exc}; {found}") from None
+        raise ValueError(f"{exc}; {_it_has()}") from None
 
 
 def _own_addresses() -> list[str]:

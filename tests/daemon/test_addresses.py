@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 from contextlib import closing
+from dataclasses import asdict, replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -34,6 +35,26 @@ def test_an_interface_stands_for_its_address_and_is_followed() -> None:
         listen=ANYWHERE, advertise="127.0.0.1", follows_address=True, interface="lo"
     )
     assert reach_of("lo:7000", "lo", None).listen == "127.0.0.1:7000"
+
+
+def test_an_address_of_another_lan_is_taken_beside_the_one_that_it_is_forwarded_to(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("swarmlet.daemon.config.is_own", {"10.0.0.2", "127.0.0.1"}.__contains__)
+    forwarded = Reach(listen="10.0.0.2:7947", advertise="192.168.7.1", card="10.0.0.2")
+    plain = Settings(state_dir=tmp_path, run_dir=tmp_path)
+    listening = replace(plain, listen="10.0.0.2")
+    assert plain.reach("10.0.0.2", "192.168.7.1", None) == forwarded
+    assert replace(listening, advertise="192.168.7.1").reach("", "", "10.0.0.9") == forwarded
+    for settings, listen in ((plain, ""), (listening, ""), (plain, ANYWHERE), (plain, "127.0.0.1")):
+        with pytest.raises(ValueError, match=r"not an address of this host.* --listen-addr"):
+            settings.reach(listen, "192.168.7.1", None)
+
+    membership = Membership(cluster="c", node="n", **asdict(forwarded))
+    membership.store(tmp_path)
+    assert Membership.load(tmp_path) == membership
+    replace(membership, card="").store(tmp_path)
+    assert "card" not in Membership.path(tmp_path).read_text(), "0.1.0 would not start"
 
 
 @pytest.fixture
