@@ -348,7 +348,10 @@ class _Builder:
             # The tunnel's route says from which of its addresses packets come.
             device, local = naming.ENCRYPTED_VXLAN, IPv4Address(0)
         proxy = not self._topology.floods_arp(network)
-        yield Vxlan(namespace, device, network.vni, local, underlay.port, proxy=proxy)
+        sums = network.encrypted or underlay.keeps_checksums
+        yield Vxlan(
+            namespace, device, network.vni, local, underlay.port, proxy=proxy, checksums=sums
+        )
         yield wiring.settings(namespace, device, mtu_bytes, naming.BRIDGE)
         yield PortSettings(
             namespace=namespace, name=device, learning=False, flood=True, locked=False

@@ -47,6 +47,7 @@ from overlay.netlink import (
     IFLA_VXLAN_PORT,
     IFLA_VXLAN_PORT_RANGE,
     IFLA_VXLAN_PROXY,
+    IFLA_VXLAN_UDP_CSUM,
     NDA_DST,
     NDA_LLADDR,
     NDMSG,
@@ -148,6 +149,7 @@ def create_vxlan(resource: Vxlan, index: int, namespace_descriptor: int) -> Mess
         attribute(IFLA_VXLAN_PORT_RANGE, struct.pack("!HH", *VXLAN_SOURCE_PORTS)),
         u8(IFLA_VXLAN_LEARNING, resource.learning),
         u8(IFLA_VXLAN_PROXY, resource.proxy),
+        u8(IFLA_VXLAN_UDP_CSUM, resource.checksums),
     )
     return new_link(
         index,

@@ -82,6 +82,7 @@ class Vxlan:
     port: int
     learning: bool = False
     proxy: bool = True
+    checksums: bool = True  # of the outer UDP, over IPv4
 
     @property
     def key(self) -> Key:

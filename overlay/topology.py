@@ -72,6 +72,15 @@ class Underlay:
     mtu_bytes: int | None = None
     card: IPAddress | None = None
 
+    @property
+    def keeps_checksums(self) -> bool:
+        """Whether VXLAN's own checksum survives the way; the frames inside have theirs anyway.
+
+        A Linux that translates a packet whose inner checksum is yet to be made, as the host of a
+        virtual machine does, breaks the outer one. IPv6 cannot do without.
+        """
+        return self.card is None or self.card.version == 6
+
     def __post_init__(self) -> None:
         check_port(self.port)
 

@@ -48,6 +48,9 @@ def vxlan_rules(topology: Topology, naming: Naming, version: int, *, tracks: boo
         own = topology.underlay.card or topology.underlay.address
         rules["arrived"] = (f"{frames} {family} daddr {own} notrack",)
         rules["sent"] = (f"{frames} {family} saddr {own} notrack",)
+    if not topology.underlay.keeps_checksums:
+        unchecked = f"{frames} ip daddr {topology.underlay.card} udp checksum set 0"
+        rules["arrived"] = (*rules["arrived"], unchecked)
     return rules
 
 

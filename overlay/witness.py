@@ -84,6 +84,7 @@ def _of_link(namespace: str, link: Any, names: Mapping[int, str]) -> Iterator[Re
             port=data.get("vxlan_port"),
             learning=bool(data.get("vxlan_learning")),
             proxy=bool(data.get("vxlan_proxy")),
+            checksums=bool(data.get("vxlan_udp_csum")),
         )
 
 

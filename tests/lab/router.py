@@ -22,6 +22,11 @@ table ip router {
   }
 }
 """
+FORWARDS = """
+flush chain ip router in
+add chain ip router forwards {{ type nat hook prerouting priority dstnat; }}
+add rule ip router forwards iifname "eth0" dnat to {host}
+"""
 
 
 class Site(Network):
@@ -45,6 +50,12 @@ class Site(Network):
     async def delay(self, number: int, seconds: float, bits: float, loss: float) -> None:
         """It is the router's line that is long: a bridge in here would pass its rules twice."""
         await self._outer.delay(self._number, seconds, bits, loss)
+
+    async def forward_all(self) -> str:
+        """Let everybody in to its first host, as a machine's router does; return its address."""
+        rules = FORWARDS.format(host=self.address_of(1))
+        await execute(*self.enter(), "nft", "-f", "-", stdin=rules)
+        return address(self.lab, self._number)
 
     async def dial_in(self, outside: str) -> None:
         """Have the address *outside* from the provider, in place of the one before."""

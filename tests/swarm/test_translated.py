@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from tests.lab import Host, Lab, eventually
@@ -11,8 +13,6 @@ pytestmark = pytest.mark.level5
 
 #: Of the internet, and of no host there.
 PUBLIC = {"h1": "192.88.99.1", "h2": "192.88.99.2"}
-#: Of a plant's LAN, with a router before each machine.
-OF_PLANT = {"h1": "192.168.77.1", "h2": "192.168.77.2"}
 #: The rules of a host for another one: it sends to its public address only, and hears from it.
 TRANSLATE = """
 table netdev cloud {{
@@ -28,37 +28,29 @@ table netdev cloud {{
 """
 
 
-async def see_only_public_address(host: Host, other: Host, public: str) -> None:
+async def see_only_public_address(host: Host, other: Host) -> None:
+    public = PUBLIC[other.name]
     await host.run("ip", "route", "add", "default", "via", other.address, "dev", "eth0")
     rules = TRANSLATE.format(card=other.address, public=public)
     await host.run("nft", "-f", "-", stdin=rules)
 
 
-@pytest.mark.parametrize("outside", [PUBLIC, OF_PLANT], ids=["cloud", "plant"])
-async def test_a_swarm_of_hosts_with_translated_addresses(outside) -> None:
-    def where(host):
-        card = ("--listen-addr", host.address) if outside is OF_PLANT else ()
-        return "--advertise-addr", outside[host.name], *card
-
+async def test_a_swarm_of_hosts_with_translated_addresses() -> None:
     async with Lab(2) as lab:
         s, (h1, h2) = Swarm(lab), lab.hosts
-        await see_only_public_address(h1, h2, outside["h2"])
-        await see_only_public_address(h2, h1, outside["h1"])
+        await see_only_public_address(h1, h2)
+        await see_only_public_address(h2, h1)
         for host in lab.hosts:
             await host.start_daemon()
             await host.wait_ready()
         refused = await h1.run("swarmlet", "init", "--advertise-addr", "10.1.2.3", check=False)
         assert "10.1.2.3 is not an address of this host" in refused.stderr
-        await h1.run("swarmlet", "init", *where(h1))
-        join = ("join", *where(h2), "--token", await s.token("worker"))
-        await h2.run("swarmlet", *join, f"{outside['h1']}:7947")
-        await h2.stop_daemon()  # it has stored how it is reached
-        await h2.start_daemon()
-        await h2.wait_ready()
-        await s.wait_nodes_ready()
+        await h1.run("swarmlet", "init", "--advertise-addr", PUBLIC["h1"])
+        join = ("join", "--advertise-addr", PUBLIC["h2"], "--token", await s.token("worker"))
+        await h2.run("swarmlet", *join, f"{PUBLIC['h1']}:7947")
         await s.load_busybox()
         nodes = await s.nodes()
-        assert {name: node["Status"]["Addr"] for name, node in nodes.items()} == outside
+        assert {name: node["Status"]["Addr"] for name, node in nodes.items()} == PUBLIC
 
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "shop")
         await s.create("web", "--network", "shop", "--replicas", "2", "--publish", "8080:80")
@@ -71,7 +63,6 @@ async def test_a_swarm_of_hosts_with_translated_addresses(outside) -> None:
         for address in found:
             await h1.run("swarmlet", "exec", "web.1", "ping", "-c", "1", "-W", "5", address)
         assert len(found) == 2
-        assert not any("Address" in node["Status"] for node in (await s.nodes()).values()), "lost"
         names = {
             (await h1.run("curl", "-s", "-m", "5", "localhost:8080")).stdout for _ in range(20)
         }
@@ -79,6 +70,43 @@ async def test_a_swarm_of_hosts_with_translated_addresses(outside) -> None:
         # For these a host calls itself, which it cannot at its public address.
         await h1.run("swarmlet", "net", "check")
         await h1.run("swarmlet", "ca", "--rotate")
+
+
+async def test_machines_with_the_same_address_behind_routers_that_forward() -> None:
+    """These routers are Linux's, and get packets whose checksums are yet to be made."""
+    async with Lab(3, behind=2) as lab:
+        s, (outside, h2, h3) = Swarm(lab), lab.hosts
+        second, third = [await site.forward_all() for site in lab.sites]
+        for host in lab.hosts:
+            await host.start_daemon()
+            await host.wait_ready()
+        refused = await h2.run("docker", "swarm", "init", "--advertise-addr", second, check=False)
+        assert "--listen-addr" in refused.stderr
+        card = "--listen-addr", f"{h2.address}:7947"
+        await h2.run("docker", "swarm", "init", "--advertise-addr", second, *card)
+        join = "swarmlet", "join", "--token", await s.token("manager", h2), f"{second}:7947"
+        await outside.run(*join)
+        await h3.run(*join, "--advertise-addr", third, *card)
+        await h3.stop_daemon()  # it has stored how it is reached
+        await h3.start_daemon()
+        await h3.wait_ready()
+        await s.load_busybox()
+        await s.wait_nodes_ready()
+
+        await outside.run("swarmlet", "network", "create", "-d", "overlay", "shop")
+        await s.create("web", "--mode", "global", "--network", "shop", "--publish", "8080:80")
+        names = {task["ID"][:12] for task in await s.wait_running("web", 3)}
+        addresses = {outside.address, second, third}
+        for address in addresses:
+            urls = [f"http://{address}:8080/"] * 8
+            await eventually(
+                partial(lab.client, "curl", "-sS", "-m", "3", "-H", "Connection: close", *urls),
+                until=lambda done: set(done.stdout.split()) == names,
+            )
+        await outside.run("swarmlet", "net", "check")
+        states = [node["Status"] for node in (await s.nodes()).values()]
+        assert {state["Addr"] for state in states} == addresses
+        assert not any("Address" in state for state in states), "none is shown as lost"
 
 
 @pytest.mark.costly
