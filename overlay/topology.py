@@ -76,8 +76,8 @@ class Underlay:
     def keeps_checksums(self) -> bool:
         """Whether VXLAN's own checksum survives the way; the frames inside have theirs anyway.
 
-        A Linux that translates a packet whose inner checksum is yet to be made, as the host of a
-        virtual machine does, breaks the outer one. IPv6 cannot do without.
+        Linux corrupts it when it does NAT on a packet whose inner checksum is left to the card, as
+        on the host of a virtual machine. IPv6 requires it.
         """
         return self.card is None or self.card.version == 6
 

@@ -118,7 +118,8 @@ class Node:
         self._rng = rng
         self.id = NodeId(credentials.node)
         self.cluster_id = credentials.cluster
-        self._listen, network.card = parse_address(membership.listen), membership.card
+        self._listen = parse_address(membership.listen)
+        network.card = membership.card
         self.journal = open_journal(settings.state_dir, vault)
         self.clock = ClusterClock(
             time.time, float(self.journal.number("floor")), steady=time.monotonic

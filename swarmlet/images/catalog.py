@@ -52,8 +52,8 @@ class ImageRecord:
         former_names: Those with a digest that it has lost, which still tell a push where its blobs
             are. They are not stored.
         lacks: The architectures of nodes whose image in the index is not here.
-        pushed: Its digest in those repositories of its names that it was pushed to. That is another
-            than here if layers were compressed on the way, or one platform of several was sent.
+        pushed: Its digest in those repositories of its names that it was pushed to. It differs from
+            ours if layers were compressed on the way, or one platform of several was sent.
     """
 
     target: Descriptor
