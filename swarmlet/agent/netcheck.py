@@ -24,8 +24,6 @@ from overlay import NotConverged, resources, views
 from overlay.desired import overlay_mtu_bytes
 from overlay.dns import Kind as Question
 from overlay.naming import overlay_namespace
-from overlay.nftables import open_nft
-from overlay.passage import shut_to_ipv6
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
 from overlay.surroundings import read_ipv6_beside
 from overlay.topology import IPAddress, Network, Protocol, Topology
@@ -51,6 +49,7 @@ from swarmlet.agent.netprobes import (
     resolves,
 )
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.sixnotes import notes_on_ipv6
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.agent.surroundings import NAMING
 from swarmlet.model import detour_port, tunnel_port
@@ -122,7 +121,8 @@ class NetCheck:
             self._topology = now
         once = dict.fromkeys(self._faults)  # a container may have an address of each version
         in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
-        notes = *self._notes, *sorted(local.notes), *await self._notes_on_ipv6()
+        of_ipv6 = await notes_on_ipv6(self._host, self._topology, self._networks)
+        notes = *self._notes, *sorted(local.notes), *of_ipv6
         here = self._sandboxes().intersection(e.task for e in self._unready)
         tasks = tuple(sorted(self._unheard)), tuple(sorted(here))
         return Checked(self._ways, (*of_hosts, *in_order), notes, self._own_ipv6(), *tasks)
@@ -155,28 +155,6 @@ class NetCheck:
         for port, failure in sorted(failures.items()):
             self._fault("", f"[{address}]:{port}", "published port", f"{failure}: {advice}")
         return Checked(self._ways, tuple(self._faults))
-
-    async def _notes_on_ipv6(self) -> list[str]:
-        """What is in the way of the mesh's clients of IPv6, as far as this host can see."""
-        ingress = self._topology.ingress
-        if not (ingress and any(n.id == ingress.network and n.subnet_ipv6 for n in self._networks)):
-            return []
-        if overlap := self._host.surroundings.overlap:
-            return [
-                f"clients of IPv6 are proxied: the ingress network overlaps this host's {overlap}; "
-                "make it again with another subnet"
-            ]
-        chains: list[str] = []
-        if self._topology.enters_by_ipv6:
-            with suppress(OSError):  # _check_kernel() has said so
-                chains = await trio.to_thread.run_sync(
-                    lambda: shut_to_ipv6(open_nft(), NAMING.links)
-                )
-        return [
-            f"clients of IPv6 may not reach published ports: {chain} drops by default; "
-            f"let it forward from and to {NAMING.ingress_link}"
-            for chain in chains
-        ]
 
     async def _check_networks(self, local: LocalCheck) -> None:
         """Side by side: a broken hop that they share costs its seconds once."""

@@ -214,7 +214,7 @@ async def found_on_dual_stack(monkeypatch, is_lost, *more):
     monkeypatch.setattr(netcheck, "connect", AsyncMock(return_value=""))
     monkeypatch.setattr(netcheck.NetCheck, "_check_routes", lambda _: None)
     monkeypatch.setattr(netcheck.NetCheck, "_own_ipv6", lambda _: None)
-    monkeypatch.setattr(netcheck.NetCheck, "_notes_on_ipv6", AsyncMock(return_value=[]))
+    monkeypatch.setattr(netcheck, "notes_on_ipv6", AsyncMock(return_value=[]))
     return (await netcheck.check(host)).faults
 
 
