@@ -37,6 +37,7 @@ from swarmlet.agent.localcheck import LocalCheck
 from swarmlet.agent.localways import default_bridge, segments
 from swarmlet.agent.netprobes import (
     AT_ONCE,
+    DISCARD_PORT,
     HOST,
     REFUSED,
     SILENT,
@@ -45,6 +46,7 @@ from swarmlet.agent.netprobes import (
     Fault,
     connect,
     in_short,
+    loses_checksums,
     ping,
     resolves,
 )
@@ -65,8 +67,6 @@ HOPS: Mapping[type[Resource], str] = {
 }
 #: Nobody's (RFC 3849), so the default route leads there. Nothing is sent to it.
 FAR_AWAY = ip_address("2001:db8:ffff::1")
-#: Hardly a task listens there (RFC 863), so its kernel answers and its program is left alone.
-DISCARD_PORT = 9
 NOT_READY = "not ready, so perhaps not running"
 MEDDLING = "another program changes the host's network"
 
@@ -399,6 +399,8 @@ class NetCheck:
         reached = {remote[one]: one for one in in_order if remote[one] not in silent}
         reached.pop(self._own, None)
         checks = [partial(self._check_size, network, source, v, a) for v, a in reached.items()]
+        by_ipv4 = {at: one for one, at in remote.items() if one.version == 4 and at in reached}
+        checks += [partial(self._check_sums, network, source, v, a) for v, a in by_ipv4.items()]
         await self._at_once([*checks, *self._name_checks(network, source, lost)])
 
     def _past_own_firewall(
@@ -477,6 +479,17 @@ class NetCheck:
                     f"`ip -{host.version} route flush cache` on both"
                 )
             self._fault(network.name, node.name if node else vtep, "MTU", advice)
+
+    async def _check_sums(
+        self, network: Network, source: Path, vtep: str, address: IPAddress
+    ) -> None:
+        if await loses_checksums(source, address):
+            node = self._nodes.get(vtep)
+            advice = (
+                "pings arrive, but TCP and UDP are lost: this host's card, or NAT on the way, gets "
+                "their checksums wrong. Run `ethtool -K INTERFACE tx off` on this host"
+            )
+            self._fault(network.name, node.name if node else vtep, "checksums", advice)
 
     def _name_checks(
         self, network: Network, source: Path, lost: Set[IPAddress]

@@ -30,6 +30,10 @@ REFUSED, SILENT = "refuses", "does not answer"
 STALLED = "takes the connection, then says nothing"
 #: Seconds for a program to notice a connection: a busy one is far slower than its kernel.
 PROGRAM_PATIENCE = 5.0
+#: Hardly a task listens there (RFC 863), so its kernel answers and its program is left alone.
+DISCARD_PORT = 9
+#: Of asm-generic/socket.h: datagrams of IPv4 go without a checksum.
+SO_NO_CHECK = 11
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +119,33 @@ async def ping(source: Path, address: IPAddress, *, size_bytes: int = 0) -> bool
                     await echo.send(size_bytes)
                     await echo.receive()
                     return True
+    return False
+
+
+async def loses_checksums(source: Path, address: IPAddress) -> bool:
+    """Whether datagrams from *source* get to *address* only if they have no checksum.
+
+    The kernel leaves those of TCP and UDP to the network card, and makes that of a ping itself.
+    Some cards, and NAT in Linux, get them wrong inside VXLAN.
+    """
+    if not await _is_refused(source, address, tries=1, has_checksum=False):
+        return False  # the container drops such datagrams, which tells nothing
+    return not await _is_refused(source, address, tries=TRIES, has_checksum=True)
+
+
+async def _is_refused(source: Path, address: IPAddress, *, tries: int, has_checksum: bool) -> bool:
+    open_socket = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
+    try:
+        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
+        with trio.socket.from_stdlib_socket(opened) as sock:
+            sock.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, not has_checksum)
+            await sock.connect((str(address), DISCARD_PORT))
+            for _ in range(tries):
+                with trio.move_on_after(PATIENCE):
+                    await sock.send(b"swarmlet net check")
+                    await sock.recv(1)
+    except OSError as exc:
+        return isinstance(exc, ConnectionRefusedError)
     return False
 
 

@@ -43,6 +43,11 @@ class Host:
 
 
 @pytest.fixture(autouse=True)
+def checksums(monkeypatch):
+    monkeypatch.setattr(netcheck, "loses_checksums", AsyncMock(return_value=False))
+
+
+@pytest.fixture(autouse=True)
 def routes(monkeypatch):
     made = Host().topology
 

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from tests.lab import Host, Lab, eventually
-from tests.swarm.cluster import Swarm
+from tests.swarm.cluster import Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
@@ -107,6 +107,21 @@ async def test_machines_with_the_same_address_behind_routers_that_forward() -> N
         states = [node["Status"] for node in (await s.nodes()).values()]
         assert {state["Addr"] for state in states} == addresses
         assert not any("Address" in state for state in states), "none is shown as lost"
+
+
+async def test_net_check_names_a_host_whose_checksums_are_wrong() -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        await h1.run("swarmlet", "network", "create", "-d", "overlay", "shop")
+        await s.create("web", "--mode", "global", "--network", "shop")
+        await h1.run("swarmlet", "net", "check")
+        chain = "add chain ip t out { type filter hook postrouting priority 0; }"
+        # The lab's cards verify nothing. So drop what a receiver would: inner UDP with a checksum.
+        rule = "add rule ip t out udp dport 4789 @th,312,8 17 @th,448,16 != 0 drop"
+        await h2.run("nft", f"add table ip t; {chain}; {rule}")
+        checked = await h1.run("swarmlet", "net", "check", check=False)
+        rows = [line.split()[:4] for line in checked.stdout.splitlines()[1:]]
+        assert (checked.code, rows) == (1, [["h2", "shop", "h1", "checksums"]])
 
 
 @pytest.mark.costly
