@@ -134,10 +134,8 @@ async def loses_checksums(source: Path, address: IPAddress) -> bool:
 
 
 async def _is_refused(source: Path, address: IPAddress, *, tries: int, has_checksum: bool) -> bool:
-    open_socket = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
     try:
-        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
-        with trio.socket.from_stdlib_socket(opened) as sock:
+        with await _datagram_socket(source, socket.AF_INET) as sock:
             sock.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, not has_checksum)
             await sock.connect((str(address), DISCARD_PORT))
             for _ in range(tries):
@@ -153,18 +151,15 @@ async def answers_arp(source: Path, own: Attachment, address: IPAddress, mac: st
     """Whether *address* answers a request to *mac* now: the kernel's table says what once did."""
     if address.version != 4:
         return False
-    open_socket = partial(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM)
-    with suppress(OSError):
-        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
-        with trio.socket.from_stdlib_socket(opened) as sock:
-            await sock.bind((own.interface, arp.ETH_P_ARP))
-            request = arp.request(sock.getsockname()[4], own.address, address)
-            for _ in range(TRIES):
-                with trio.move_on_after(PATIENCE):
-                    await sock.sendto(request, arp.to(own.interface, mac))
-                    while True:
-                        if arp.is_reply_of(await sock.recv(64), address):
-                            return True
+    with suppress(OSError), await _datagram_socket(source, socket.AF_PACKET) as sock:
+        await sock.bind((own.interface, arp.ETH_P_ARP))
+        request = arp.request(sock.getsockname()[4], own.address, address)
+        for _ in range(TRIES):
+            with trio.move_on_after(PATIENCE):
+                await sock.sendto(request, arp.to(own.interface, mac))
+                while True:
+                    if arp.is_reply_of(await sock.recv(64), address):
+                        return True
     return False
 
 
@@ -174,13 +169,17 @@ async def resolves(source: Path, name: str, kind: Question) -> bool:
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     question = identity + struct.pack("!5H", 0x100, 1, 0, 0, 0) + labels
     question += struct.pack("!xHH", kind, 1)
-    open_socket = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
-    with suppress(OSError):
-        opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
-        with trio.socket.from_stdlib_socket(opened) as sock:
-            for _ in range(TRIES):
-                with trio.move_on_after(PATIENCE):
-                    await sock.sendto(question, RESOLVER)
-                    answer = await sock.recv(1 << 12)
-                    return answer[:2] == identity and struct.unpack_from("!H", answer, 6)[0] > 0
+    with suppress(OSError), await _datagram_socket(source, socket.AF_INET) as sock:
+        for _ in range(TRIES):
+            with trio.move_on_after(PATIENCE):
+                await sock.sendto(question, RESOLVER)
+                answer = await sock.recv(1 << 12)
+                return answer[:2] == identity and struct.unpack_from("!H", answer, 6)[0] > 0
     return False
+
+
+async def _datagram_socket(source: Path, family: int) -> trio.socket.SocketType:
+    """Return one in the namespace *source*. Raises OSError."""
+    open_socket = partial(socket.socket, family, socket.SOCK_DGRAM)
+    opened = await trio.to_thread.run_sync(run_in_netns, source, open_socket)
+    return trio.socket.from_stdlib_socket(opened)
