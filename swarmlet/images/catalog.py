@@ -289,8 +289,10 @@ class Catalog:
         return self.images[key] if key else None
 
     def _pushed_as(self, reference: Reference) -> ImageRecord | None:
-        wanted, images = replace(reference, tag=None), self if reference.digest else ()
-        return next((image for image in images if wanted in image.pushed), None)
+        if not reference.digest:
+            return None
+        wanted = replace(reference, tag=None)
+        return next((image for image in self if wanted in image.pushed), None)
 
     # Changing.
     def with_image(self, image: ImageRecord) -> Catalog:

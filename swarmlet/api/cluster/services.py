@@ -263,14 +263,16 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
 
 def _tried_again_on(view: View, service: Service, tasks: Sequence[Task]) -> set[NodeId]:
     """The nodes that have rejected a global task, and have no other until its next try."""
+    rejected = [t for t in tasks if t.outcome and t.outcome.state is TaskState.REJECTED]
+    if not rejected:
+        return set()
     places: dict[NodeId, list[Task]] = {}
     for task in tasks:
         places.setdefault(task.only_node or task.node, []).append(task)
     return {
         task.node
-        for task in tasks
-        if task.outcome and task.outcome.state is TaskState.REJECTED and view.is_up(task.node)
-        if may_start(service.spec.task, view.state.nodes[task.node])
+        for task in rejected
+        if view.is_up(task.node) and may_start(service.spec.task, view.state.nodes[task.node])
         if tried_again_at(view, task, places[task.only_node or task.node]) is not None
     }
 
