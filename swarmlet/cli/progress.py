@@ -419,7 +419,7 @@ def _monitor(service: Document) -> float:
 def _task_lines(
     name: str, current: Mapping[str, Document], wanted: int, nodes: Sequence[Document]
 ) -> list[Line]:
-    if wanted > BARS_MAX:
+    if not 0 < wanted <= BARS_MAX:
         return []
     hostnames = host_names(nodes)
     lines = []

@@ -95,6 +95,8 @@ def test_no_replicas_converge_at_once() -> None:
     core = Convergence("web")
     assert not core.step(service(0), [], NODES, 0.0).done
     assert core.step(service(0), [], NODES, 5.0).done
+    look = Convergence("web").step(service(0), [task(1, "failed", error="exit 3")], NODES, 0.0)
+    assert not [text for text in texts(look) if "1/0" in text]
 
 
 def test_task_on_a_lost_node_does_not_count() -> None:
