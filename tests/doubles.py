@@ -128,7 +128,7 @@ class Runtime:
             self.end(id_, code=137)
             del self.containers[id_]
 
-    async def keep_log(self, id_: str) -> None:
+    async def keep_log(self, id_: str, files: object = None) -> None:
         await trio.lowlevel.checkpoint()
         assert self.containers[id_].exit is not None
 

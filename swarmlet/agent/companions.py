@@ -204,9 +204,9 @@ class Companions:
         await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
 
     async def keep_logs(self, entry: Entry) -> None:
-        """The task has ended: of its companions only the logs are kept."""
+        """The task has ended: its companions are cleared away, too."""
         for state in self._of(entry):
-            await self._remains.keep_log(state.id)
+            await self._remains.keep_log(entry, state.id)
 
     async def remove_groups(self, entry: Entry) -> None:
         """The task has ended and keeps its files, but needs no control groups."""

@@ -1,8 +1,9 @@
 """What is left of a task's containers that have ended: how they did, and the ends of their logs.
 
 A container that ends is replaced on its host, and nothing of that is written by the managers. So
-its host keeps the last few, for `service ps` and `service logs`: without their files, and with no
-more of their logs than two files each. They go when newer ones take their places, or with the task.
+its host keeps the last few, for `service ps` and `service logs`: with no more of their logs than
+two files each, and their own files while there is room (keptfiles.py). They go when newer ones take
+their places, or with the task.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from swarmlet.agent.causes import Cause, leave_cause, read_cause
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.ids import attempt_of
+from swarmlet.agent.keptfiles import Keeper
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.plaintext import plain
@@ -62,6 +64,7 @@ class Remains:
         self._supervisor = supervisor
         self._volumes = volumes
         self._why = why
+        self.files = Keeper(supervisor)
 
     async def blame(self, entry: Entry, container: str, fault: str) -> None:
         """Note that *container* is to be stopped for a *fault* that a check or a hook has found."""
@@ -98,7 +101,7 @@ class Remains:
         end = _end_of(container, exited, entry.log_tail, entry.error)
         earlier = [known for known in entry.ends if known.container != container]
         await self._remember(entry, [*earlier, end])
-        await self.keep_log(container)
+        await self.keep_log(entry, container)
 
     async def find_again(self, entry: Entry, states: Iterable[ContainerState]) -> None:
         """Take over what an earlier daemon laid aside, and add the ends that it did not note."""
@@ -115,14 +118,18 @@ class Remains:
         for forgotten in ends[:-ENDS_KEPT]:
             await self.remove(forgotten.container)
 
-    async def keep_log(self, container: str) -> None:
-        """Remove all of a container that has ended but its log; if that fails, all of it."""
+    async def keep_log(self, entry: Entry, container: str) -> None:
+        """Clear an ended container away but for its log and files; if that fails, remove it."""
         state = self._supervisor.state_of(container)
         if state is None or state.exit is None:
             await self.remove(container)  # it never ran
             return
+        is_going = entry.task is None or entry.task.desired is Desired.REMOVE
         try:
-            await self._supervisor.keep_log(container)
+            if is_going or self._is_removed(container):
+                await self._supervisor.keep_log(container)
+            else:
+                await self.files.keep(state)
             await self._remove_volumes(state)
         except* Exception as failures:
             reason = self._why(f"container/{container}", failures)

@@ -177,7 +177,7 @@ class Worker:
                     logger.warning("tasks not started reason=%s", self._why("assignment", exc))
                 await trio.sleep(LOOK_AGAIN)
             try:
-                await trio.sleep_forever()
+                await self._boundary.keep_up(self._remains.files.run)
             finally:
                 self._nursery = None  # an assignment that is being stored still arrives
                 self._volumes.claims.clear()  # the volumes outlive this node's time in a swarm
@@ -501,7 +501,7 @@ class Worker:
 
     async def _keep_logs(self, entry: Entry, service: str) -> None:
         entry.has_files = False
-        await self._endings.tidy(service, partial(self._remains.keep_log, entry.container))
+        await self._endings.tidy(service, partial(self._remains.keep_log, entry, entry.container))
         await self._companions.keep_logs(entry)
 
     async def _note_exit(self, entry: Entry, container: str) -> None:

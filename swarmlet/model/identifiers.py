@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from swarmlet.model import TaskId
+from swarmlet.numerals import SHORT_ID
 
 ID_CHARACTERS = 25
 ID_ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
@@ -18,6 +19,11 @@ def row_id(container: str) -> TaskId:
         number, place = divmod(number, len(ID_ALPHABET))
         characters.append(ID_ALPHABET[place])
     return TaskId("".join(characters))
+
+
+def is_row_of(reference: str, container: str) -> bool:
+    """Whether *reference* is the id of that row, whole or as `service ps` shortens it."""
+    return len(reference) in (SHORT_ID, ID_CHARACTERS) and row_id(container).startswith(reference)
 
 
 def digest_in(image: str) -> str:

@@ -492,12 +492,13 @@ def removal(driver: Driver, place: Place) -> list[HostStep]:
     return [*steps, *_removal_of_processes(driver, place), RemoveTree(place.state)]
 
 
-def reduction(driver: Driver, place: Place, log: LogConfig) -> list[HostStep]:
+def reduction(driver: Driver, place: Place, log: LogConfig, *, keeps_layer: bool) -> list[HostStep]:
     """Return what leaves of a container that has ended its state file and the end of its log.
 
     That is its newest file, which may just have been begun, and the one before.
     """
-    layer = [RemoveTree(f"{place.state}/{name}") for name in ("upper", "work")]
+    names = ("work",) if keeps_layer else ("upper", "work")
+    layer = [RemoveTree(f"{place.state}/{name}") for name in names]
     older = [
         RemoveFile(f"{place.log}.{number}{suffix}")
         for number in range(2, log.files_max + 1)

@@ -22,12 +22,13 @@ from pathlib import Path
 from typing import Any
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.records import decode
+from swarmlet.fields.records import decode, encode
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.birth import EXIT_FILE, LIFE_FILE
 from swarmlet.runtime.pids import seconds_since
 from swarmlet.runtime.rootfs import STATE_FILE
-from swarmlet.runtime.spec import ContainerSpec
+from swarmlet.runtime.spec import ContainerSpec, Mount
+from swarmlet.runtime.values import changed
 
 VERSION = 1
 
@@ -76,6 +77,15 @@ class ExitStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class KeptFiles:
+    """The own layer of a container that was cleared away, and the *mounts* that it had."""
+
+    size: int
+    inodes: int
+    mounts: tuple[Mount, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerState:
     """One container as it is now. *spec* has no contents of secret files."""
 
@@ -90,6 +100,8 @@ class ContainerState:
     boot_id: str = ""
     oom_kills: int = 0  # of any of its processes; not stored, since its control group has it
     pauses: int = 0  # under this daemon: by it others see a pause that is over again
+    is_reduced: bool = False  # cleared away but for its log and its *files*
+    files: KeptFiles | None = None
 
     def changed(self, **changes: Any) -> ContainerState:
         """Return the state with *changes*. A process that has ended stays so: an operation that was
@@ -100,6 +112,13 @@ class ContainerState:
         if state.status is Status.PAUSED and self.status is not Status.PAUSED:
             return replace(state, pauses=self.pauses + 1)
         return state
+
+    def reduction(self, files: KeptFiles | None) -> dict[str, Any]:
+        """Return the changes that clear it away. Files that were given up do not come back."""
+        # Its volumes and its range of ids are free for other containers.
+        spec = changed(self.spec, mounts=(), uid_mappings=(), gid_mappings=(), runtime="")
+        is_too_late = self.is_reduced and self.files is None
+        return {"spec": spec, "is_reduced": True, "files": None if is_too_late else files}
 
     @property
     def seconds_up(self) -> float:
@@ -130,6 +149,8 @@ def write_state(folder: str, state: ContainerState) -> None:
             "finished_at": exit_.finished_at,
             "lost": exit_.lost,
         }
+    if state.is_reduced:
+        value["files"] = state.files and encode(state.files)
     path = f"{folder}/{STATE_FILE}"
     flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
     fresh = path
@@ -153,6 +174,7 @@ def read_state(folder: str) -> ContainerState | None:
             return None
         if value["status"] == Status.CREATING.value:
             value |= _read_life(folder)
+        files = value.get("files")
         return ContainerState(
             id=value["id"],
             spec=ContainerSpec.from_json(value["spec"], strict=False),
@@ -163,6 +185,8 @@ def read_state(folder: str) -> ContainerState | None:
             started_at=value["started_at"],
             exit=decode(ExitStatus, value["exit"], strict=False) if "exit" in value else None,
             boot_id=value["boot_id"],
+            is_reduced="files" in value,
+            files=decode(KeptFiles, files, strict=False) if files else None,
         )
     except (OSError, ValueError, KeyError, TypeError, SpecError):
         return None

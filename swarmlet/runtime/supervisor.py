@@ -55,7 +55,7 @@ from swarmlet.runtime.spec import (
     signal_number,
     validate_resources,
 )
-from swarmlet.runtime.state import ContainerState, ExitStatus, Status, write_state
+from swarmlet.runtime.state import ContainerState, ExitStatus, KeptFiles, Status, write_state
 from swarmlet.runtime.statistics import ContainerStats
 from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
 from swarmlet.runtime.usage import read_stats
@@ -417,21 +417,20 @@ class Supervisor(TableMembers):
                     raise
         logger.info("container removed id=%s", container_id)
 
-    async def keep_log(self, container_id: str) -> None:
-        """Remove all of a container that has ended but the end of its log, and how it ended."""
+    async def keep_log(self, container_id: str, files: KeptFiles | None = None) -> None:
+        """Remove all of an ended container but how it ended, the end of its log, and *files*."""
         record = self.table.find(container_id)
         async with record.lock:
             state = record.state
             if state.status is not Status.EXITED:
                 raise RuntimeFailure(container_id, f"the container is {state.status.value}")
-            # Its volumes and its range of ids are free for other containers.
-            spec = changed(state.spec, mounts=(), uid_mappings=(), gid_mappings=(), runtime="")
             place = self.table.place_of(container_id)
             with trio.CancelScope(shield=True):
                 await self._maker(state.spec).delete(place)
                 await self.table.forget(container_id, is_dead=True)
-                self.table.change(record, spec=spec)
-                steps = reduction(self.driver, place, spec.log)
+                self.table.change(record, **state.reduction(files))
+                has_files = record.state.files is not None
+                steps = reduction(self.driver, place, state.spec.log, keeps_layer=has_files)
                 if state.spec.runtime:
                     steps += self.driver.others(container_id)
                 await self.table.execute(container_id, steps, first=record.state)

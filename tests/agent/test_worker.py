@@ -71,7 +71,7 @@ class Runtime:
         await trio.lowlevel.checkpoint()
         self.containers.pop(id_, None)
 
-    async def keep_log(self, id_: str) -> None:
+    async def keep_log(self, id_: str, files: object = None) -> None:
         await trio.lowlevel.checkpoint()
 
     def state_of(self, id_: str) -> ContainerState | None:

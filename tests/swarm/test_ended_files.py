@@ -13,6 +13,62 @@ from tests.swarm.cluster import swarm
 pytestmark = pytest.mark.level5
 
 
+async def test_the_files_of_a_task_that_crashed_or_was_replaced_can_be_read():
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+
+        async def sh(host, line):
+            said = await host.run("sh", "-c", line, check=False)
+            return (said.stdout + said.stderr).strip()
+
+        async def earlier_row(service):
+            listing = (
+                f"swarmlet service ps -f desired-state=shutdown --format {{{{.ID}}}} {service}"
+            )
+            return await eventually(partial(sh, h1, listing), until=bool)
+
+        crash = "echo core > /dump; rm /bin/vi; echo row > /data/db; exit 3"
+        there = "--detach", "--constraint=node.hostname==h2"
+        options = "--restart-delay=1h", "--mount=src=data,dst=/data"
+        await s.create("crash", *there, *options, command=("sh", "-c", crash))
+        row = await earlier_row("crash")
+        for host in h1, h2:
+            assert await sh(host, f"docker cp {row}:/dump - | tar xO") == "core"
+        assert await sh(h1, f"swarmlet cp {row}:/data/db - | tar xO") == "row"
+        assert {"A /dump", "D /bin/vi"} <= set((await sh(h1, f"docker diff {row}")).splitlines())
+        assert await sh(h1, f"docker export {row} | tar xO dump") == "core"
+        await h1.run("docker", "commit", row, "crashed")
+        assert await sh(h2, "docker run --rm crashed cat /dump") == "core"
+        assert "Desired" in await sh(h1, f"docker inspect {row}"), "there the id means a task"
+
+        # They hold no volume, and outlast the daemon.
+        await h1.run("swarmlet", "service", "scale", "--detach", "crash=0")
+        await eventually(
+            partial(sh, h2, "docker volume rm data"), until=lambda said: said == "data"
+        )
+        await h2.stop_daemon()
+        await h2.start_daemon()
+        await h2.wait_ready()
+        assert await sh(h2, f"docker cp {row}:/dump - | tar xO") == "core"
+        assert "its volume at /data was removed" in await sh(h2, f"docker cp {row}:/data/db -")
+
+        await s.create("web", *there, command=("sh", "-c", "echo photo > /upload; sleep 1000"))
+        await s.wait_running("web", 1)
+        await eventually(partial(sh, h1, "docker diff web.1"), until=lambda said: "upload" in said)
+        await h1.run("swarmlet", "service", "update", "--force", "web")
+        assert await sh(h1, f"docker cp {await earlier_row('web')}:/upload - | tar xO") == "photo"
+
+        # A copy breaks off if its files go meanwhile: it must not pass for whole.
+        many = "for n in $(seq 20); do head -c 1000000 /dev/zero > /tmp/$n; done; exit 1"
+        await s.create("many", *there, "--restart-delay=1h", command=("sh", "-c", many))
+        copy = f"docker cp {await earlier_row('many')}:/tmp - || echo broken off >&2"
+        prune = "head -c 1 >/dev/null; swarmlet container prune -f; cat >/dev/null"
+        said = await sh(h2, f"{{ {copy}; }} | {{ {prune}; }}")
+        assert "Total reclaimed space: 20MB" in said
+        assert "broken off" in said
+        assert "only its log is kept" in await sh(h2, f"docker diff {row}")
+
+
 async def test_the_image_does_not_pass_for_files_that_are_gone():
     async with swarm(1, 0) as s:
 
@@ -23,9 +79,12 @@ async def test_the_image_does_not_pass_for_files_that_are_gone():
             return (await eventually(find, until=lambda said: said.stdout)).stdout.strip()
 
         good, bad = await ended("good", 0), await ended("bad", 1)
+        writing = partial(s.first.run, "docker", "cp", "/etc/hosts", f"{bad}:/", check=False)
+        await eventually(writing, until=lambda said: "can only be read" in said.stderr)
+        await s.first.run("docker", "container", "prune", "-f")
         for words in ("cp", f"{bad}:/etc/passwd", "-"), ("export", bad), ("diff", bad):
-            ask = partial(s.first.run, "docker", *words, check=False)
-            await eventually(ask, until=lambda said: "only its log is kept" in said.stderr)
+            said = await s.first.run("docker", *words, check=False)
+            assert "only its log is kept" in said.stderr
         assert "result" in (await s.first.run("docker", "cp", f"{good}:/etc/passwd", "-")).stdout
 
         # As docker-gen finds its own container, and as Dozzle lists and stores all.

@@ -46,8 +46,8 @@ async def test_jobs_end_well_and_run_again_when_they_are_told_to() -> None:
         await h1.run("docker", "diff", first)
         await h1.run("swarmlet", "service", "update", "--force", "count")
         await eventually(
-            lambda: h1.run("docker", "diff", first, check=False),
-            until=lambda said: "only its log is kept" in said.stderr,
+            lambda: h1.run("docker", "cp", f"{first}:/scratch", "-", check=False),
+            until=lambda said: "its volume at /scratch was removed" in said.stderr,
         )
         logs = await h1.run("docker", "service", "logs", "--raw", "count")
         assert len(logs.stdout.splitlines()) == 4000

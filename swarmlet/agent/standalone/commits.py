@@ -6,6 +6,7 @@ that layer on those of the container's own. Imported when the first commit comes
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -34,10 +35,11 @@ async def commit(
     comment: str,
     author: str,
     changes: list[str],
+    check: Callable[[], object] = lambda: None,
 ) -> Digest:
     """Make an image of *base* and what the container on *disk* changed of it; return its id.
 
-    *config* says how it starts.
+    *config* says how it starts. *check* raises if the files went while they were read.
 
     Raises:
         ImageError: the base is gone, a change is invalid, or the disk is full.
@@ -54,6 +56,7 @@ async def commit(
         try:
             with moving_files():
                 layer, diff_id = await run_stoppable(store)
+            check()
             hold(layer.digest)
             await images.take_layer(file, layer.digest)
         except BaseException:  # as when the container is removed while the disk takes the layer

@@ -14,7 +14,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
-from pathlib import Path
 from typing import Any
 
 import trio
@@ -45,6 +44,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.standalone.rootfs import Subject
 from swarmlet.agent.standalone.starting import check_sources
+from swarmlet.agent.standalone.taskfiles import require_files
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
@@ -385,12 +385,7 @@ class Engine(Holdings):
 
     def require_files_of_task(self, state: ContainerState) -> None:
         """Raise Conflict if they are gone."""
-        if state.exit is not None and not Path(self.starter.upper_of_task(state)).is_dir():
-            # Those of its image would pass for them.
-            raise Conflict(
-                f"container {state.id} has ended, and only its log is kept; "
-                "give its service a named volume for files that must stay"
-            )
+        require_files(state, self.starter.upper_of_task(state))
 
     async def commit(
         self,
@@ -402,6 +397,7 @@ class Engine(Holdings):
         comment: str,
         author: str,
         changes: list[str],
+        check: Callable[[], object] = lambda: None,
     ) -> str:
         """Make an image of a container that was made from *base*; return its id.
 
@@ -419,6 +415,7 @@ class Engine(Holdings):
             comment=comment,
             author=author,
             changes=changes,
+            check=check,
         )
 
     # Volumes.

@@ -366,7 +366,8 @@ class Starter:
             upper=self.upper_of_task(state),
             own_users=spec.own_users,
         )
-        rest = self._at_rest(replace(disk, read_only=spec.root.readonly), state, spec.mounts)
+        mounts = (state.files or spec).mounts
+        rest = self._at_rest(replace(disk, read_only=spec.root.readonly), state, mounts)
         return Subject(_live(state) if state.status.running else rest, rest, disk)
 
     def _at_rest(

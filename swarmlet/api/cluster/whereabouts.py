@@ -11,7 +11,7 @@ from swarmlet.api.convert.task import task_name
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Service, Task, TaskId, TaskState
-from swarmlet.model.identifiers import ID_CHARACTERS
+from swarmlet.model.identifiers import ID_CHARACTERS, is_row_of
 from swarmlet.numerals import is_number
 
 #: A match of so many characters of an id is not by chance.
@@ -20,17 +20,33 @@ PREFIX_MIN = 4
 
 async def where_is(call: Call) -> Answer:
     """What a manager asks the leader: the node and the id of a task's container."""
-    document = await look_for(call, call.params["id"])
+    document = await look_for(call, call.params["id"], rows=call.request.query.flag("rows"))
     if document is None:
         raise NotFound("container", call.params["id"])
     return json_response(document)
 
 
-async def look_for(call: Call, reference: str) -> dict[str, str] | None:
-    """A new leader knows the containers of a node only when that has reported."""
+async def look_for(call: Call, reference: str, *, rows: bool = False) -> dict[str, str] | None:
+    """A new leader knows the containers of a node only when that has reported.
+
+    With *rows*, the id that `service ps` shows for an earlier container means that container.
+    """
+
+    def find() -> dict[str, str] | None:
+        view = call.view
+        return find_place(view, reference) or (_find_row(view, reference) if rows else None)
+
     if call.known is None:
-        await call.control.hear_nodes(until=lambda: find_place(call.view, reference))
-    return find_place(call.view, reference) or _find_unreported(call.view, reference)
+        await call.control.hear_nodes(until=find)
+    return find() or _find_unreported(call.view, reference)
+
+
+def _find_row(view: View, reference: str) -> dict[str, str] | None:
+    for id_, seen in view.observations.items():
+        for end in seen.ends:
+            if is_row_of(reference, end.container) and (task := view.state.tasks.get(id_)):
+                return {"Node": task.node, "Container": end.container}
+    return None
 
 
 def _find_unreported(view: View, reference: str) -> dict[str, str] | None:

@@ -9,8 +9,9 @@ POST /commit                            an image of it
 from __future__ import annotations
 
 import base64
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -18,6 +19,8 @@ from swarmlet.agent.building import as_image
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.rootfs import Subject
+from swarmlet.agent.standalone.taskfiles import require_volumes, require_writable
+from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
     Answer,
@@ -58,12 +61,38 @@ async def _files(call: Call, found: Found, *, writes: bool = False) -> AsyncIter
                 yield subject
         else:
             assert found.state is not None
+            _check(call.node, found)
+            if writes:
+                require_writable(found.state)
             yield call.node.standalone.files_of_task(found.state)
     except NoSuch as exc:
         if exc.kind != "path":
             raise
         # Docker's words, which scripts search for.
         raise ApiError(404, f"{exc} in container {call.params['id']}") from exc
+
+
+def _check(node: LocalNode, found: Found, path: str = "") -> None:
+    """Raise if a task's files, or those at *path*, are gone.
+
+    A reader does not hold them, since a slow one would hold up the task: it asks again at its end.
+    """
+    if found.standalone is None:
+        if (state := node.supervisor.state_of(found.id)) is None:
+            raise NoSuch("container", found.id)
+        node.standalone.require_files_of_task(state)
+        if path:
+            require_volumes(state, path, node.standalone.volumes)
+
+
+def _checked(send: Send, check: Callable[[], None]) -> Send:
+    """Before each piece: a client that has read the end of the tar sees no error after it."""
+
+    async def send_checked(data: bytes) -> None:
+        check()
+        await send(data)
+
+    return send_checked
 
 
 def _path(call: Call) -> str:
@@ -91,12 +120,14 @@ async def get_archive(call: Call) -> Answer:
     from swarmlet.agent.standalone import archives
 
     container, path = find_container(call.node, call.params["id"]), _path(call)
+    check = partial(_check, call.node, container, path)
+    check()
     async with _files(call, container) as subject:
         found = await archives.stat_path(subject, path, to_send=True)
 
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
-            await archives.send_path(subject, path, send)
+            await archives.send_path(subject, path, _checked(send, check))
 
     # Not after it: a client that has read the end of the tar does not wait for that of the answer.
     tell(call.node, container, "archive-path")
@@ -147,12 +178,12 @@ async def export_container(call: Call) -> Answer:
     container = find_container(call.node, call.params["id"])
     if container.standalone is not None:
         container.standalone.require_record()  # while a refusal can still be told
-    elif container.state is not None:
-        call.node.standalone.require_files_of_task(container.state)
+    check = partial(_check, call.node, container)
+    check()
 
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
-            await archives.send_root(subject.disk, send)
+            await archives.send_root(subject.disk, _checked(send, check))
 
     tell(call.node, container, "export")
     return Streamed(200, produce, (TAR,))
@@ -161,13 +192,21 @@ async def export_container(call: Call) -> Answer:
 async def list_changes(call: Call) -> Answer:
     from swarmlet.agent.standalone import archives
 
-    async with _files(call, find_container(call.node, call.params["id"])) as subject:
+    container = find_container(call.node, call.params["id"])
+    async with _files(call, container) as subject:
         changes = await archives.pack_changes(subject)
+    _check(call.node, container)
     if not changes:
         return json_response(None)
     return await json_list_response(
         {"Path": as_unicode(path), "Kind": kind} for path, kind in changes
     )
+
+
+async def _commit_on_its_node(call: Call) -> Answer:
+    """The image is made on the node that has the container, and others take it from there."""
+    named = replace(call, params={"id": call.request.query.text("container")})
+    return await _of_any_node(commit_container)(named)
 
 
 async def commit_container(call: Call) -> Answer:
@@ -176,11 +215,12 @@ async def commit_container(call: Call) -> Answer:
 
 async def _commit(call: Call) -> Response:
     query = call.request.query
-    container = find_container(call.node, query.text("container"))
+    container = find_container(call.node, call.params["id"])
     body = await call.request.body.json()
     reference = parse_reference(name) if (name := read_asked_name(call)) else None
     changes = [part for text in query.all("changes") for part in text.split("\n") if part]
     engine = call.node.standalone
+    _check(call.node, container)  # before its image is asked for
     await complete_image(call.node.images, container.record.image)
     async with AsyncExitStack() as stack:
         # A task is not paused: the swarm would take it for one that hangs.
@@ -195,6 +235,7 @@ async def _commit(call: Call) -> Response:
             comment=query.text("comment"),
             author=query.text("author"),
             changes=changes,
+            check=partial(_check, call.node, container),
         )
     if reference:
         tell_of_image(call, "tag", id_, reference.familiar)
@@ -203,11 +244,13 @@ async def _commit(call: Call) -> Response:
     return json_response({"Id": id_}, 201)
 
 
+_of_any_node = partial(on_any_node, rows=True)
+
 ROUTES = (
-    Route("HEAD", "/containers/{id}/archive", on_any_node(stat_archive), Right.NODE),
-    Route("GET", "/containers/{id}/archive", on_any_node(get_archive), Right.NODE),
-    Route("PUT", "/containers/{id}/archive", on_any_node(put_archive), Right.NODE),
-    Route("GET", "/containers/{id}/export", on_any_node(export_container), Right.NODE),
-    Route("GET", "/containers/{id}/changes", on_any_node(list_changes), Right.NODE),
-    Route("POST", "/commit", commit_container, Right.NODE),
+    Route("HEAD", "/containers/{id}/archive", _of_any_node(stat_archive), Right.NODE),
+    Route("GET", "/containers/{id}/archive", _of_any_node(get_archive), Right.NODE),
+    Route("PUT", "/containers/{id}/archive", _of_any_node(put_archive), Right.NODE),
+    Route("GET", "/containers/{id}/export", _of_any_node(export_container), Right.NODE),
+    Route("GET", "/containers/{id}/changes", _of_any_node(list_changes), Right.NODE),
+    Route("POST", "/commit", _commit_on_its_node, Right.NODE),
 )

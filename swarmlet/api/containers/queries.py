@@ -231,7 +231,7 @@ def _layers_of(found: Found, folder: str) -> tuple[tuple[str, ...], str]:
         return (), ""
     spec = found.state.spec
     upper, work = upper_of(spec, Place(found.id, folder, ""))
-    if not found.runs and not os.path.isdir(upper):  # a task that has ended keeps only its log
+    if not found.runs and not os.path.isdir(upper):  # an ended task may keep only its log
         return (), ""
     return (upper, *reversed(spec.root.layers)), work
 

@@ -20,6 +20,7 @@ from swarmlet.api.calls.proxy import forward, look_at_leader
 from swarmlet.api.calls.upstream import FORWARDED
 from swarmlet.api.containers.found import find_container
 from swarmlet.model import NodeId, Role
+from swarmlet.model.identifiers import is_row_of
 
 #: The leader's time to say where a container is.
 #: A new leader first has to hear from the node that has the container.
@@ -28,15 +29,19 @@ LOOKUP_BYTES_MAX = 64 * 1024
 _CONTAINER = re.compile(r"\A((?:/swarmlet)?/containers/)/?[^/]+")
 
 
-def on_any_node(handler: Handler) -> Handler:
-    """*handler* for a container of this node, or the same on the node that has it."""
+def on_any_node(handler: Handler, *, rows: bool = False) -> Handler:
+    """*handler* for a container of this node, or the same on the node that has it.
+
+    With *rows*, the id that `service ps` shows for an earlier container means that container.
+    Elsewhere it means a task, as with Docker.
+    """
 
     async def handle(call: Call) -> Answer:
         reference = call.params["id"]
         try:
             find_container(call.node, reference)
         except NoSuch:
-            place = await _ask_where(call, reference)
+            place = (rows and _row_here(call, reference)) or await _ask_where(call, reference, rows)
             if place is None:
                 raise
             node, container = place
@@ -49,10 +54,20 @@ def on_any_node(handler: Handler) -> Handler:
     return handle
 
 
+def _row_here(call: Call, reference: str) -> tuple[NodeId, str] | None:
+    here = call.node.status.node_id
+    for state in call.node.supervisor.containers.values():
+        if here and state.exit is not None and is_row_of(reference, state.id):
+            return here, state.id
+    return None
+
+
 async def _hand_over(call: Call, node: NodeId, container: str) -> Answer:
     request = call.request
     path = _CONTAINER.sub(rf"\g<1>{quote(container, safe='')}", request.path)
     _, separator, query = request.target.partition("?")
+    if path == "/commit":  # of two fields with one name the first counts
+        query = f"container={quote(container, safe='')}&{query}"
     version = "/v{}.{}".format(*request.version) if request.version != (0, 0) else ""
     target = f"{version}{path}{separator}{query}"
     answer = await forward(request, call.node, to=node, target=target)
@@ -61,7 +76,7 @@ async def _hand_over(call: Call, node: NodeId, container: str) -> Answer:
     return answer
 
 
-async def _ask_where(call: Call, reference: str) -> tuple[NodeId, str] | None:
+async def _ask_where(call: Call, reference: str, rows: bool) -> tuple[NodeId, str] | None:
     """Node and id of a task's container; None if it is not a task's, or this node may not ask."""
     here = call.node.status
     is_own = call.request.peer is None and FORWARDED not in call.request.headers
@@ -70,16 +85,16 @@ async def _ask_where(call: Call, reference: str) -> tuple[NodeId, str] | None:
     if call.node.control is not None:
         from swarmlet.api.cluster.whereabouts import look_for  # with a swarm
 
-        document = await look_for(call, reference)
+        document = await look_for(call, reference, rows=rows)
     else:
-        document = await _ask_leader(call, reference)
+        document = await _ask_leader(call, reference, rows)
     if document is None:
         return None
     return NodeId(document["Node"]), document["Container"]
 
 
-async def _ask_leader(call: Call, reference: str) -> dict[str, str] | None:
-    target = f"/swarmlet/containers/{quote(reference, safe='')}"
+async def _ask_leader(call: Call, reference: str, rows: bool) -> dict[str, str] | None:
+    target = f"/swarmlet/containers/{quote(reference, safe='')}{'?rows=1' if rows else ''}"
     status, document = await look_at_leader(
         call.node, target, seconds=LOOKUP_SECONDS, bytes_max=LOOKUP_BYTES_MAX
     )

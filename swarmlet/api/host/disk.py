@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,7 +13,7 @@ from swarmlet.agent.standalone.errors import LocalError, NoSuch
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, json_response
-from swarmlet.api.calls.filters import wants_true
+from swarmlet.api.calls.filters import Filters, wants_true
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import containers_in_turns, users_of_images
 from swarmlet.api.containers.queries import around_of, listed_ids, sizes_of
@@ -27,6 +28,7 @@ from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.docker.podlabels import KIND
 from swarmlet.docker.times import timestamp
 from swarmlet.images.summaries import ImageSummary
+from swarmlet.runtime.failures import RuntimeFailure
 
 KINDS = ("container", "image", "volume", "build-cache")
 ACTIVE = ("running", "paused", "restarting")
@@ -142,8 +144,20 @@ async def prune_containers(call: Call) -> Answer:
             continue  # it was started meanwhile
         removed.append(record.id)
         freed += own
+    freed += await _prune_files_of_tasks(call.node, filters)
     tell_prune(call, "container", freed)
     return json_response({"ContainersDeleted": removed or None, "SpaceReclaimed": freed})
+
+
+async def _prune_files_of_tasks(node: LocalNode, filters: Filters) -> int:
+    """Their containers stay, for `service logs`. Return the bytes that are free now."""
+    freed = 0
+    for state in list(node.supervisor.containers.values()):
+        if state.files and may_prune(filters, state.spec.annotations, state.created_at):
+            with suppress(RuntimeFailure):  # it is being removed
+                await node.supervisor.keep_log(state.id)
+                freed += state.files.size
+    return freed
 
 
 async def prune_images(call: Call) -> Answer:
