@@ -128,6 +128,7 @@ class Entry:
             oom_killed=exited.oom_killed,
             at=exited.finished_at,
             lost=exited.lost or cause.with_host,
+            unseen=exited.unseen,
             by_hand=cause.by_hand,
             fault=cause.fault,
             with_host=cause.with_host,

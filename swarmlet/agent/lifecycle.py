@@ -46,6 +46,7 @@ class Exit:
     oom_killed: bool = False
     at: float = 0.0
     lost: bool = False  # it was not observed, or went with its host: the code says nothing
+    unseen: bool = False  # it is lost though its host stayed up
     by_hand: bool = False  # a user ended it, as with `docker stop`
     fault: str = ""  # for which it was stopped. Many programs end with 0 at their signal
     with_host: bool = False  # it was stopped because its host shut down
@@ -60,6 +61,8 @@ class Exit:
             return f"task: {self.fault}"
         if self.with_host:
             return "its host was shut down while it ran"
+        if self.unseen:
+            return "it ended while swarmlet was not watching, so its exit code is not known"
         if self.lost:
             return "its host went down while it ran"
         if self.oom_killed and self.code == 0:

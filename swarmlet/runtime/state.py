@@ -57,6 +57,7 @@ class ExitStatus:
 
     *code* is what docker shows: the exit code, 128 + *signal* when a signal killed it, 255 when
     its status is unknown (*lost*: the host rebooted, or the zygote was killed together with it).
+    It is *unseen* as well in the second case.
     """
 
     code: int
@@ -64,6 +65,7 @@ class ExitStatus:
     oom_killed: bool = False
     finished_at: float = 0.0
     lost: bool = False
+    unseen: bool = False
 
     @classmethod
     def of(cls, wait_status: int | None, finished_at: float, *, oom_killed: bool) -> ExitStatus:
@@ -141,14 +143,7 @@ def write_state(folder: str, state: ContainerState) -> None:
         "spec": state.spec.to_json(),
     }
     if state.exit is not None:
-        exit_ = state.exit
-        value["exit"] = {
-            "code": exit_.code,
-            "signal": exit_.signal,
-            "oom_killed": exit_.oom_killed,
-            "finished_at": exit_.finished_at,
-            "lost": exit_.lost,
-        }
+        value["exit"] = encode(state.exit)
     if state.is_reduced:
         value["files"] = state.files and encode(state.files)
     path = f"{folder}/{STATE_FILE}"

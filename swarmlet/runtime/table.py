@@ -12,6 +12,7 @@ import contextlib
 import errno
 import logging
 import math
+import os
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -22,6 +23,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -319,6 +321,8 @@ class ContainerTable:
                 # No PID namespace dies with the first process: the rest of the group ends here.
                 await trio.to_thread.run_sync(self.driver.kill, state.id)
         status = ExitStatus.of(wait_status, at, oom_killed=kills > 0)
+        if status.lost and self._is_of_this_boot(state):
+            status = replace(status, unseen=True)
         found = record.state.status
         after = found if found is Status.REMOVING else Status.EXITED
         self.change(record, status=after, exit=status, oom_kills=kills)
@@ -330,6 +334,10 @@ class ContainerTable:
             status.signal,
             status.oom_killed,
         )
+
+    def _is_of_this_boot(self, state: ContainerState) -> bool:
+        """A host that is a container itself keeps its boot id, but not its run folder."""
+        return state.boot_id == self.boot_id and os.path.isdir(self.place_of(state.id).run)
 
     def change(self, record: Record, **changes: Any) -> None:
         record.state = record.state.changed(**changes)

@@ -239,7 +239,7 @@ async def test_daemon_and_zygote_both_killed(lab: Lab) -> None:
         assert (lives.status, lives.pid) == (Status.RUNNING, pids["lives"])
         # Known if nobody has reaped it yet (or the kernel keeps it), else said to be lost.
         end = await second.wait("ends")
-        assert end.code == 4 or (end.lost and end.code == 255)
+        assert end.code == 4 or (end.lost and end.unseen and end.code == 255)
         await second.remove("lives", force=True)
 
 
@@ -322,6 +322,7 @@ async def test_another_boot_makes_running_ones_lost(lab: Lab) -> None:
         status = second.containers["c"].exit
         assert status is not None
         assert status.lost
+        assert not status.unseen
         assert await output(second, "c") == "said\n", "the last lines stay until removal"
         await second.remove("c")
 
