@@ -118,11 +118,13 @@ class Designer:
         self.has_shortcuts = False
         #: Whether the host has a firewall, which may ask for the state of VXLAN's packets.
         self.tracks_vxlan = True
+        #: Whether its kernel can copy packets (defaultbridge.py); None: not needed so far.
+        self.can_copy: bool | None = None
 
     def design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         """Return everything that must exist on this host."""
         kernel = self.care, self.undoes_early_demux, self.has_shortcuts, self.tracks_vxlan
-        basis = topology, underlay_mtu_bytes, kernel
+        basis = topology, underlay_mtu_bytes, kernel, self.can_copy
         if self._last is None or self._last[0] != basis:
             self._last = None  # if this fails, the drafts have gone on without it
             self._last = basis, self._design(topology, underlay_mtu_bytes)
@@ -139,6 +141,7 @@ class Designer:
             self.care,
             self.undoes_early_demux,
             self.tracks_vxlan,
+            bool(self.can_copy),
         )
         finish = partial(_with_shortcuts, topology) if self.has_shortcuts else _resources
         return {
@@ -181,11 +184,12 @@ class _Builder:
         care: Care,
         undoes_early_demux: bool,
         tracks_vxlan: bool,
+        can_copy: bool,
     ) -> None:
         self._topology = topology
         self._care = care
         self._undoes_early_demux = undoes_early_demux
-        self._tracks_vxlan = tracks_vxlan
+        self._tracks_vxlan, self._can_copy = tracks_vxlan, can_copy
         self._names = names
         self._underlay_mtu_bytes = underlay_mtu_bytes
         least_bytes = IPV6_MTU_BYTES_MIN if topology.gateway_ipv6 else 0
@@ -238,7 +242,14 @@ class _Builder:
         yield from wiring.tracking(HOST)
         yield Passage(HOST, names.links, topology.named_links)
         tracks = self._tracks_vxlan
-        chains = host_ruleset(topology, names, mtu_bytes, tracks_vxlan=tracks, drafts=self._drafts)
+        chains = host_ruleset(
+            topology,
+            names,
+            mtu_bytes,
+            tracks_vxlan=tracks,
+            drafts=self._drafts,
+            can_copy=self._can_copy,
+        )
         yield Ruleset(HOST, names.table, chains)
         gateway_ipv6 = topology.gateway_ipv6
         forwards_ipv6 = gateway_ipv6 or topology.enters_by_ipv6
@@ -452,7 +463,9 @@ class _Builder:
         namespace, version = str(sandbox.id), address.version
         # A host route only: other tasks on the bridge are not on the link for it, since the
         # bridge isolates its ports; whatever it may reach there goes through the host.
-        yield InterfaceAddress(namespace, gateway.interface, address, address.max_prefixlen)
+        shown = subnet.prefixlen if gateway.meets and version == 4 else 0
+        length = address.max_prefixlen
+        yield InterfaceAddress(namespace, gateway.interface, address, length, shown_length=shown)
         yield Neighbour(HOST, self._names.gateway_link, address, gateway.mac)
         networks = [self._networks[a.network] for a in sandbox.attachments]
         route = partial(Route, namespace, MAIN_TABLE)

@@ -15,7 +15,16 @@ from pathlib import Path
 from types import TracebackType
 from typing import assert_never
 
-from overlay import forgetting, netlink, netlinkwrites, netns, nftables, passage, shaping
+from overlay import (
+    defaultbridge,
+    forgetting,
+    netlink,
+    netlinkwrites,
+    netns,
+    nftables,
+    passage,
+    shaping,
+)
 from overlay.clashes import Care, example
 from overlay.faults import Faults
 from overlay.handshakes import finish_zones, step_to_zones
@@ -220,6 +229,13 @@ class Pass:
             return next((c for c in reversed(Care) if nftables.takes(nft, example(c))), Care.NONE)
         except OSError:
             return Care.NONE  # whatever is missing, the tables themselves will say so
+
+    def can_copy(self) -> bool:
+        """Whether this machine can copy packets, for the default bridge."""
+        try:
+            return nftables.takes(nftables.open_nft(), defaultbridge.example())
+        except OSError:
+            return False
 
     def _read_sysctls(
         self, namespace: str, wanted: Sequence[Sysctl], table: netlink.Table

@@ -84,8 +84,8 @@ VETH_INFO_PEER = IFLA_SUBLINK_MODE = 1
 IFLA_IPVLAN_FLAGS = 2
 IFF_UP, IFF_LOWER_UP = 1, 1 << 16
 # linux/if_addr.h, linux/neighbour.h, linux/fib_rules.h
-IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST, IFA_CACHEINFO = 1, 2, 4, 6
-IFA_F_NODAD = 2
+IFA_ADDRESS, IFA_LOCAL, IFA_BROADCAST, IFA_CACHEINFO, IFA_FLAGS = 1, 2, 4, 6, 8
+IFA_F_NODAD, IFA_F_NOPREFIXROUTE = 2, 0x200
 NDA_DST, NDA_LLADDR, NDA_MASTER = 1, 2, 9
 NUD_NOARP, NUD_PERMANENT = 0x40, 0x80
 NTF_SELF, NTF_MASTER = 0x02, 0x04
@@ -209,6 +209,13 @@ def read_addresses(
     something on their link only are left out; with *link_local* only the kernel's own, which lack
     the flag that we set.
     """
+    return (found[:4] for found in _each_address(sock, family, link_local=link_local))
+
+
+def _each_address(
+    sock: NetlinkSocket, family: int, *, link_local: bool
+) -> Iterator[tuple[int, int, IPAddress, IPAddress, int]]:
+    """The same with its flags."""
     for body in sock.dump(RTM_GETADDR, IFADDR.pack(family, 0, 0, 0, 0)):
         found, length, flags, scope, index = IFADDR.unpack_from(body)
         if found != family:
@@ -219,7 +226,8 @@ def read_addresses(
         values = attributes(body[IFADDR.size :])
         local = values.get(IFA_LOCAL) or values.get(IFA_ADDRESS)
         if local:
-            yield index, length, _address(local), _address(values.get(IFA_ADDRESS, local))
+            other = _address(values.get(IFA_ADDRESS, local))
+            yield index, length, _address(local), other, number(values.get(IFA_FLAGS))
 
 
 def read_routes(
@@ -356,14 +364,23 @@ def _read_addresses(sock: NetlinkSocket, namespace: str, ours: Mapping[int, Link
         found = (attributes(body[RTMSG.size :]) for body in routes)
         return (subnet, link.index) in ((r.get(RTA_DST), number(r.get(RTA_OIF))) for r in found)
 
+    def resource(link: Link, address: IPAddress, length: int, flags: int) -> InterfaceAddress:
+        alone, shown = _lengths_of(address, length, flags)
+        routed = has_route(link, address, alone)
+        return InterfaceAddress(namespace, link.name, address, alone, routed, shown)
+
+    is_sandbox = namespace != HOST
     return {
-        InterfaceAddress(
-            namespace, ours[index].name, address, length, has_route(ours[index], address, length)
-        )
+        resource(ours[index], address, length, flags)
         for family in _FAMILIES
-        for index, length, address, _ in read_addresses(sock, family, link_local=namespace != HOST)
+        for index, length, address, _, flags in _each_address(sock, family, link_local=is_sandbox)
         if index in ours
     }
+
+
+def _lengths_of(address: IPAddress, length: int, flags: int) -> tuple[int, int]:
+    """Return the *prefix_length* and the *shown_length* of an InterfaceAddress in the kernel."""
+    return (address.max_prefixlen, length) if flags & IFA_F_NOPREFIXROUTE else (length, 0)
 
 
 def _read_routes(sock: NetlinkSocket, namespace: str, names: Mapping[int, str]) -> set[Route]:

@@ -18,6 +18,8 @@ from overlay.netlink import (
     IFA_BROADCAST,
     IFA_CACHEINFO,
     IFA_F_NODAD,
+    IFA_F_NOPREFIXROUTE,
+    IFA_FLAGS,
     IFA_LOCAL,
     IFADDR,
     IFF_UP,
@@ -230,16 +232,18 @@ def apply_port(resource: PortSettings, index: int) -> Message:
 
 
 def address_request(resource: InterfaceAddress, index: int, *, create: bool) -> Message:
-    address = resource.address
+    address, length = resource.address, resource.shown_length or resource.prefix_length
     # Else it is tentative for a moment, in which no route can have it as its source.
     flags = IFA_F_NODAD if address.version == 6 else 0
-    body = IFADDR.pack(family_of(address), resource.prefix_length, flags, RT_SCOPE_UNIVERSE, index)
+    body = IFADDR.pack(family_of(address), length, flags, RT_SCOPE_UNIVERSE, index)
     body += attribute(IFA_LOCAL, address.packed) + attribute(IFA_ADDRESS, address.packed)
     if not create:
         return Message(RTM_DELADDR, 0, body)
-    if address.version == 4 and resource.prefix_length < 31:
+    if resource.shown_length:
+        body += u32(IFA_FLAGS, flags | IFA_F_NOPREFIXROUTE)
+    if address.version == 4 and length < 31:
         # The kernel gives none by itself, and programs that search their LAN ask for it.
-        subnet = ipaddress.ip_network((address.packed, resource.prefix_length), strict=False)
+        subnet = ipaddress.ip_network((address.packed, length), strict=False)
         body += attribute(IFA_BROADCAST, subnet.broadcast_address.packed)
     if address.version == 6 and address.is_link_local:
         # Valid for ever and never preferred: programs go on sending from the kernel's own, the only

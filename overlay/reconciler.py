@@ -28,6 +28,7 @@ import trio
 from overlay.announcing import Announcer
 from overlay.apart import run_apart
 from overlay.backlog import RULES_A_STEP, Backlog
+from overlay.defaultbridge import members
 from overlay.desired import Designer
 from overlay.kernel import Failure, Memory, Pass
 from overlay.leeway import Leeway
@@ -461,6 +462,8 @@ class Reconciler:
             self._designer.care = await self._in_kernel(Pass.care)
             self._designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, os.uname().release)
             self._designer.has_shortcuts = self._may_cut and await self._in_thread(can_cut_short)
+        if self._designer.can_copy is None and len(members(topology)) > 1:
+            self._designer.can_copy = await self._in_kernel(Pass.can_copy)
         if self._unsure is None or topology.underlay != self._measured_for:
             await self._measure(topology)
         if self._unsure is None or HOST in self._unsure:

@@ -177,7 +177,12 @@ class Shaper:
 
 @dataclass(frozen=True, slots=True)
 class InterfaceAddress:
-    """One that has lost a route that the kernel made for it is another one, and is made again."""
+    """One that has lost a route that the kernel made for it is another one, and is made again.
+
+    With a *shown_length*, programs see that subnet and can broadcast to it, but it has no route.
+    One that an earlier release has set without it counts as the same: to replace it would take
+    the routes of a running container away.
+    """
 
     namespace: str
     link: str
@@ -185,6 +190,7 @@ class InterfaceAddress:
     prefix_length: int
     # Not in its text, as with Route.
     has_route: bool = field(default=True, repr=False)
+    shown_length: int = field(default=0, repr=False, compare=False)
 
     @property
     def key(self) -> Key:

@@ -11,6 +11,7 @@ In the host's namespace (connections from outside):
 
     prerouting, output   a published port of this host is sent to a backend, unless a program of
                          the host has it itself
+    prerouting           multicast and broadcast on the default bridge (defaultbridge.py)
     forward              only such connections, and answers, reach our interfaces; and those
                          between containers on the default bridge, and to what is opened for
                          clients with a route. No VXLAN leaves a sandbox, and none begins a
@@ -40,7 +41,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
 
-from overlay import internal, senders
+from overlay import defaultbridge, internal, senders
 from overlay.balancing import REFUSAL
 from overlay.drafts import Drafts
 from overlay.mesh import CLAMP, HostRules, host_rules, node_chains, other_nodes
@@ -84,8 +85,9 @@ def host_ruleset(
     *,
     tracks_vxlan: bool = True,
     drafts: Drafts | None = None,
+    can_copy: bool = False,
 ) -> tuple[Chain, ...]:
-    """Return the table in the host's own namespace."""
+    """Return the table in the host's own namespace. *can_copy*: its kernel knows nft's `dup`."""
     ports, drafts = port_ranges(topology, drafts), drafts or Drafts()
     ours = naming.inner_links(topology.named_links)
     gateway, ingress = naming.gateway_links(topology.named_links), f'"{naming.ingress_link}"'
@@ -96,6 +98,12 @@ def host_ruleset(
     closed = [port for port in ports if not port.backends]
     local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
+    arrived = f"ip daddr 127.0.0.0/8 iifname {ours} drop", *detour["arrived"], *vxlan["arrived"]
+    meeting, copying = defaultbridge.members(topology), list[Chain]()
+    if can_copy and len(meeting) > 1:
+        copying += defaultbridge.copying(topology, meeting, drafts)
+        link = naming.gateway_link
+        arrived += (f'meta pkttype != host iifname "{link}" jump {defaultbridge.TO_ALL}',)
     return (
         _REFUSE,
         mesh.refusals,
@@ -139,7 +147,7 @@ def host_ruleset(
             "arrived",
             # route_localnet lets loopback addresses in on our interfaces, for answers that are
             # translated back to 127.0.0.1. Nothing on the wire may have one (CVE-2020-8558).
-            (f"ip daddr 127.0.0.0/8 iifname {ours} drop", *detour["arrived"], *vxlan["arrived"]),
+            arrived,
             "type filter hook prerouting priority raw",
         ),
         Chain(
@@ -159,7 +167,8 @@ def host_ruleset(
             ),
             "type filter hook input priority filter",
         ),
-        *_bridge_chains(topology),
+        *defaultbridge.passing(meeting),
+        *copying,
         *internal.chains(topology, naming, 4),
         *senders.chains(topology, 4, _inside(topology, 4)),
         Chain(
@@ -323,18 +332,6 @@ def _inside(topology: Topology, version: int, *, hidden: bool = False) -> str:
     subnets = {topology.gateway, topology.gateway_ipv6, *(s for both in local for s in both)}
     found = sorted(str(subnet) for subnet in subnets if subnet and subnet.version == version)
     return f"{{ {', '.join(found)} }}" if len(found) > 1 else found[0]
-
-
-def _bridge_chains(topology: Topology) -> Iterator[Chain]:
-    """Let the sandboxes that are to meet on the gateway's bridge through to each other."""
-    ports = (sandbox.gateway for sandbox in topology.sandboxes)
-    meeting = sorted({port.address for port in ports if port and port.meets}, key=int)
-    for name, field, verdict in (
-        ("to_bridge", "daddr", "accept"),
-        ("from_bridge", "saddr", "goto to_bridge"),
-    ):
-        verdicts = tuple((str(address), verdict) for address in meeting)
-        yield Chain(name, (f"ip {field} vmap @{name}",), verdicts=verdicts)
 
 
 def virtual_chains(topology: Topology) -> dict[NetworkId, dict[IPAddress, Chain | None]]:

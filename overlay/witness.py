@@ -31,6 +31,7 @@ from overlay.resources import (
     Vxlan,
 )
 
+NO_PREFIX_ROUTE = 0x200  # IFA_F_NOPREFIXROUTE
 #: The kinds of resources that are read here.
 KINDS = (Bridge, Vxlan, LinkSettings, InterfaceAddress, Route, Rule, FdbEntry, PortEntry, Neighbour)
 #: Kinds of links whose MAC is that of another link.
@@ -92,7 +93,9 @@ def _addresses(namespace: str, kernel: Any, names: Mapping[int, str]) -> Iterato
     for found in kernel.get_addr():
         if found["index"] in names:
             address = ip_address(found.get("local") or found.get("address"))
-            yield InterfaceAddress(namespace, names[found["index"]], address, found["prefixlen"])
+            is_routed = not found.get("IFA_FLAGS", 0) & NO_PREFIX_ROUTE
+            length = found["prefixlen"] if is_routed else address.max_prefixlen
+            yield InterfaceAddress(namespace, names[found["index"]], address, length)
 
 
 def _routes(namespace: str, kernel: Any, names: Mapping[int, str]) -> Iterator[Resource]:

@@ -1,4 +1,4 @@
-"""Multicast and broadcast between hosts, on networks that are to have them. Level 4."""
+"""Multicast and broadcast: between hosts where asked for, and on the default bridge. Level 4."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import socket
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ import trio
 from overlay import netns
 from overlay.announcing import announce
 from overlay.retirement import survivors
-from overlay.topology import Network, NetworkId
+from overlay.topology import GatewayPort, Network, NetworkId, Sandbox, SandboxId
 from tests.overlay.lab import (
     INGRESS,
     PATIENCE,
@@ -23,9 +24,11 @@ from tests.overlay.lab import (
     answering,
     ask_tcp,
     laboratory,
+    mac_of,
     reconciling,
     run_in,
     settle,
+    socket_in,
     topology_of,
 )
 
@@ -127,3 +130,57 @@ def test_no_host_announces_the_addresses_of_others_to_all_hosts(tmp_path: Path) 
     assert found is not None
     assert ([network for network, _ in found.arrived], [*found.moved]) == ([QUIET.id], [LOUD.id])
     assert not new.floods_arp(replace(INGRESS, multicast=True))
+
+
+async def test_on_the_default_bridge_each_member_hears_once_and_nobody_else(tmp_path: Path) -> None:
+    def box(name: str, number: int, *, meets: bool = True, shares: bool = False) -> Sandbox:
+        address = IPv4Address("172.30.0.0") + number
+        own = (IPv4Address("169.254.10.0") + number,) if shares else ()
+        port = GatewayPort(address=address, mac=mac_of(address), meets=meets, link_local=own)
+        return Sandbox(id=SandboxId(name), gateway=port, manages_itself=not meets)
+
+    boxes = (box("a", 11), box("far", 200), box("apart", 13, meets=False))
+    boxes += (box("l1", 14, shares=True), box("l2", 15, shares=True))
+    everybody = GROUP, "172.30.0.255", "255.255.255.255"
+    with laboratory(tmp_path, hosts=1) as lab, ExitStack() as stack:
+        (host,) = lab.hosts
+
+        def say(speaker: str, to: str, source: str = "0.0.0.0") -> None:
+            with socket_in(host.sandbox(speaker), socket.SOCK_DGRAM) as sock:
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"gw0")
+                sock.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+                sock.bind((source, 0))
+                sock.sendto(f"{speaker} {to}".encode().ljust(4000), (to, PORT))  # in fragments
+
+        async def hear(name: str, count: int) -> list[str]:
+            """What has come when *count* have, and a moment later."""
+            found: list[str] = []
+            with trio.move_on_after(PATIENCE) as scope:
+                while True:
+                    if len(found) == count:
+                        scope.deadline = trio.current_time() + 0.1
+                    await trio.lowlevel.wait_readable(members[name])
+                    found.append(members[name].recv(5000).decode().strip())
+            return sorted(found)
+
+        async with reconciling(host):
+            await host.reconciler.converge(replace(topology_of(lab, host, []), sandboxes=boxes))
+            settle(*host.namespaces)
+            members = {one.id: stack.enter_context(listener(host.sandbox(one.id))) for one in boxes}
+            say("apart", GROUP)
+            say("apart", GROUP, source="172.30.0.11")
+            for speaker, to in product(("a", "l1"), everybody):
+                say(speaker, to)
+            said = sorted(f"{speaker} {to}" for speaker, to in product(("a", "l1"), everybody))
+            for name in "a", "far", "l1", "l2":  # a sender hears itself from its own kernel
+                assert await hear(name, len(said)) == said, name
+            assert await hear("apart", 2) == [f"apart {GROUP}"] * 2
+            shown = run_in(host.sandbox("a"), "ip", "-4", "address")
+            assert "172.30.0.11/24 brd 172.30.0.255" in shown
+            assert await host.reconciler.heal() == 0
+
+            # As an earlier release has left it.
+            run_in(host.sandbox("a"), "ip", "address", "add", "172.30.0.11/32", "dev", "gw0")
+            run_in(host.sandbox("a"), "ip", "address", "del", "172.30.0.11/24", "dev", "gw0")
+            assert await host.reconciler.heal() == 0
