@@ -269,6 +269,8 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
     steps.append(SetOomScore(spec.process.oom_score_adj))
     groups = Groups(host, joined, spec.namespaces.cgroup == "private", spec.own_users)
     steps += rootfs.host_trees(spec, place, groups)
+    held_streams, shown_streams = rootfs.init_streams(spec, place)
+    steps += held_streams
     if spec.own_users:
         steps += rootfs.placed(spec, place)
         # Entered before BecomeRoot, after which the child has no rights on the host.
@@ -287,6 +289,7 @@ def birth(spec: ContainerSpec, host: Host, driver: Driver, place: Place) -> list
     steps += rootfs.devices(spec.devices, own_users=spec.own_users)
     steps.append(OpenNull())
     steps += rootfs.terminal(spec.process)
+    steps += shown_streams
     steps += rootfs.usual_files(spec)
     for mount in rootfs.user_mounts(spec, place):
         steps += mounted(mount, groups)

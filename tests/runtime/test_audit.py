@@ -257,6 +257,13 @@ def test_a_virtual_machine_may_read_what_it_boots(writable: bool) -> None:
     )
 
 
+def test_the_output_of_a_container_with_an_init_is_not_a_folder_of_the_host() -> None:
+    host = "1 0 0:7 / /run rw - tmpfs tmpfs rw\n"
+    line = "9 1 0:7 /swarmlet/containers/c/stdout /proc/1/fd/1 rw - tmpfs tmpfs rw\n"
+    (given,) = mounted_of(line, host)
+    assert not folders([given], "/var/lib/swarmlet", ())
+
+
 def test_devices_are_judged_by_the_last_rule_that_fits() -> None:
     disks = [(8, 0, "sda"), (8, 16, "sdb")]
     rules = device_rules(

@@ -94,6 +94,17 @@ async def test_the_init_is_as_confined_as_the_command(lab: Lab, user: str) -> No
             assert lines == [line for line in said[half:].splitlines() if line.startswith(name)]
 
 
+@pytest.mark.parametrize("users", ["host", "private"])
+@pytest.mark.parametrize(("user", "terminal"), [("0", False), ("7", False), ("7", True)])
+async def test_its_streams_lead_to_the_log(lab: Lab, users: str, user: str, terminal: bool) -> None:
+    # As a cron job, which has other streams, beside a command that has closed its own.
+    script = "exec >/dev/null 2>&1; echo out > /proc/1/fd/1; echo err >> /proc/1/fd/2"
+    more = {"user": User(user=user), "namespaces": Namespaces(user=users), "terminal": terminal}
+    async with lab.supervisor() as supervisor:
+        code, said = await run(supervisor, lab.spec("sh", "-c", script, init=True, **more))
+        assert (code, sorted(said.split())) == (0, ["err", "out"])
+
+
 async def test_it_shows_nothing_of_the_host(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         script = "tr '\\0' ' ' < /proc/1/cmdline"

@@ -35,6 +35,8 @@ SOCKETS = frozenset(
 )
 #: Files of the daemon's state that every container has.
 TEXTS = ("/etc/hostname", "/etc/hosts", "/etc/resolv.conf")
+#: Its own output, if it has an init. Nothing of a user's can be mounted there.
+STREAMS = "/proc/1/fd"
 MEMORY = {(1, 1): "/dev/mem", (1, 2): "/dev/kmem", (1, 4): "/dev/port"}
 #: A number of no driver (devices.txt): a rule that allows it allows any device.
 ANY = 4094
@@ -74,7 +76,7 @@ def folders(mounted: Iterable[Mounted], state: str, known: Sequence[str]) -> lis
     """
     found: dict[str, str] = {}
     for one in mounted:
-        if any(_is_in(one.target, place) for place in (*TEXTS, *known, *found)):
+        if any(_is_in(one.target, place) for place in (*TEXTS, STREAMS, *known, *found)):
             continue
         if _is_in(one.path, f"{state}/volumes") and one.path != f"{state}/volumes":
             continue
