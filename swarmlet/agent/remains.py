@@ -173,6 +173,9 @@ class Remains:
     async def tail(self, container: str) -> tuple[str, ...]:
         """The last lines that a container wrote."""
         lines: list[str] = []
+        state = self._supervisor.state_of(container)
+        if state is None or not state.spec.log.has_file:
+            return ()  # each restart would wait for the journal
         try:
             log = self._supervisor.log_pieces(container, tail=LOG_TAIL_LINES)
             async with aclosing(log):

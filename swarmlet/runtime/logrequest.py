@@ -1,16 +1,21 @@
-"""What the zygote is told of a container's log, and a reader of one that is not here."""
+"""What the zygote is told of a container's log, and where a reader finds it."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
+from collections.abc import AsyncGenerator
 from dataclasses import asdict
 from typing import Any
 
 import trio
 
 from swarmlet.runtime.failures import NoLog, RuntimeFailure
+from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs import read_pieces
 from swarmlet.runtime.spec import LogConfig
+from swarmlet.runtime.state import ExitStatus
 
 
 def read_address(text: str) -> tuple[str, int] | str:
@@ -89,13 +94,25 @@ def log_request(
     return request
 
 
-def require_file(container_id: str, log: LogConfig) -> None:
-    """Raise NoLog unless *log* can be read here."""
+def read_log(
+    container_id: str,
+    log: LogConfig,
+    path: str,
+    *,
+    end_of_run: ExitStatus | None = None,
+    **chosen: Any,
+) -> AsyncGenerator[list[Entries], None]:
+    """Return read_pieces() of the file at *path*, or the same from the journal. Raises NoLog."""
     if log.has_file:
-        return
+        return read_pieces(path, **chosen)
     advice = "its output was not kept: choose the driver json-file"
     if log.driver == "journald":
-        advice = f"read the journal: journalctl CONTAINER_ID_FULL={container_id}"
+        from swarmlet.runtime.journalreader import PROGRAM, read_journal  # few hosts need it
+
+        if shutil.which(PROGRAM):
+            ended_at = end_of_run.finished_at if end_of_run else 0.0
+            return read_journal(container_id, ended_at=ended_at, **chosen)
+        advice = f"its output is in the journal, and this host has no {PROGRAM}"
     elif log.server is not None:
         advice = "with cache-disabled only its log's server has its output"
     raise NoLog(container_id, "the container has no log", advice=advice)

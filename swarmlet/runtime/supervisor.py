@@ -41,8 +41,8 @@ from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.limiting import change_limits
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logreader import LogEnd
-from swarmlet.runtime.logrequest import found_address, require_file
-from swarmlet.runtime.logs import Choice, read_pieces
+from swarmlet.runtime.logrequest import found_address, read_log
+from swarmlet.runtime.logs import Choice
 from swarmlet.runtime.makers import Maker, Own
 from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.plan import Plan, map_text, reduction
@@ -449,9 +449,9 @@ class Supervisor(TableMembers):
         left early.
         """
         record = self.table.find(container_id)
-        require_file(container_id, record.state.spec.log)
-        path = self.table.place_of(container_id).log
-        return read_pieces(path, **chosen, ended=record.exited.is_set, at_end=record.at_end)
+        state, path = record.state, self.table.place_of(container_id).log
+        read = partial(read_log, ended=record.exited.is_set, at_end=record.at_end, **chosen)
+        return read(state.id, state.spec.log, path, end_of_run=state.exit)
 
     async def stats(self, ids: Iterable[str] | None = None) -> list[ContainerStats]:
         """Read what the running containers (or those of *ids* that run) have used, in one call."""

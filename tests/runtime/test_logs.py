@@ -520,7 +520,9 @@ async def test_a_server_on_this_host_is_looked_for_by_ipv4(
 
 
 @pytest.mark.level4
-async def test_containers_write_to_the_journal(lab: Lab, tmp_path: Path) -> None:
+async def test_containers_write_to_the_journal(
+    lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with lab.supervisor() as supervisor:
         supervisor.table.journal = str(tmp_path / "journal")
         log = LogConfig(driver="journald", tag="web")
@@ -534,7 +536,8 @@ async def test_containers_write_to_the_journal(lab: Lab, tmp_path: Path) -> None
         assert b"CONTAINER_ID_FULL=c\n" in heard
         assert b"SYSLOG_IDENTIFIER=web\n" in heard
         assert heard.endswith(b"MESSAGE=hello\n")
-        with pytest.raises(RuntimeFailure, match="journalctl CONTAINER_ID_FULL=c"):
+        monkeypatch.setenv("PATH", str(tmp_path))
+        with pytest.raises(RuntimeFailure, match="this host has no journalctl"):
             await output(supervisor, "c")
         await supervisor.remove("c")
 

@@ -51,8 +51,7 @@ from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logrequest import require_file
-from swarmlet.runtime.logs import read_pieces
+from swarmlet.runtime.logrequest import read_log
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.runtime.state import ContainerState
@@ -330,8 +329,8 @@ class Engine(Holdings):
         chosen["aside"] = str(self.starter.saved_log(container.record).path)
         if self.supervisor.state_of(container.id) is not None:
             return self.supervisor.log_pieces(container.id, follow=follow, **chosen)
-        require_file(container.id, log_of(container.record, ""))
-        return read_pieces(self.supervisor.table.place_of(container.id).log, **chosen)
+        path = self.supervisor.table.place_of(container.id).log
+        return read_log(container.id, log_of(container.record, ""), path, **chosen)
 
     async def attach(self, container: Container) -> Session:
         """Return its streams: of the present run, or as soon as the next one is made.
