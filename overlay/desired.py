@@ -34,7 +34,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 
-from overlay import contacts, crossing, hostlinks, internal, lans, naming, shutin, wiring
+from overlay import contacts, crossing, hostlinks, internal, lans, naming, shutin, waysout, wiring
 from overlay.clashes import Care
 from overlay.drafts import Drafts
 from overlay.mesh import entry_chains, return_paths
@@ -72,7 +72,6 @@ from overlay.topology import (
     VXLAN_OVERHEAD_BYTES,
     WIREGUARD_OVERHEAD_BYTES,
     Attachment,
-    GatewayPort,
     IPAddress,
     IPNetwork,
     Network,
@@ -82,10 +81,9 @@ from overlay.topology import (
 )
 from overlay.underlay import lan_chains
 from overlay.virtual import Circle, VirtualChains
+from overlay.waysout import MAIN_TABLE as MAIN_TABLE
 
-#: The routing table that everyone uses (RT_TABLE_MAIN).
-MAIN_TABLE = 254
-#: The one that is asked before it (RT_TABLE_LOCAL). Programs that read routes, or add one for
+#: The routing table that is asked before the main one (RT_TABLE_LOCAL). Programs that read routes, or add one for
 #: multicast themselves, do not meet ours there.
 LOCAL_TABLE = 255
 MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32")
@@ -305,7 +303,7 @@ class _Builder:
         """
         link = self._names.gateway_link
         for network in self._topology.networks:
-            for address in _host_addresses(network):
+            for address in waysout.shared_addresses(network):
                 if address.version == 4 or self._topology.gateway_ipv6:  # else the link has none
                     yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
                 if address.version == 4:  # Docker takes a subnet for free unless a route is in it
@@ -314,7 +312,7 @@ class _Builder:
             if (gateway := sandbox.gateway) is None:
                 continue
             for attachment in sandbox.attachments:
-                if not _host_addresses(self._networks[attachment.network]):
+                if not waysout.shared_addresses(self._networks[attachment.network]):
                     continue
                 by = {4: gateway.address, 6: gateway.address_ipv6}
                 for address in filter(None, (attachment.address, attachment.address_ipv6)):
@@ -449,49 +447,8 @@ class _Builder:
                 yield shutin.route_to_clients(namespace, MAIN_TABLE, *way_in)
         if lans.has_host_ports(topology, sandbox, self._networks):
             yield from lans.way_back(topology, sandbox, self._networks)
-        if gateway := sandbox.gateway:
-            yield from wiring.way_out(sandbox, gateway, self._gateway_mtu_bytes)
-            for version, address in ((4, gateway.address), (6, gateway.address_ipv6)):
-                subnet = topology.gateway if version == 4 else topology.gateway_ipv6
-                if address and subnet:
-                    yield from self._ways_to_host(sandbox, gateway, address, subnet)
-
-    def _ways_to_host(
-        self, sandbox: Sandbox, gateway: GatewayPort, address: IPAddress, subnet: IPNetwork
-    ) -> Iterator[Resource]:
-        """The *address* that *sandbox* has on the gateway's link, and its routes by the host."""
-        namespace, version = str(sandbox.id), address.version
-        # A host route only: other tasks on the bridge are not on the link for it, since the
-        # bridge isolates its ports; whatever it may reach there goes through the host.
-        shown = subnet.prefixlen if gateway.meets and version == 4 else 0
-        length = address.max_prefixlen
-        yield InterfaceAddress(namespace, gateway.interface, address, length, shown_length=shown)
-        yield Neighbour(HOST, self._names.gateway_link, address, gateway.mac)
-        networks = [self._networks[a.network] for a in sandbox.attachments]
-        route = partial(Route, namespace, MAIN_TABLE)
-        shared = hostlinks.Way(subnet[1], gateway.interface)
-        out = hostlinks.way_out(self._topology, sandbox, networks, version)
-        outer = self._topology.outer_address(sandbox, version)
-        # Else the kernel takes the interface's first address, which may be link-local.
-        own = address if gateway.link_local else None
-        source = outer if outer != address else own
-        most = wiring.outer_mtu_bytes(networks, source, self._gateway_mtu_bytes)
-        by_lan = lans.way_out(sandbox, self._networks, version)
-        if not by_lan:
-            yield route(subnet.supernet(new_prefix=0), *out, source, most)
-        for attachment, network in zip(sandbox.attachments, networks, strict=True):
-            # An address on a network with a link of its own is good there only.
-            by = (source, most) if out == shared else (attachment.addresses.get(version), 0)
-            of_host = (one for one in _host_addresses(network) if one.version == version)
-            yield from (route(ip_network(one), *shared, *by) for one in of_host)
-        if by_lan and out != shared and not gateway.meets:
-            yield route(subnet, *out, source)
-        elif by_lan or (source != own and gateway.meets):
-            # The host is there, and the default bridge, which takes no other source.
-            yield route(subnet, *shared, own)
-        if sandbox.manages_itself and out == shared:
-            # Else the kernel refuses `ip route add … via` the gateway of the default route.
-            yield route(ip_network(shared.router), type(address)(0), shared.interface, source)
+        mtu_bytes = self._gateway_mtu_bytes
+        yield from waysout.resources(topology, sandbox, self._networks, self._names, mtu_bytes)
 
     def _only_way_in(self, sandbox: Sandbox, version: int) -> tuple[str, IPNetwork] | None:
         """Its interface on the ingress network and the subnet there, if it has no way out."""
@@ -575,11 +532,6 @@ class _Builder:
             bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=has_ipv6
         )
         yield wiring.answers_loopback(HOST, link)
-
-
-def _host_addresses(network: Network) -> tuple[IPAddress, ...]:
-    """By which the members of *network* reach the host on the gateway's link, and the host them."""
-    return () if network.link else network.host_addresses
 
 
 def _tunnel() -> Iterator[Resource]:
