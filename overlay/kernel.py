@@ -24,6 +24,7 @@ from overlay import (
     nftables,
     passage,
     shaping,
+    sysctls,
 )
 from overlay.clashes import Care, example
 from overlay.faults import Faults
@@ -242,10 +243,9 @@ class Pass:
     ) -> Iterator[Sysctl]:
         if wanted:
             self._visits.enter(namespace)
-        for sysctl in wanted:
-            try:
-                value = (PROC_SYS_NET / sysctl.name).read_text().strip()
-            except FileNotFoundError:
+        values = sysctls.read(PROC_SYS_NET, [sysctl.name for sysctl in wanted])
+        for sysctl, value in zip(wanted, values, strict=True):
+            if value is None:
                 if not sysctl.link or sysctl.link in table.links:
                     # The kernel has no such thing (no IPv6, no br_netfilter): nothing to set.
                     yield sysctl
