@@ -36,6 +36,7 @@ from overlay.netlink import (
     NDMSG,
     NUD_PERMANENT,
     PROTOCOL,
+    RTA_DST,
     RTA_OIF,
     RTM_DELNEIGH,
     RTM_NEWNEIGH,
@@ -44,7 +45,8 @@ from overlay.netlink import (
     read_links,
 )
 from overlay.passage import BRIDGE_CHAINS, CHAIN, TABLES
-from overlay.resources import HOST, Neighbour, Resource
+from overlay.plan import Create, Delete, Operation
+from overlay.resources import HOST, Neighbour, Resource, Route, Veth
 from overlay.rtnetlink import (
     NETFILTER,
     RECEIVE_BYTES,
@@ -106,6 +108,30 @@ class Told:
         )
 
 
+class Removed(NamedTuple):
+    """What we have removed from the host ourselves: names of links, and where routes led."""
+
+    links: frozenset[str] = frozenset()
+    routes: frozenset[bytes] = frozenset()
+
+    @classmethod
+    def by(cls, operations: Iterable[Operation]) -> Removed:
+        """Not what was made again: that may have been lost once more."""
+        links: dict[type, set[str]] = {Create: set(), Delete: set()}
+        routes: dict[type, set[bytes]] = {Create: set(), Delete: set()}
+        for one in operations:
+            match one.resource:
+                case Veth(peer_namespace=namespace, peer_name=name) if namespace == HOST:
+                    links[type(one)].add(name)
+                case Route(namespace, _, to) if namespace == HOST and to.num_addresses == 1:
+                    routes[type(one)].add(to.network_address.packed)
+        gone = links[Delete] - links[Create], routes[Delete] - routes[Create]
+        return cls(frozenset(gone[0]), frozenset(gone[1]))
+
+
+NOTHING = Removed()
+
+
 class _Link(NamedTuple):
     name: str
     mtu_bytes: int
@@ -121,6 +147,7 @@ class Notices:
         self._is_parent = is_parent
         self._naming = naming
         self._faults = Faults()
+        self._removed = NOTHING
         with ExitStack() as stack:
             self._sockets = tuple(
                 stack.enter_context(subscribed(protocol, groups))
@@ -156,8 +183,12 @@ class Notices:
             for sock in self._sockets:
                 nursery.start_soon(wait_for, sock)
 
-    def read(self) -> Told:
-        """Return what of ours was changed. Of a flood, the rest is left for the next call."""
+    def read(self, removed: Removed = NOTHING) -> Told:
+        """Return what of ours was changed, but for what we have *removed*.
+
+        Of a flood, the rest is left for the next call.
+        """
+        self._removed = removed
         rules = others = deleted = False
         neighbours: set[tuple[str, IPAddress]] = set()
         for sock in self._sockets:
@@ -197,15 +228,20 @@ class Notices:
             found = attributes(body[4:])
             is_of_all = number(found.get(NETCONFA_IFINDEX)) == ALL_INTERFACES
             return is_of_all and found.get(NETCONFA_FORWARDING) == bytes(4)
-        if kind == RTM_DELROUTE and body[5] == RTPROT_KERNEL:  # it came with an address
-            return self._may_be_ours(number(attributes(body[RTMSG.size :]).get(RTA_OIF)))
-        if kind == RTM_DELROUTE:
-            return body[5] == PROTOCOL
+        if kind == RTM_DELROUTE and body[5] in (RTPROT_KERNEL, PROTOCOL):
+            found = attributes(body[RTMSG.size :])
+            if body[5] == RTPROT_KERNEL:  # it came with an address
+                return self._may_be_ours(number(found.get(RTA_OIF)))
+            link = self._links.get(number(found.get(RTA_OIF)))
+            went_along = link is not None and link.name in self._removed.links
+            return not went_along and found.get(RTA_DST) not in self._removed.routes
         return kind == RTM_DELRULE and number(attributes(body[12:]).get(FRA_PROTOCOL)) == PROTOCOL
 
     def _may_be_ours(self, index: int) -> bool:
         """The notice of a link that is not known was lost."""
         link = self._links.get(index)
+        if link is not None and link.name in self._removed.links:
+            return False
         if link is None or link.name.startswith(f"{self._naming.prefix}-"):
             return True
         return link.alias == self._naming.second_end  # its user has named it
