@@ -69,7 +69,7 @@ Invariants
   its network, what it has made of ours stays (leeway.py).
 - The host's namespace holds two interfaces of ours, however many tasks there are; the bridges
   have namespaces of their own (desired.py), where no firewall of the host meets our frames.
-  Each internal network of this host alone adds one, by which nothing is forwarded (internal.py).
+  A network of this host alone adds one (hostlinks.py); by an internal one's nothing is forwarded.
 - No frame is learned from, and none is flooded beyond its host but on networks for multicast; only
   there does ARP cross the underlay.
 - A sandbox's port accepts its own MAC only; the mesh accepts entry hosts' MACs only; VXLAN frames
@@ -121,9 +121,9 @@ Tasks with IPv6 have it beside IPv4, on the same interfaces: virtual IPs (in a s
 way out under the host's address, and answers for neighbours are the same.
 
 A network with VNI 0 stays on this host: the same bridge, without a VXLAN device. Its members may
-have an address of IPv6, too, and they and the host reach each other: by the gateway's link, so that
-the host needs no further interface. For members that set their own routes a veth joins the two
-bridges, so that they find the network's gateway on the network's own interface, too.
+have an address of IPv6, too, and they and the host reach each other: by the network's *link*, or
+without one by the gateway's. Then a veth joins the two bridges for members that set their own
+routes, so that they find the network's gateway on the network's own interface, too.
 
 When a host leaves: stop run(), then `await reconciler.remove_all()`.
 """

@@ -14,7 +14,7 @@ On one host, with one network 'shop' and one task on it:
 and, for published ports, `swl-ingress` in the host's namespace, on the bridge of the ingress
 network. The bridges have namespaces of their own, so that in the host's there are two interfaces
 of ours, however many tasks, and no bridge-nf-call-iptables, firewall or udev rule of the host
-applies to our frames. Only an internal or named network of this host adds one (hostlinks.py).
+applies to our frames. Only a network of this host alone adds one (hostlinks.py).
 
 Nothing learns and nothing floods. A frame for a local MAC leaves through the port that the
 bridge's static table names. Any other unicast frame goes to vx0 only (no other port floods),
@@ -83,8 +83,8 @@ from overlay.underlay import lan_chains
 from overlay.virtual import Circle, VirtualChains
 from overlay.waysout import MAIN_TABLE as MAIN_TABLE
 
-#: The routing table that is asked before the main one (RT_TABLE_LOCAL). Programs that read routes, or add one for
-#: multicast themselves, do not meet ours there.
+#: The routing table that is asked before the main one (RT_TABLE_LOCAL). Programs that read routes,
+#: or add one for multicast themselves, do not meet ours there.
 LOCAL_TABLE = 255
 MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32")
 #: In halves, which come before the route for the whole that each interface has.
@@ -238,7 +238,8 @@ class _Builder:
         mtu_bytes = self._ingress_mtu_bytes
         yield Sysctl(HOST, "ipv4/ip_forward", "1")
         yield from wiring.tracking(HOST)
-        yield Passage(HOST, names.links, topology.named_links)
+        named = tuple(link for link in topology.named_links if not names.is_own(link))
+        yield Passage(HOST, names.links, named)
         tracks = self._tracks_vxlan
         chains = host_ruleset(
             topology,

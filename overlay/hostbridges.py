@@ -35,7 +35,7 @@ def named_links(naming: Naming) -> list[str]:
     with NetlinkSocket() as sock:
         links = netlink.read_links(sock, HOST).values()
     ours = (link.name for link in links if link.alias == naming.second_end)
-    return sorted(name for name in ours if not name.startswith(f"{naming.prefix}-"))
+    return sorted(name for name in ours if not naming.is_own(name))
 
 
 def make(name: str, owner: str, naming: Naming, mtu_bytes: int = 0) -> None:

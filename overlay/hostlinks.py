@@ -1,20 +1,21 @@
 """The host's interface on one network's own bridge. Pure.
 
-Most networks need none: they share the gateway's link. An internal one has it (internal.py), and so
-has one whose user wants a name for it, to use in firewall rules and captures. Then all that passes
-between its members and the host or the outside goes by that interface, and nothing else does.
+A network of this host alone has one, by a name of ours or of its user's; an internal one forwards
+nothing by it (internal.py). All that passes between its members and the host or the outside goes by
+that interface, and nothing else does. Overlays share the gateway's link, and so do bridges that an
+earlier release has made.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network
 from typing import NamedTuple
 
 from overlay import naming, wiring
 from overlay.naming import Naming
 from overlay.resources import HOST, InterfaceAddress, Neighbour, Resource, Route
-from overlay.topology import IPAddress, Network, Sandbox, Topology
+from overlay.topology import IPAddress, Network, NetworkId, Sandbox, Topology
 
 
 class Way(NamedTuple):
@@ -33,8 +34,8 @@ def host_link(
 ) -> Iterator[Resource]:
     """The host's interface on *network*, if it has one there.
 
-    Routes lead to single members, so that the subnet hides no more of a LAN than it must. One with
-    a name has the whole subnet: scripts that write firewall rules read it there.
+    Routes lead to single members, so that the subnet hides no more of a LAN than it must. One that
+    a user has named has the whole subnet: scripts that write firewall rules read it there.
     """
     forwarding = network.host_addresses if network.link else ()
     own = {address.version: address for address in (*forwarding, *network.internal_addresses)}
@@ -47,9 +48,13 @@ def host_link(
     if forwarding:
         yield wiring.answers_loopback(HOST, link)
     for address in own.values():
-        length = network.subnet_of(address).prefixlen if network.link else address.max_prefixlen
+        is_ours = names.is_own(link)
+        length = address.max_prefixlen if is_ours else network.subnet_of(address).prefixlen
         yield InterfaceAddress(HOST, link, address, length)
-    there = (a for s in topology.sandboxes for a in s.attachments if a.network == network.id)
+        if forwarding and is_ours and address.version == 4:
+            # Docker takes a subnet for free unless a route is in it.
+            yield Route(HOST, table, ip_network(address), type(address)(0), link)
+    there = topology.attachments[network.id]
     macs = {address: a.mac for a in there for address in (a.address, a.address_ipv6) if address}
     for address, mac in macs.items():
         if source := own.get(address.version):
@@ -73,3 +78,31 @@ def way_out(topology: Topology, sandbox: Sandbox, networks: Iterable[Network], v
     assert sandbox.gateway
     assert subnet
     return Way(subnet[1], sandbox.gateway.interface)
+
+
+def is_on_gateways_link(
+    topology: Topology, sandbox: Sandbox, networks: Mapping[NetworkId, Network]
+) -> bool:
+    """Whether *sandbox*, which has a gateway, needs an interface there.
+
+    Without need it has none: programs would tell their peers its address, which none reaches.
+    """
+    assert sandbox.gateway
+    # On an overlay it may have connections from before it joined another network.
+    if not topology.named_links or any(networks[a.network].vni for a in sandbox.attachments):
+        return True
+    versions = (4, 6) if sandbox.gateway.address_ipv6 else (4,)
+    return not all(is_only_way(topology, sandbox, networks, version) for version in versions)
+
+
+def is_only_way(
+    topology: Topology, sandbox: Sandbox, networks: Mapping[NetworkId, Network], version: int
+) -> bool:
+    """Whether such links take all of *sandbox* to its host, and the gateway's link nothing."""
+    assert sandbox.gateway
+    on = [networks[attachment.network] for attachment in sandbox.attachments]
+    if sandbox.gateway.meets or any(one.host_addresses and not one.link for one in on):
+        return False
+    shared = sandbox.gateway.address if version == 4 else sandbox.gateway.address_ipv6
+    outer = topology.outer_address(sandbox, version)
+    return any(one.link for one in on) and (outer is None or outer != shared)

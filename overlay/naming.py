@@ -89,6 +89,14 @@ class Naming:
         """All of those, as nft matches them."""
         return f"{self.prefix}-n*"
 
+    def bridge_link(self, network: str) -> str:
+        """The host's own interface on another network of its own, if no user has named it."""
+        return f"{self.prefix}-b{short_digest(network)[1:]}"
+
+    def is_own(self, link: str) -> bool:
+        """Whether that name is one that we choose."""
+        return link.startswith(f"{self.prefix}-")
+
     def plug(self, owner: str) -> str:
         """The port that a sandbox has on a bridge of the host."""
         return f"{self.prefix}-v{short_digest(owner)[1:]}"

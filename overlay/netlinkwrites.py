@@ -6,7 +6,7 @@ import ipaddress
 import socket
 import struct
 
-from overlay.naming import Naming
+from overlay.naming import Naming, derived_mac
 from overlay.netlink import (
     FR_ACT_TO_TBL,
     FRA_FWMARK,
@@ -88,6 +88,7 @@ from overlay.netlink import (
 )
 from overlay.resources import (
     EVERYBODY,
+    HOST,
     Bridge,
     FdbEntry,
     InterfaceAddress,
@@ -165,18 +166,23 @@ def create_veth(
     resource: Veth, index: int, peer_index: int, peer_descriptor: int, naming: Naming
 ) -> list[Message]:
     """The second end is born in its namespace; its alias is set there by the caller."""
+    # The host's udev replaces a random MAC, perhaps after we have set ours.
+    mac = derived_mac(HOST, resource.peer_name) if resource.peer_namespace == HOST else ""
     return [
-        new_pair(index, resource.name, peer_index, resource.peer_name, peer_descriptor),
+        new_pair(index, resource.name, peer_index, resource.peer_name, peer_descriptor, mac),
         set_alias(index, f"{naming.alias}{resource.peer_name}@{resource.peer_namespace}"),
     ]
 
 
-def new_pair(index: int, name: str, peer_index: int, peer: str, peer_descriptor: int) -> Message:
-    """Make a veth whose end *peer* is in the namespace of *peer_descriptor*."""
+def new_pair(
+    index: int, name: str, peer_index: int, peer: str, peer_descriptor: int, mac: str = ""
+) -> Message:
+    """Make a veth whose end *peer*, with *mac*, is in the namespace of *peer_descriptor*."""
     inner = (
         IFINFO.pack(socket.AF_UNSPEC, 0, peer_index, 0, 0),
         text(IFLA_IFNAME, peer),
         u32(IFLA_NET_NS_FD, peer_descriptor),
+        attribute(IFLA_ADDRESS, packed_mac(mac)) if mac else b"",
     )
     data = nested(IFLA_INFO_DATA, nested(VETH_INFO_PEER, *inner))
     kind = nested(IFLA_LINKINFO, text(IFLA_INFO_KIND, "veth"), data)

@@ -507,6 +507,14 @@ class Topology:
         return frozenset({address for _, address in self.mac_of} | gateways)
 
     @cached_property
+    def attachments(self) -> Mapping[NetworkId, list[Attachment]]:
+        """Those of this host's sandboxes, by their networks."""
+        found: dict[NetworkId, list[Attachment]] = {network.id: [] for network in self.networks}
+        for one in (a for sandbox in self.sandboxes for a in sandbox.attachments):
+            found[one.network].append(one)
+        return found
+
+    @cached_property
     def local_macs(self) -> frozenset[str]:
         """Those that this host and its sandboxes have on networks."""
         own = (self.own_ingress.mac,) if self.own_ingress else ()
@@ -528,7 +536,7 @@ class Topology:
 
     @cached_property
     def named_links(self) -> tuple[str, ...]:
-        """The host's interfaces on single networks, for whose members it forwards."""
+        """The host's interfaces on single networks, by any name, for whose members it forwards."""
         return tuple(sorted(n.link for n in self._with_host.values() if n.link))
 
     def outer_address(self, sandbox: Sandbox, version: int = 4) -> IPAddress | None:

@@ -27,6 +27,10 @@ def resources(
         return
     both = (gateway.address, topology.gateway), (gateway.address_ipv6, topology.gateway_ipv6)
     places = [(address, subnet) for address, subnet in both if address and subnet]
+    for address, subnet in places:
+        yield from _routes(topology, sandbox, networks, address, subnet, mtu_bytes)
+    if not hostlinks.is_on_gateways_link(topology, sandbox, networks):
+        return
     yield from wiring.way_out(sandbox, gateway, mtu_bytes)
     for address, subnet in places:
         # A host route only: other tasks on the bridge are not on the link for it, since the
@@ -35,8 +39,6 @@ def resources(
         length = address.max_prefixlen
         yield InterfaceAddress(sandbox.id, gateway.interface, address, length, shown_length=shown)
         yield Neighbour(HOST, names.gateway_link, address, gateway.mac)
-    for address, subnet in places:
-        yield from _routes(topology, sandbox, networks, address, subnet, mtu_bytes)
 
 
 def shared_addresses(network: Network) -> tuple[IPAddress, ...]:

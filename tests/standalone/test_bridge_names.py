@@ -86,6 +86,10 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
         await check_reaches(b, "safe", "10.90.0.1")
         await b.swarmlet("net", "check")
 
+        # Programs tell their peers their only address, or that of the default route's interface.
+        assert "via 10.89.0.1 dev eth0" in await b.out("exec", "other", "ip", "route")
+        assert (await b.out("exec", "other", "ip", "-4", "address")).count("scope global") == 1
+
         # It is as closed as any other network.
         assert not await reaches(b, "other", "10.88.0.2")
         assert not await reaches(b, "web", "10.89.0.2")
@@ -119,11 +123,7 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
         assert not await reaches(b, "safe", "10.90.0.1")
         await check_reaches(b, "other", outside)
         # Nor is there a way around the rules, by the link that all networks share.
-        shared = (await b.inspect("bridge"))["IPAM"]["Config"][0]["Gateway"]
-        route = ("ip", "route", "add", outside, "via", shared, "dev", "gw0", "onlink")
-        await b.docker("exec", "db", *route)
-        assert not await reaches(b, "db", outside)
-        assert not await reaches(b, "db", outside, "-I", "10.88.0.3")
+        assert (await b.out("exec", "db", "ls", "/sys/class/net")).split() == ["eth0", "lo"]
         await b.host.run("nft", "add rule inet mine out drop")
         told = await b.swarmlet("doctor", check=False)
         assert "forwarding from and to br-shop, br-vault, the interfaces" in " ".join(
@@ -135,6 +135,7 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
         assert "10.88.0.1" not in refusal.stderr
 
         # With the default bridge besides, the priorities choose the way out.
+        shared = (await b.inspect("bridge"))["IPAM"]["Config"][0]["Gateway"]
         for priority, name in enumerate(("low", "high")):
             await serve(b, name, "-p", f"808{5 + priority}:80")
             connect = ("network", "connect", "--gw-priority", str(priority), "shop", name)

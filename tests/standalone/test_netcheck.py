@@ -62,6 +62,7 @@ async def test_only_what_ought_to_work_is_a_fault() -> None:
             f"inner {inner['Gateway']}: gateway",
             "lan db and 1 more: LAN",
             "shop db and 1 more: bridge",
+            "shop fd00:20::1: gateway",
             " web:8080: published port",
         ]
         assert "vpn does not answer on shop" in done.stderr

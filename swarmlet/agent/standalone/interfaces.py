@@ -90,7 +90,9 @@ def named_by(
 
 
 def with_way_out(network: LocalNetwork) -> LocalNetwork:
-    """Return the new *network* with `goes_by_host`, if its containers' router would be the host."""
+    """Return the new *network* with a `link` or `goes_by_host`, if its router is the host."""
+    if network.is_routed_here and not (network.internal or network.link):
+        return replace(network, link=NAMING.bridge_link(network.id))
     options = network.options
     is_plain = options.get(INHIBIT_OPTION) in YES or options.get(MASQUERADE_OPTION) in NO
     if not network.host_bridge or network.internal or is_plain:
@@ -109,7 +111,7 @@ def _is_among(subnet: str, others: Collection[str]) -> bool:
 
 def prepare(network: LocalNetwork) -> None:
     """Have what the containers of *network* need of the host's interfaces. Raises Invalid."""
-    if network.link:
+    if network.link and not NAMING.is_own(network.link):
         there = hostbridges.find(network.link)
         if there is not None and there.alias != NAMING.second_end:
             raise Invalid(

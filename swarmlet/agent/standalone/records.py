@@ -403,7 +403,7 @@ class LocalNetwork:
     attachable: bool = False  # as asked, and shown: every network of a host takes containers
     more: tuple[Pool, ...] = ()  # of a LAN: further subnets, of both families
     ipam_options: Mapping[str, str] = field(default_factory=dict)  # without effect, and shown
-    link: str = ""  # the name that its user gave the host's interface on it
+    link: str = ""  # the host's interface on it; "": it shares that of the default bridge
     host_bridge: str = ""  # a bridge of the host that its containers are ports of, as on a LAN
     makes_bridge: bool = False  # that one is made for it, and goes with it
     gives_address: bool = False  # that one has the gateway's addresses for as long as it is there
