@@ -375,6 +375,19 @@ async def test_leadership_is_handed_over_without_an_election_timeout(
         await c.propose(b"goes on")
 
 
+async def test_leadership_is_handed_over_right_after_a_check_of_the_quorum(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        await trio.sleep(10)
+        with trio.fail_after(10):
+            while sum(one.recent_active for one in leader.replica._core.progress.values()) > 1:
+                await trio.sleep(0.0001)
+        await leader.replica.transfer_leadership()
+        assert await c.leader() is not leader
+
+
 async def test_a_transfer_to_a_server_that_is_away_fails_and_leading_goes_on(
     autojump_clock: MockClock,
 ) -> None:
