@@ -27,6 +27,8 @@ logger = logging.getLogger(__name__)
 SHARE = 1 / 20
 #: Seconds between two looks at the disk while any are kept.
 LOOK_EVERY = 30.0
+#: Up to this they wait for the next look, which goes through all: hundreds may end at once.
+SMALL_BYTES = 1 << 20
 #: What a file takes besides its length, at most: the rest of its last block.
 BLOCK_BYTES = 4096
 
@@ -74,7 +76,8 @@ class Keeper:
         await self._supervisor.keep_log(state.id, files)
         if files is not None:
             self._added.ring()
-            await self._trim()  # now: what has filled the disk must not fail its successor
+            if _on_disk(files) > SMALL_BYTES:  # it may have filled the disk for its successor
+                await self._trim()
 
     async def run(self) -> None:
         """Give files up as the disk fills."""
@@ -87,7 +90,7 @@ class Keeper:
 
     async def _measure(self, state: ContainerState) -> KeptFiles | None:
         layer, _ = upper_of(state.spec, self._supervisor.table.place_of(state.id))
-        if not state.started_at or not await trio.to_thread.run_sync(os.path.isdir, layer):
+        if not state.started_at or not os.path.isdir(layer):  # noqa: ASYNC240 (just used)
             return None
         ((size, inodes),) = await measure_usage([layer])
         return KeptFiles(size=size, inodes=inodes, mounts=state.spec.mounts)
