@@ -17,7 +17,7 @@ import contextlib
 import enum
 import json
 import os
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -143,7 +143,9 @@ def write_state(folder: str, state: ContainerState) -> None:
         "spec": state.spec.to_json(),
     }
     if state.exit is not None:
-        value["exit"] = encode(state.exit)
+        value["exit"] = asdict(state.exit)
+        if not state.exit.unseen:  # the others are always there, as in the first release
+            del value["exit"]["unseen"]
     if state.is_reduced:
         value["files"] = state.files and encode(state.files)
     path = f"{folder}/{STATE_FILE}"
