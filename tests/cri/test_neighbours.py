@@ -31,7 +31,7 @@ async def test_a_prune_spares_pods(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, made in MADE.items():
         record = Mock(id=name, config=read_create(made), created_at=0)
         engine.containers[name] = Mock(record=record, phase=Mock(value="exited"), damage="")
-    await disk.prune_containers(Mock(node=Mock(standalone=engine)))
+    await disk.prune_containers(Mock(node=Mock(standalone=engine, supervisor=Mock(containers={}))))
     engine.remove.assert_awaited_once_with(engine.containers["mine"])
 
 

@@ -341,7 +341,7 @@ async def test_notices_that_cannot_be_read_end_nothing_and_come_again(
     monkeypatch.setattr("overlay.reconciler.NOTICES_AGAIN_SECONDS", 0.0)
     readers = set()
 
-    def refuse(notices: Notices) -> Told:
+    def refuse(*_: object) -> Told:
         readers.add(trio.lowlevel.current_task())
         raise failure
 

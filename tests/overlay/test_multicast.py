@@ -139,8 +139,8 @@ async def test_on_the_default_bridge_each_member_hears_once_and_nobody_else(tmp_
         port = GatewayPort(address=address, mac=mac_of(address), meets=meets, link_local=own)
         return Sandbox(id=SandboxId(name), gateway=port, manages_itself=not meets)
 
-    boxes = (box("a", 11), box("far", 200), box("apart", 13, meets=False))
-    boxes += (box("l1", 14, shares=True), box("l2", 15, shares=True))
+    sharing = box("l1", 14, shares=True), box("l2", 15, shares=True)
+    boxes = box("a", 11), box("far", 200), box("apart", 13, meets=False), *sharing
     everybody = GROUP, "172.30.0.255", "255.255.255.255"
     with laboratory(tmp_path, hosts=1) as lab, ExitStack() as stack:
         (host,) = lab.hosts
@@ -167,7 +167,9 @@ async def test_on_the_default_bridge_each_member_hears_once_and_nobody_else(tmp_
         async with reconciling(host):
             await host.reconciler.converge(replace(topology_of(lab, host, []), sandboxes=boxes))
             settle(*host.namespaces)
-            members = {one.id: stack.enter_context(listener(host.sandbox(one.id))) for one in boxes}
+            members = {
+                str(one.id): stack.enter_context(listener(host.sandbox(one.id))) for one in boxes
+            }
             say("apart", GROUP)
             say("apart", GROUP, source="172.30.0.11")
             for speaker, to in product(("a", "l1"), everybody):
