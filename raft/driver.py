@@ -478,17 +478,14 @@ class Driver:
         return [v for v in self._core.configuration.all_voters() if v != self.server]
 
     def _best_successor(self) -> ServerId | None:
-        """Return the voter whose log is the longest, of those heard from lately.
-
-        For a round trip after each check of the quorum none is active: then the last period counts.
-        """
+        """Return the voter whose log is the longest, of those heard from lately."""
         core = self._core
         candidates = [
             (progress.recent_active, progress.match_index, server)
             for server, progress in core.progress.items()
             if server != self.server
             and server in core.configuration.voters
-            and (progress.recent_active or not progress.silent)
+            and (progress.recent_active or not progress.silent)  # none is active after a check
             and not progress.recovering
         ]
         return max(candidates)[-1] if candidates else None

@@ -382,7 +382,8 @@ async def test_leadership_is_handed_over_right_after_a_check_of_the_quorum(
         leader = await c.leader()
         await trio.sleep(10)
         with trio.fail_after(10):
-            while sum(one.recent_active for one in leader.replica._core.progress.values()) > 1:
+            progress = leader.replica._core.progress.values()
+            while sum(one.recent_active for one in progress) > 1:  # noqa: ASYNC110 (no event)
                 await trio.sleep(0.0001)
         await leader.replica.transfer_leadership()
         assert await c.leader() is not leader
