@@ -270,7 +270,7 @@ def route_request(resource: Route, index: int, *, create: bool) -> Message:
         PROTOCOL,
         RT_SCOPE_LINK if is_direct else RT_SCOPE_UNIVERSE,
         RTN_UNICAST,
-        0 if is_direct else RTNH_F_ONLINK,
+        0 if is_direct or resource.is_in_subnet else RTNH_F_ONLINK,
     )
     addresses = {
         RTA_DST: destination.network_address if destination.prefixlen else None,

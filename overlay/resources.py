@@ -211,6 +211,8 @@ class Route:
     source: IPAddress | None = None
     # Not in its text, by which leeway.py knows the routes that earlier releases have set.
     mtu_bytes: int = field(default=0, repr=False)
+    # The link's subnet has the gateway, so the kernel need not be told that it is there.
+    is_in_subnet: bool = field(default=False, repr=False, compare=False)
 
     @property
     def key(self) -> Key:

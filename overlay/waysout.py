@@ -67,8 +67,12 @@ def _routes(
     source = outer if outer != address else own
     most = wiring.outer_mtu_bytes(on, source, mtu_bytes)
     by_lan = lans.way_out(sandbox, networks, version)
-    if not by_lan:
-        yield route(subnet.supernet(new_prefix=0), *out, source, most)
+    everything = subnet.supernet(new_prefix=0)
+    if not by_lan and out != shared and version == 4:
+        # As Docker's, which scripts read. One that manages itself may have no route to its subnet.
+        yield route(everything, *out, None, most, is_in_subnet=not sandbox.manages_itself)
+    elif not by_lan:
+        yield route(everything, *out, source, most)
     for attachment, network in zip(sandbox.attachments, on, strict=True):
         # An address on a network with a link of its own is good there only.
         by = (source, most) if out == shared else (attachment.addresses.get(version), 0)

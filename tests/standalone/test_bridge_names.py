@@ -87,7 +87,8 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
         await b.swarmlet("net", "check")
 
         # Programs tell their peers their only address, or that of the default route's interface.
-        assert "via 10.89.0.1 dev eth0" in await b.out("exec", "other", "ip", "route")
+        default = await b.out("exec", "other", "ip", "route", "list", "0.0.0.0/0")
+        assert default == "default via 10.89.0.1 dev eth0"
         assert (await b.out("exec", "other", "ip", "-4", "address")).count("scope global") == 1
 
         # It is as closed as any other network.
