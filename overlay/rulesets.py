@@ -98,6 +98,8 @@ def host_ruleset(
     closed = [port for port in ports if not port.backends]
     local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
+    # route_localnet lets loopback addresses in on our interfaces, for answers that are
+    # translated back to 127.0.0.1. Nothing on the wire may have one (CVE-2020-8558).
     arrived = f"ip daddr 127.0.0.0/8 iifname {ours} drop", *detour["arrived"], *vxlan["arrived"]
     meeting, copying = defaultbridge.members(topology), list[Chain]()
     if can_copy and len(meeting) > 1:
@@ -143,13 +145,7 @@ def host_ruleset(
             ),
             "type nat hook output priority -100",
         ),
-        Chain(
-            "arrived",
-            # route_localnet lets loopback addresses in on our interfaces, for answers that are
-            # translated back to 127.0.0.1. Nothing on the wire may have one (CVE-2020-8558).
-            arrived,
-            "type filter hook prerouting priority raw",
-        ),
+        Chain("arrived", arrived, "type filter hook prerouting priority raw"),
         Chain(
             "input",
             (

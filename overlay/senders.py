@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator
-from itertools import permutations
+from itertools import product
 
 from overlay.hostlinks import is_on_gateways_link, is_only_way
 from overlay.tables import FAMILY, Chain
@@ -38,7 +38,7 @@ def chains(topology: Topology, version: int, inside: str) -> Iterator[Chain]:
         return [f"{family} saddr {one}" for one in local[network].subnets if one.version == version]
 
     yield Chain("forged", tuple(forged))
-    links, guests = [], _guests(topology, local)
+    links, guests = [], _guests(topology, local, version)
     for named in (one for one in local.values() if one.link):
         name, allowed = f"{CHAIN}-{named.id}", from_subnets(named.id)
         for other, macs in sorted(guests[named.id].items()):
@@ -78,13 +78,22 @@ def chains(topology: Topology, version: int, inside: str) -> Iterator[Chain]:
 
 
 def _guests(
-    topology: Topology, local: Container[NetworkId]
+    topology: Topology, local: Container[NetworkId], version: int
 ) -> dict[NetworkId, dict[NetworkId, set[str]]]:
-    """For each of the *local* networks, the MACs there of those that are on each other one, too."""
+    """For each of the *local* networks, the MACs there of those that are on each other one, too.
+
+    Only on the network that they go out by, unless they set their own routes: a proxy may be on
+    hundreds.
+    """
     found: dict[NetworkId, dict[NetworkId, set[str]]] = defaultdict(lambda: defaultdict(set))
     for sandbox in topology.sandboxes:
-        for here, there in permutations((a for a in sandbox.attachments if a.network in local), 2):
-            found[here.network][there.network].add(here.mac)
+        if len(on := [a for a in sandbox.attachments if a.network in local]) < 2:
+            continue
+        outer = topology.outer_address(sandbox, version)
+        ways = (a for a in on if sandbox.manages_itself or a.addresses.get(version) == outer)
+        for here, there in product(ways, on):
+            if here is not there:
+                found[here.network][there.network].add(here.mac)
     return found
 
 
