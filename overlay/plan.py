@@ -111,9 +111,12 @@ def link_of(resource: Resource) -> str:
 def _goes_with_another(resource: Resource, gone: set[Key]) -> bool:
     """Whether the kernel drops *resource* because what it stands on is deleted.
 
-    Links are deleted even when their namespace is: the namespace may live on in a process,
-    and a VNI is free for its next user only when its device is gone.
+    A link that leads elsewhere is deleted even when its namespace is: that may live on in a
+    process, and a VNI or a name is free for its next user only when its device is gone. The others
+    are left to the kernel, which would have us wait for each.
     """
+    if isinstance(resource, Bridge | Veth):
+        return all(("namespace", namespace) in gone for namespace in touched(resource))
     if isinstance(resource, (Namespace, *_LINKS)):
         return False
     if ("namespace", resource.namespace) in gone:

@@ -113,6 +113,14 @@ def test_what_goes_with_its_namespace_is_not_deleted_by_itself() -> None:
     assert plan(frozenset(), frozenset({space, device, entry})) == [Delete(device), Delete(space)]
 
 
+def test_of_a_network_that_goes_only_links_to_what_stays_are_waited_for() -> None:
+    spaces = {Namespace("overlay@n"), Namespace("gone")}
+    inner = Bridge("overlay@n", "br0"), Veth("overlay@n", "p0", "gone", "eth0")
+    outer = {Veth("overlay@n", "p1", "stays", "eth0"), Veth("overlay@n", "host", HOST, "swl-b1")}
+    operations = plan(frozenset(), frozenset({*spaces, *inner, *outer}))
+    assert set(operations) == {Delete(one) for one in (*spaces, *outer)}
+
+
 def test_a_file_that_keeps_no_namespace_is_removed_first() -> None:
     leftover, space = Namespace("task", mounted=False), Namespace("task")
     assert plan(frozenset({space}), frozenset({leftover})) == [Delete(leftover), Create(space)]
