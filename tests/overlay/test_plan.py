@@ -118,7 +118,7 @@ def test_of_a_network_that_goes_only_links_to_what_stays_are_waited_for() -> Non
     inner = Bridge("overlay@n", "br0"), Veth("overlay@n", "p0", "gone", "eth0")
     outer = {Veth("overlay@n", "p1", "stays", "eth0"), Veth("overlay@n", "host", HOST, "swl-b1")}
     operations = plan(frozenset(), frozenset({*spaces, *inner, *outer}))
-    assert set(operations) == {Delete(one) for one in (*spaces, *outer)}
+    assert set(operations) == {*map(Delete, spaces), *map(Delete, outer)}
 
 
 def test_a_file_that_keeps_no_namespace_is_removed_first() -> None:
