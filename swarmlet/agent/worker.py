@@ -168,6 +168,7 @@ class Worker:
             self._nursery = nursery
             for entry in self._entries.values():
                 nursery.start_soon(self._run_task, entry)
+            nursery.start_soon(self._boundary.keep_up, self._remains.files.run)
             task_status.started()
             while True:
                 try:
@@ -177,7 +178,7 @@ class Worker:
                     logger.warning("tasks not started reason=%s", self._why("assignment", exc))
                 await trio.sleep(LOOK_AGAIN)
             try:
-                await self._boundary.keep_up(self._remains.files.run)
+                await trio.sleep_forever()
             finally:
                 self._nursery = None  # an assignment that is being stored still arrives
                 self._volumes.claims.clear()  # the volumes outlive this node's time in a swarm
