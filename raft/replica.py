@@ -323,9 +323,9 @@ class Replica(Driver):
         self._check_leads()
         after = self._configuration_after(change)
         if not force:
-            self._check_heard(after)
-        if not force and set(self._core.configuration.voters) - set(after.voters):
-            await self._wait_in_step(after.voters, timeout)
+            await self._wait_heard(after, timeout)
+            if set(self._core.configuration.voters) - set(after.voters):
+                await self._wait_in_step(after.voters, timeout)
             if self._configuration_after(change) != after:
                 raise ChangeRefused("another change was made meanwhile; try again")
         waiter = Waiter(b"")
@@ -385,17 +385,26 @@ class Replica(Driver):
         except InvalidChange as invalid:
             raise ChangeRefused(str(invalid)) from invalid
 
-    def _check_heard(self, after: Configuration) -> None:
-        heard = {
-            server: server == self.server or (p.recent_active and not p.recovering)
-            for server, p in self._core.progress.items()
-        }
-        if quorum.joint_vote_result(after.voters, after.outgoing, heard) is not Vote.WON:
-            silent = [server for server in after.all_voters() if not heard.get(server)]
-            raise ChangeRefused(
-                "the voters that can be heard would not be a majority afterwards; silent: "
-                + ", ".join(map(str, silent))
-            )
+    async def _wait_heard(self, after: Configuration, timeout: float) -> None:
+        """Wait until a majority of the voters in *after* has been heard from lately.
+
+        Each check of the quorum forgets who was, so for a round trip after it nobody is.
+        """
+        deadline = trio.current_time() + timeout
+        while True:
+            self._check_leads()
+            able = [one for one in self.status.progress if not one.recovering]
+            heard = {self.server: True} | {one.server: one.recent_active for one in able}
+            if quorum.joint_vote_result(after.voters, after.outgoing, heard) is Vote.WON:
+                return
+            missing = [server for server in after.all_voters() if not heard.get(server)]
+            may_answer = any(one.server in missing and not one.silent for one in able)
+            if not may_answer or trio.current_time() >= deadline:
+                raise ChangeRefused(
+                    "the voters that can be heard would not be a majority afterwards; silent: "
+                    + ", ".join(map(str, missing))
+                )
+            await trio.sleep(self._config.tick)
 
     # What is shown.
     @property

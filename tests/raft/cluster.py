@@ -312,3 +312,11 @@ async def cluster(
 
 
 __all__ = ["CLUSTER", "KEY", "Cluster", "Journal", "Member", "Outcome", "cluster"]
+
+
+async def after_a_check_of_the_quorum(leader):
+    """Return in the moment in which *leader* has heard from nobody since its last check."""
+    await trio.sleep(10)
+    with trio.fail_after(10):
+        while any(one.recent_active for one in leader.replica.status.progress):  # noqa: ASYNC110 (no event)
+            await trio.sleep(0.0001)

@@ -13,7 +13,7 @@ from raft.machine import ChangeRefused, Committed, NotLeader
 from raft.membership import Change, ChangeKind, ServerChange
 from raft.messages import ServerId
 from raft.repair import recover_alone_on
-from tests.raft.cluster import CLUSTER, KEY, Member, cluster
+from tests.raft.cluster import CLUSTER, KEY, Member, after_a_check_of_the_quorum, cluster
 
 
 def commands(count: int) -> list[bytes]:
@@ -140,6 +140,17 @@ async def test_a_removal_that_breaks_the_majority_is_refused_with_the_reason(
         with pytest.raises(ChangeRefused, match=f"silent: {silent.server}"):
             await leader.replica.remove(follower.server, timeout=2)
         await leader.replica.remove(silent.server, timeout=2)
+
+
+async def test_a_removal_right_after_a_check_of_the_quorum_is_not_refused(
+    autojump_clock: MockClock,
+) -> None:
+    async with cluster(3) as c:
+        leader = await c.leader()
+        follower = next(m for m in c.members if m is not leader)
+        await after_a_check_of_the_quorum(leader)
+        left = await leader.replica.remove(follower.server, timeout=2)
+        assert follower.server not in left
 
 
 async def test_a_removal_does_not_count_on_a_voter_that_has_just_died(

@@ -10,7 +10,7 @@ from raft.machine import Committed, Dropped, Outcome, ReadTimedOut, TransferFail
 from raft.messages import Configuration, Heartbeat, InstallSnapshot, Role, ServerId, SnapshotMeta
 from raft.patience import LATE_MAX
 from raft.proposals import COMMAND_BYTES_MAX, WAITING_MAX
-from tests.raft.cluster import Cluster, Member, cluster
+from tests.raft.cluster import Cluster, Member, after_a_check_of_the_quorum, cluster
 
 
 def numbers(count: int) -> list[bytes]:
@@ -380,11 +380,7 @@ async def test_leadership_is_handed_over_right_after_a_check_of_the_quorum(
 ) -> None:
     async with cluster(3) as c:
         leader = await c.leader()
-        await trio.sleep(10)
-        with trio.fail_after(10):
-            progress = leader.replica._core.progress.values()
-            while sum(one.recent_active for one in progress) > 1:  # noqa: ASYNC110 (no event)
-                await trio.sleep(0.0001)
+        await after_a_check_of_the_quorum(leader)
         await leader.replica.transfer_leadership()
         assert await c.leader() is not leader
 
