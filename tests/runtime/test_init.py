@@ -105,6 +105,14 @@ async def test_its_streams_lead_to_the_log(lab: Lab, users: str, user: str, term
         assert (code, sorted(said.split())) == (0, ["err", "out"])
 
 
+@pytest.mark.parametrize("terminal", [False, True])
+async def test_no_file_can_be_made_beside_its_streams(lab: Lab, terminal: bool) -> None:
+    script = "(echo lost > /proc/1/fd/3 || rm /proc/1/fd/0) 2>/dev/null; ls -1 /proc/1/fd | cat"
+    async with lab.supervisor() as supervisor:
+        _, said = await run(supervisor, lab.spec("sh", "-c", script, init=True, terminal=terminal))
+        assert said.split() == ["0", "1", "2"]
+
+
 async def test_it_shows_nothing_of_the_host(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
         script = "tr '\\0' ' ' < /proc/1/cmdline"
