@@ -109,9 +109,18 @@ def _is_among(subnet: str, others: Collection[str]) -> bool:
         return False
 
 
+def needs_preparing(network: LocalNetwork) -> bool:
+    """Whether it names an interface of the host, which others may take or remove."""
+    return _has_named_link(network) or bool(network.parent)
+
+
+def _has_named_link(network: LocalNetwork) -> bool:
+    return bool(network.link) and not NAMING.is_own(network.link)
+
+
 def prepare(network: LocalNetwork) -> None:
     """Have what the containers of *network* need of the host's interfaces. Raises Invalid."""
-    if network.link and not NAMING.is_own(network.link):
+    if _has_named_link(network):
         there = hostbridges.find(network.link)
         if there is not None and there.alias != NAMING.second_end:
             raise Invalid(

@@ -496,7 +496,7 @@ class NetworkTable:
     async def prepare(self, attachments: Iterable[Attachment]) -> None:
         """Have the host's interfaces that those networks name. Raises Invalid."""
         for id_ in (attachment.network for attachment in attachments):
-            if (network := self.table.get(id_)) and (network.link or network.parent):
+            if (network := self.table.get(id_)) and interfaces.needs_preparing(network):
                 async with self._changing:  # else its bridge might be made after its removal
                     if id_ in self.table:
                         await trio.to_thread.run_sync(interfaces.prepare, network)
