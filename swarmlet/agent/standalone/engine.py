@@ -44,7 +44,6 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.standalone.rootfs import Subject
 from swarmlet.agent.standalone.starting import check_sources
-from swarmlet.agent.standalone.taskfiles import require_files
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
@@ -54,7 +53,6 @@ from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logrequest import read_log
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
-from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.stillness import standing_still
 
 logger = logging.getLogger(__name__)
@@ -376,15 +374,6 @@ class Engine(Holdings):
         """Within the block its processes stand still, if it runs: a copy is of one moment."""
         async with standing_still(self.supervisor, container.id, partial(self.tell, container)):
             yield
-
-    def files_of_task(self, state: ContainerState) -> Subject:
-        """The files of a container that is a task's. Raises Conflict."""
-        self.require_files_of_task(state)
-        return self.starter.subject_of_task(state)
-
-    def require_files_of_task(self, state: ContainerState) -> None:
-        """Raise Conflict if they are gone."""
-        require_files(state, self.starter.upper_of_task(state))
 
     async def commit(
         self,

@@ -11,7 +11,6 @@ from __future__ import annotations
 import base64
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,7 +18,7 @@ from swarmlet.agent.building import as_image
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.rootfs import Subject
-from swarmlet.agent.standalone.taskfiles import require_volumes, require_writable
+from swarmlet.agent.standalone.taskfiles import require_files, require_volumes, require_writable
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -54,17 +53,20 @@ LOOK_SECONDS = 1.0
 
 
 @asynccontextmanager
-async def _files(call: Call, found: Found, *, writes: bool = False) -> AsyncIterator[Subject]:
+async def _files(
+    call: Call, found: Found, *, writes: bool = False, reads: str = ""
+) -> AsyncIterator[Subject]:
+    """*reads* is a path whose volumes must still be there."""
     try:
         if found.standalone is not None:
             async with call.node.standalone.files(found.standalone, writes=writes) as subject:
                 yield subject
         else:
             assert found.state is not None
-            _check(call.node, found)
+            _check(call.node, found, reads)
             if writes:
                 require_writable(found.state)
-            yield call.node.standalone.files_of_task(found.state)
+            yield call.node.standalone.starter.subject_of_task(found.state)
     except NoSuch as exc:
         if exc.kind != "path":
             raise
@@ -80,7 +82,7 @@ def _check(node: LocalNode, found: Found, path: str = "") -> None:
     if found.standalone is None:
         if (state := node.supervisor.state_of(found.id)) is None:
             raise NoSuch("container", found.id)
-        node.standalone.require_files_of_task(state)
+        require_files(state, node.standalone.starter.upper_of_task(state))
         if path:
             require_volumes(state, path, node.standalone.volumes)
 
@@ -121,8 +123,7 @@ async def get_archive(call: Call) -> Answer:
 
     container, path = find_container(call.node, call.params["id"]), _path(call)
     check = partial(_check, call.node, container, path)
-    check()
-    async with _files(call, container) as subject:
+    async with _files(call, container, reads=path) as subject:
         found = await archives.stat_path(subject, path, to_send=True)
 
     async def produce(send: Send) -> None:
@@ -203,13 +204,8 @@ async def list_changes(call: Call) -> Answer:
     )
 
 
-async def _commit_on_its_node(call: Call) -> Answer:
-    """The image is made on the node that has the container, and others take it from there."""
-    named = replace(call, params={"id": call.request.query.text("container")})
-    return await _of_any_node(commit_container)(named)
-
-
 async def commit_container(call: Call) -> Answer:
+    """The image is made on the node that has the container, and others take it from there."""
     return await call.request.body.unless_left(lambda: _commit(call))
 
 
@@ -252,5 +248,5 @@ ROUTES = (
     Route("PUT", "/containers/{id}/archive", _of_any_node(put_archive), Right.NODE),
     Route("GET", "/containers/{id}/export", _of_any_node(export_container), Right.NODE),
     Route("GET", "/containers/{id}/changes", _of_any_node(list_changes), Right.NODE),
-    Route("POST", "/commit", _commit_on_its_node, Right.NODE),
+    Route("POST", "/commit", _of_any_node(commit_container, field="container"), Right.NODE),
 )

@@ -29,14 +29,17 @@ LOOKUP_BYTES_MAX = 64 * 1024
 _CONTAINER = re.compile(r"\A((?:/swarmlet)?/containers/)/?[^/]+")
 
 
-def on_any_node(handler: Handler, *, rows: bool = False) -> Handler:
+def on_any_node(handler: Handler, *, rows: bool = False, field: str = "") -> Handler:
     """*handler* for a container of this node, or the same on the node that has it.
 
     With *rows*, the id that `service ps` shows for an earlier container means that container.
     Elsewhere it means a task, as with Docker.
+    The container is named in the path, or else by that *field* of the query.
     """
 
     async def handle(call: Call) -> Answer:
+        if field:
+            call = replace(call, params={"id": call.request.query.text(field)})
         reference = call.params["id"]
         try:
             find_container(call.node, reference)
@@ -46,7 +49,7 @@ def on_any_node(handler: Handler, *, rows: bool = False) -> Handler:
                 raise
             node, container = place
             if node != call.node.status.node_id:
-                return await _hand_over(call, node, container)
+                return await _hand_over(call, node, container, field)
             # A task of this node, by a name that only the cluster knows: web.1.
             return await handler(replace(call, params={**call.params, "id": container}))
         return await handler(call)
@@ -62,12 +65,12 @@ def _row_here(call: Call, reference: str) -> tuple[NodeId, str] | None:
     return None
 
 
-async def _hand_over(call: Call, node: NodeId, container: str) -> Answer:
+async def _hand_over(call: Call, node: NodeId, container: str, field: str) -> Answer:
     request = call.request
     path = _CONTAINER.sub(rf"\g<1>{quote(container, safe='')}", request.path)
     _, separator, query = request.target.partition("?")
-    if path == "/commit":  # of two fields with one name the first counts
-        query = f"container={quote(container, safe='')}&{query}"
+    if field:  # of two with one name the first counts
+        query = f"{field}={quote(container, safe='')}&{query}"
     version = "/v{}.{}".format(*request.version) if request.version != (0, 0) else ""
     target = f"{version}{path}{separator}{query}"
     answer = await forward(request, call.node, to=node, target=target)
