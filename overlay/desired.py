@@ -215,7 +215,10 @@ class _Builder:
         if any(network.encrypted for network in topology.networks):
             yield ("tunnel", ""), (), _tunnel
         for network in topology.networks:
-            yield ("network", network.id), None, partial(self._network, network)
+            # An overlay depends on much; a host may have hundreds of bridges, which do not.
+            here = self._networks[network.id], topology.attachments[network.id]
+            basis: object = None if network.vni else (here, self._underlay_mtu_bytes)
+            yield ("network", network.id), basis, partial(self._network, network)
         gateways = topology.gateway, topology.gateway_ipv6
         surroundings = gateways, topology.ingress, topology.underlay, self._underlay_mtu_bytes
         surroundings = self._same("surroundings", surroundings)

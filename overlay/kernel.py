@@ -33,7 +33,7 @@ from overlay.indexes import index_in_order, new_index
 from overlay.linklocal import follow_mac
 from overlay.localroutes import mark_lost
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
-from overlay.plan import Create, Delete, Operation, link_of
+from overlay.plan import Create, Delete, Operation, ends_of, leads_to_host, link_of
 from overlay.resources import (
     HOST,
     Bridge,
@@ -298,7 +298,8 @@ class Pass:
         failures: list[Failure] = []
         for (operation_kind, resource_kind, namespace), group in groupby(operations, key=_group):
             batch = list(group)
-            if operation_kind is Delete and resource_kind in LINKS and namespace != HOST:
+            may_group = namespace != HOST or resource_kind is Veth
+            if operation_kind is Delete and resource_kind in LINKS and may_group:
                 failures += self._delete_links(namespace, batch)
             elif resource_kind in DONE_SINGLY:
                 failures += self._apply_singly(batch)
@@ -338,9 +339,12 @@ class Pass:
     def _delete_group(self, namespace: str, links: Sequence[Resource]) -> None:
         sock = self._visits.socket(namespace)
         group = new_index()  # a number that no group has, as for interfaces
-        names = [link.name for link in links if isinstance(link, LINKS)]
-        for name in names:
-            self._visits.lose_link(namespace, name)
+        ends = [end for link in links if isinstance(link, LINKS) for end in ends_of(link)]
+        names = [name for where, name in ends if where == namespace]
+        for name in names if namespace == HOST else ():
+            self._visits.link(HOST, name)  # raises unless it is ours
+        for end in ends:
+            self._visits.lose_link(*end)
         # One that is gone already does not matter.
         sock.execute([netlinkwrites.set_group(name, group) for name in names])
         sock.request(netlinkwrites.delete_group(group))
@@ -540,4 +544,7 @@ def _index_for(namespace: str, name: str) -> int:
 
 
 def _group(operation: Operation) -> tuple[type[Operation], type[Resource], str]:
-    return type(operation), type(operation.resource), operation.resource.namespace
+    """Pairs that lead to the host are deleted from there: each comes from another namespace."""
+    resource = operation.resource
+    from_host = isinstance(operation, Delete) and leads_to_host(resource)
+    return type(operation), type(resource), HOST if from_host else resource.namespace

@@ -108,14 +108,15 @@ class Told:
         )
 
 
-class Removed(NamedTuple):
-    """What we have removed from the host ourselves: names of links, and where routes led."""
+class OwnChanges(NamedTuple):
+    """What we have done to the host ourselves: links by their names, routes by where they led."""
 
-    links: frozenset[str] = frozenset()
-    routes: frozenset[bytes] = frozenset()
+    made_links: frozenset[str] = frozenset()
+    removed_links: frozenset[str] = frozenset()
+    removed_routes: frozenset[bytes] = frozenset()
 
     @classmethod
-    def by(cls, operations: Iterable[Operation]) -> Removed:
+    def by(cls, operations: Iterable[Operation]) -> OwnChanges:
         """Not what was made again: that may have been lost once more."""
         links: dict[type, set[str]] = {Create: set(), Delete: set()}
         routes: dict[type, set[bytes]] = {Create: set(), Delete: set()}
@@ -125,11 +126,14 @@ class Removed(NamedTuple):
                     links[type(one)].add(name)
                 case Route(namespace, _, to) if namespace == HOST and to.num_addresses == 1:
                     routes[type(one)].add(to.network_address.packed)
-        gone = links[Delete] - links[Create], routes[Delete] - routes[Create]
-        return cls(frozenset(gone[0]), frozenset(gone[1]))
+        return cls(
+            made_links=frozenset(links[Create] - links[Delete]),
+            removed_links=frozenset(links[Delete] - links[Create]),
+            removed_routes=frozenset(routes[Delete] - routes[Create]),
+        )
 
 
-NOTHING = Removed()
+NOTHING = OwnChanges()
 
 
 class _Link(NamedTuple):
@@ -147,7 +151,8 @@ class Notices:
         self._is_parent = is_parent
         self._naming = naming
         self._faults = Faults()
-        self._removed = NOTHING
+        self._own = NOTHING
+        self._rising: set[int] = set()  # links that we have made, until they are up
         with ExitStack() as stack:
             self._sockets = tuple(
                 stack.enter_context(subscribed(protocol, groups))
@@ -183,12 +188,13 @@ class Notices:
             for sock in self._sockets:
                 nursery.start_soon(wait_for, sock)
 
-    def read(self, removed: Removed = NOTHING) -> Told:
-        """Return what of ours was changed, but for what we have *removed*.
+    def read(self, own: OwnChanges = NOTHING) -> Told:
+        """Return what of ours was changed, but for our *own* changes.
 
         Of a flood, the rest is left for the next call.
         """
-        self._removed = removed
+        self._own = own
+        self._rising.clear()
         rules = others = deleted = False
         neighbours: set[tuple[str, IPAddress]] = set()
         for sock in self._sockets:
@@ -233,14 +239,14 @@ class Notices:
             if body[5] == RTPROT_KERNEL:  # it came with an address
                 return self._may_be_ours(number(found.get(RTA_OIF)))
             link = self._links.get(number(found.get(RTA_OIF)))
-            went_along = link is not None and link.name in self._removed.links
-            return not went_along and found.get(RTA_DST) not in self._removed.routes
+            went_along = link is not None and link.name in self._own.removed_links
+            return not went_along and found.get(RTA_DST) not in self._own.removed_routes
         return kind == RTM_DELRULE and number(attributes(body[12:]).get(FRA_PROTOCOL)) == PROTOCOL
 
     def _may_be_ours(self, index: int) -> bool:
         """The notice of a link that is not known was lost."""
         link = self._links.get(index)
-        if link is not None and link.name in self._removed.links:
+        if link is not None and link.name in self._own.removed_links:
             return False
         if link is None or link.name.startswith(f"{self._naming.prefix}-"):
             return True
@@ -261,6 +267,10 @@ class Notices:
             del self._links[index]
             return is_ours
         self._links[index] = now
+        if name in self._own.made_links and (is_new or index in self._rising):
+            # Until then it has nothing to lose, and we set all of it as we bring it up.
+            (self._rising.discard if flags & IFF_UP else self._rising.add)(index)
+            return False
         if is_ours:
             return now != before or not flags & IFF_UP
         has_come = is_new or name != before.name  # udev renames a card a moment later

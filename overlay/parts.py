@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from overlay import naming
-from overlay.resources import HOST, Resource, Veth
+from overlay.plan import leads_to_host
+from overlay.resources import HOST, Resource
 
 #: A sandbox's links, its rules, a network, or the host's own: what, and its id.
 Part: TypeAlias = tuple[str, str]
@@ -53,4 +54,4 @@ def changes(old: Parts, new: Parts) -> tuple[frozenset[Resource], frozenset[Reso
 def bridges_of_host(parts: Parts) -> set[str]:
     """Return the namespaces of the bridges on which the host has an interface."""
     shared = (r for (kind, _), some in parts.items() if kind not in (LINKS, RULES) for r in some)
-    return {r.namespace for r in shared if isinstance(r, Veth) and r.peer_namespace == HOST}
+    return {r.namespace for r in shared if leads_to_host(r)}

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Set
 from dataclasses import dataclass
-from typing import TypeAlias
+from typing import TypeAlias, TypeGuard
 
 from overlay.resources import (
     BUILD_ORDER,
+    HOST,
     NEVER_DELETED,
     REPLACED_IN_PLACE,
     Bridge,
@@ -72,21 +73,23 @@ def doubtful(operations: Iterable[Operation]) -> frozenset[str]:
     found: set[str] = set()
     deleted: set[tuple[str, str]] = set()
     created: set[tuple[str, str]] = set()
-    settings: list[LinkSettings] = []
+    settings: set[tuple[str, str]] = set()
     for operation in operations:
         match operation:
             case Create(Namespace(namespace)):
                 found.add(namespace)
-            case Create(Bridge() | Vxlan() | Veth() | Sublink() as link):
-                created.update(ends_of(link))
-            case Delete(Bridge() | Vxlan() | Veth() | Sublink() as link):
-                deleted.update(ends_of(link))
-            case Create(LinkSettings() as changed):
-                settings.append(changed)
-            case Create(Sysctl(namespace)) | Delete(InterfaceAddress(namespace)):
+            case Create(Bridge() | Vxlan() | Veth() | Sublink() as made):
+                created.update(ends_of(made))
+            case Delete(Bridge() | Vxlan() | Veth() | Sublink() as gone):
+                deleted.update(ends_of(gone))
+            case Create(
+                LinkSettings(namespace=namespace, name=link) | Sysctl(namespace, link=link)
+            ):
+                settings.add((namespace, link))
+            case Delete(InterfaceAddress(namespace)):
                 found.add(namespace)
-    found.update(namespace for namespace, _ in created & deleted)
-    found.update(s.namespace for s in settings if (s.namespace, s.name) not in created)
+    # A new link gets its settings before anything stands on it.
+    found.update(namespace for namespace, _ in (created & deleted) | (settings - created))
     return frozenset(found)
 
 
@@ -95,6 +98,10 @@ def touched(resource: Resource) -> frozenset[str]:
     if isinstance(resource, Veth):
         return frozenset({resource.namespace, resource.peer_namespace})
     return frozenset({resource.namespace})
+
+
+def leads_to_host(resource: Resource) -> TypeGuard[Veth]:
+    return isinstance(resource, Veth) and resource.peer_namespace == HOST
 
 
 def ends_of(link: Link) -> list[tuple[str, str]]:
@@ -131,4 +138,5 @@ def _position(resource: Resource) -> tuple[int, bool, str, str]:
     kind = Sublink if late else type(resource)
     # The first address of an interface is the one that ifconfig shows, and that it sends from.
     late |= isinstance(resource, InterfaceAddress) and resource.address.is_link_local
+    late |= leads_to_host(resource)  # side by side, so that they are deleted together
     return _POSITION[kind], late, resource.namespace, repr(resource.key)

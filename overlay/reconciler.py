@@ -36,7 +36,7 @@ from overlay.modules import UNDOES_EARLY_DEMUX, is_since
 from overlay.naming import Naming
 from overlay.netns import run_in_netns
 from overlay.nftables import has_legacy_tables, has_others
-from overlay.notices import Notices, Removed
+from overlay.notices import Notices, OwnChanges
 from overlay.parts import Parts, bridges_of_host, changes, links_of, within
 from overlay.plan import Operation, doubtful, plan
 from overlay.reopening import Reopenings
@@ -266,7 +266,7 @@ class Reconciler:
         if not wish.error and (wish.again or not wish.operations):
             return  # nothing was changed here, or all is well again: _follow_notices() sees to it
         try:
-            told = self._notices.read(Removed.by(wish.operations))
+            told = self._notices.read(OwnChanges.by(wish.operations))
             if told.deleted:  # a pair of interfaces is made from its bridge's end
                 self._doubt(*bridges_of_host(self._desired or {}))
             if wish.error:

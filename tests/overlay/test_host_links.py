@@ -10,10 +10,13 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from overlay import netlink
-from overlay.naming import Naming
+from overlay import netlink, netlinkwrites, notices
+from overlay.kernel import Pass
+from overlay.naming import Naming, derived_mac
+from overlay.netns import run_in_netns
 from overlay.reconciler import NOTICE_SECONDS
 from overlay.resources import HOST
+from overlay.rtnetlink import ROUTE, attributes, string
 from tests.lab import eventually
 from tests.overlay.lab import OUTSIDE, PATIENCE, Lab, laboratory, reconciling, run_in, socket_in
 from tests.overlay.test_isolation import Listener
@@ -97,3 +100,79 @@ async def test_a_link_that_we_remove_is_not_damage_but_one_that_others_remove_is
     run_in(host.namespace, "ip", "link", "delete", FRONT.link)
     routes = lambda: run_in(host.namespace, "ip", "route")  # noqa: E731
     await eventually(routes, until=lambda said: f"{FRONT.subnet[12]} dev" in said, within=20)
+
+
+async def test_a_network_that_comes_costs_no_look_at_the_host(lab, monkeypatch):
+    (host,) = lab.hosts
+    await host.reconciler.converge(wanted(lab, "old"))
+    await host.reconciler.heal()
+    await trio.sleep(2 * NOTICE_SECONDS)
+    monkeypatch.setattr(netlink, "read", read := Mock(wraps=netlink.read))
+    await host.reconciler.converge(wanted(lab, "old", "db"))
+    await trio.sleep(2 * NOTICE_SECONDS)
+    assert {call.args[1] for call in read.call_args_list} == {"db", f"overlay@{BACK.id}"}
+    assert await host.reconciler.heal() == 0
+
+
+async def test_a_new_link_that_another_program_takes_down_at_once_is_mended(lab, monkeypatch):
+    (host,) = lab.hosts
+    await host.reconciler.converge(wanted(lab, "old"))
+    apply = Pass.apply
+
+    def and_down_and_up(kernel, operations):
+        monkeypatch.undo()
+        failures = apply(kernel, operations)
+        for state in "down", "up":  # its routes go without a notice
+            run_in(host.namespace, "ip", "link", "set", BACK.link, state)
+        return failures
+
+    monkeypatch.setattr(Pass, "apply", and_down_and_up)
+    await host.reconciler.converge(wanted(lab, "old", "db"))
+    routes = lambda: run_in(host.namespace, "ip", "route")  # noqa: E731
+    await eventually(routes, until=lambda said: f"{BACK.subnet[13]} dev" in said, within=20)
+
+
+async def test_the_links_of_many_networks_go_in_one_request(lab, monkeypatch):
+    (host,) = lab.hosts
+    await host.reconciler.converge(wanted(lab, "guest", "db"))
+    monkeypatch.setattr(netlinkwrites, "delete_link", one := Mock(wraps=netlinkwrites.delete_link))
+    await host.reconciler.converge(wanted(lab, "nobody"))
+    assert "swl-b" not in run_in(host.namespace, "ip", "link")
+    assert not one.called
+
+
+async def test_a_link_of_the_host_that_has_taken_the_name_does_not_go_with_them(lab, monkeypatch):
+    (host,) = lab.hosts
+    await host.reconciler.converge(wanted(lab, "guest", "db"))
+    apply = Pass.apply
+
+    def after_a_swap(kernel, operations):
+        monkeypatch.undo()
+        run_in(host.namespace, "ip", "link", "delete", BACK.link)
+        run_in(host.namespace, "ip", "link", "add", BACK.link, "type", "bridge")
+        return apply(kernel, operations)
+
+    monkeypatch.setattr(Pass, "apply", after_a_swap)
+    await host.reconciler.converge(wanted(lab, "nobody"))
+    links = run_in(host.namespace, "ip", "link")
+    assert (BACK.link in links, FRONT.link in links) == (True, False)
+
+
+async def test_a_link_is_born_with_its_mac(lab):
+    """udev replaces one that the kernel has drawn, perhaps after we have set ours."""
+    (host,) = lab.hosts
+    await host.reconciler.converge(wanted(lab, "guest"))
+    with news_of_links(host.namespace) as told:
+        await host.reconciler.converge(wanted(lab, "guest", "db"))
+        assert set(macs_of(BACK.link, told)) == {derived_mac(HOST, BACK.link)}
+
+
+def news_of_links(namespace):
+    return run_in_netns(namespace, lambda: notices.subscribed(ROUTE, notices.LINKS))
+
+
+def macs_of(link, sock):
+    for _, body in notices.messages(sock):
+        found = attributes(body[netlink.IFINFO.size :])
+        if string(found.get(notices.IFLA_IFNAME)) == link:
+            yield found[netlink.IFLA_ADDRESS].hex(":")
