@@ -53,6 +53,7 @@ from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.logrequest import read_log
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
+from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.stillness import standing_still
 
 logger = logging.getLogger(__name__)
@@ -374,6 +375,10 @@ class Engine(Holdings):
         """Within the block its processes stand still, if it runs: a copy is of one moment."""
         async with standing_still(self.supervisor, container.id, partial(self.tell, container)):
             yield
+
+    def files_of_task(self, state: ContainerState) -> Subject:
+        """The files of a container that is a task's, if taskfiles.py finds them to be there."""
+        return self.starter.subject_of_task(state)
 
     async def commit(
         self,

@@ -66,7 +66,7 @@ async def _files(
             _check(call.node, found, reads)
             if writes:
                 require_writable(found.state)
-            yield call.node.standalone.starter.subject_of_task(found.state)
+            yield call.node.standalone.files_of_task(found.state)
     except NoSuch as exc:
         if exc.kind != "path":
             raise
