@@ -7,10 +7,11 @@ name alone, an interface is known to be ours.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
+from overlay.tables import Chain
 from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId
 from overlay.values import packed_mac
 
@@ -48,6 +49,8 @@ HOST_MARK = MARK_BASE
 STRANDED_MARK = 0x52000000
 #: The ingress subnet must fit below the top byte.
 INGRESS_PREFIX_LENGTH_MIN = 8
+#: Sets in the host's tables.
+GATEWAY_LINKS, INNER_LINKS = "gateway_links", "inner_links"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,13 +75,23 @@ class Naming:
         """The host's own interface on the ingress network."""
         return f"{self.prefix}-ingress"
 
-    def gateway_links(self, named: Iterable[str]) -> str:
-        """The first of those and the ones that users have *named*, as nft matches them."""
-        return _any_of(self.gateway_link, *named)
+    def gateway_links(self, named: Collection[str]) -> str:
+        """The first of those and the ones of single networks, *named*, as nft matches them.
 
-    def inner_links(self, named: Iterable[str]) -> str:
+        With any of the latter it is a set of the table, so that one more changes no rule.
+        """
+        return f"@{GATEWAY_LINKS}" if named else _any_of(self.gateway_link)
+
+    def inner_links(self, named: Collection[str]) -> str:
         """The same with the one on the ingress network."""
-        return _any_of(self.gateway_link, self.ingress_link, *named)
+        return f"@{INNER_LINKS}" if named else _any_of(self.gateway_link, self.ingress_link)
+
+    def link_sets(self, named: Collection[str]) -> Iterator[Chain]:
+        """Return the sets that those two stand for."""
+        if named:
+            links = tuple(f'"{link}"' for link in (self.gateway_link, *named))
+            yield Chain(GATEWAY_LINKS, (), links=links)
+            yield Chain(INNER_LINKS, (), links=(f'"{self.ingress_link}"', *links))
 
     def internal_link(self, network: str) -> str:
         """The host's own interface on an internal network."""

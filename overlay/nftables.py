@@ -46,6 +46,7 @@ LEGACY_TABLES = (
     Path("/proc/thread-self/net/ip6_tables_names"),
 )
 _NFGENMSG = bytes(4)
+_BLOCK = re.compile(r"\n\t(?=(?:chain|map|set) )")
 _ADDED = re.compile(r"(flags dynamic[^{}]*?)\n\t\telements = \{[^{}]*\}")
 #: Newer versions of nft say how full a set is.
 _COUNT = re.compile(r"\t# count \d+")
@@ -158,12 +159,12 @@ def has_legacy_tables() -> bool:
 def read(nft: Nft, table: str) -> str | None:
     """Return the kernel's listing of *table*, None if there is none.
 
-    The chains are put in order: the kernel lists them by age. What rules added to sets is left out.
+    Chains and sets are put in order: the kernel lists them by age. What rules added is left out.
     """
     try:
         listing = _ADDED.sub(r"\1", _COUNT.sub("", nft(f"list table {table}\n")))
         body = listing.partition("{")[2].rpartition("}")[0]
-        return "\n".join(sorted(block.strip() for block in f"\n{body}".split("\n\tchain ")))
+        return "\n".join(sorted(block.strip() for block in _BLOCK.split(f"\n{body}")))
     except NftError as exc:
         if exc.errno == errno.ENOENT:
             return None

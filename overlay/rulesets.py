@@ -107,6 +107,7 @@ def host_ruleset(
         link = naming.gateway_link
         arrived += (f'meta pkttype != host iifname "{link}" jump {defaultbridge.TO_ALL}',)
     return (
+        *naming.link_sets(topology.named_links),
         _REFUSE,
         mesh.refusals,
         *node_chains(topology, overlay_mtu_bytes),
@@ -241,6 +242,7 @@ def host_ruleset_6(
         mesh = host_rules(ports, naming, overlay_mtu_bytes, 6, other_nodes(topology, 6))
         answering, way_in = (*mesh.input, *answering), _way_in_6(mesh, naming, vxlan["forward"])
     return (
+        *naming.link_sets(topology.named_links),
         *way_in,
         *(Chain(port.chain, port.rules) for port in ports),
         Chain("prerouting", (*kept, *onward, *rules), hook=nat.format("prerouting", "dstnat")),

@@ -22,7 +22,7 @@ from overlay.hostlinks import is_on_gateways_link, is_only_way
 from overlay.tables import FAMILY, Chain
 from overlay.topology import NetworkId, Topology
 
-CHAIN = "senders"
+CHAIN, BY_LINK = "senders", "senders_by_link"
 
 
 def chains(topology: Topology, version: int, inside: str) -> Iterator[Chain]:
@@ -44,9 +44,11 @@ def chains(topology: Topology, version: int, inside: str) -> Iterator[Chain]:
         for other, macs in sorted(guests[named.id].items()):
             allowed += [f"{match} ether saddr {_any_of(macs)}" for match in from_subnets(other)]
         yield Chain(name, (*(f"{match} return" for match in allowed), "goto forged"))
-        links.append(f'"{named.link}" : goto {name}')
-    # Before any MAC is looked at: on these links users choose them freely.
-    rules = [f"iifname vmap {_any_of(links)}"] if links else []
+        links.append((f'"{named.link}"', f"goto {name}"))
+    rules = []
+    if links:  # before any MAC is looked at: on these links users choose them freely
+        yield Chain(BY_LINK, (), verdicts=tuple(sorted(links)), by_link=True)
+        rules.append(f"iifname vmap @{BY_LINK}")
     own: set[str] = set()
     members: dict[NetworkId, set[str]] = defaultdict(set)
     elsewhere: list[str] = []

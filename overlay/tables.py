@@ -48,7 +48,8 @@ class Chain:
 
     *verdicts* say what becomes of an address: a map that the rules know by the chain's name, "vmap
     @name". Where a rule brings its own map, one address more takes the whole of it again. With
-    *by_mac* its keys are "MAC . address".
+    *by_mac* its keys are "MAC . address", with *by_link* quoted names of interfaces.
+    *links* are such names without verdicts: a set, "iifname @name".
     *remembers* is known by the chain's name, too: "update @name". What rules add to it is the
     kernel's from then on, and stays when rules change.
     """
@@ -59,16 +60,27 @@ class Chain:
     verdicts: Verdicts | None = None
     remembers: Memory | None = None
     by_mac: bool = False
+    by_link: bool = False
+    links: tuple[str, ...] | None = None
+
+    @property
+    def kind(self) -> str:
+        """What nft calls the *elements* that go by its name; "" if it has nothing of the kind."""
+        return "map" if self.verdicts is not None else "set" if self.links is not None else ""
+
+    @property
+    def elements(self) -> Verdicts:
+        return self.verdicts or tuple((link, "") for link in self.links or ())
 
 
 def whole(table: str, chains: Iterable[Chain]) -> str:
     """Return the commands that make *table* of *chains*, in place of what it was."""
     lines = [f"add table {table}", f"delete table {table}", f"table {table} {{"]
     for chain in chains:
-        if chain.verdicts is not None:
-            lines += [f"map {chain.name} {{", _map_type(table, chain)]
-            if chain.verdicts:
-                lines.append(f"elements = {_elements(chain.verdicts)}")
+        if chain.kind:
+            lines += [f"{chain.kind} {chain.name} {{", _type(table, chain)]
+            if chain.elements:
+                lines.append(f"elements = {_elements(chain.elements)}")
             lines.append("}")
         if chain.remembers:
             lines.append(f"{chain.remembers.kind} {chain.name} {chain.remembers.declaration}")
@@ -103,9 +115,8 @@ def difference(
         if (was := before.get(chain.name)) is not None and was != chain
     ]
     if any(
-        was.hook != chain.hook
-        or (was.remembers, was.by_mac) != (chain.remembers, chain.by_mac)
-        or (was.verdicts is None) != (chain.verdicts is None)
+        (was.hook, was.remembers, was.kind) != (chain.hook, chain.remembers, chain.kind)
+        or (was.by_mac, was.by_link) != (chain.by_mac, chain.by_link)
         for was, chain in changed
     ):
         return None
@@ -115,9 +126,9 @@ def difference(
         for chain in added
     ]
     lines += [
-        f"add map {table} {chain.name} {{ {_map_type(table, chain)}; }}"
+        f"add {chain.kind} {table} {chain.name} {{ {_type(table, chain)}; }}"
         for chain in added
-        if chain.verdicts is not None
+        if chain.kind
     ]
     lines += [
         f"add {chain.remembers.kind} {table} {chain.name} {chain.remembers.declaration}"
@@ -132,25 +143,25 @@ def difference(
     ]
     for was, chain in [*changed, *((Chain(chain.name, ()), chain) for chain in added)]:
         lines += (_refill if refill else _edit)(table, was, chain)
-    lines += [f"delete map {table} {c.name}" for c in removed if c.verdicts is not None]
+    lines += [f"delete {c.kind} {table} {c.name}" for c in removed if c.kind]
     lines += [f"delete {c.remembers.kind} {table} {c.name}" for c in removed if c.remembers]
     lines += [f"delete chain {table} {chain.name}" for chain in removed]
     return "\n".join([*lines, ""])
 
 
 def _edit(table: str, was: Chain, chain: Chain) -> Iterator[str]:
-    for what, elements in _exchange(was.verdicts or (), chain.verdicts or ()):
+    for what, elements in _exchange(was.elements, chain.elements):
         yield f"{what} element {table} {chain.name} {elements}"
 
 
 def _refill(table: str, was: Chain, chain: Chain) -> Iterator[str]:
-    before, after = set(was.verdicts or ()), set(chain.verdicts or ())
+    before, after = set(was.elements), set(chain.elements)
     if before - after:
         before.clear()
-        yield f"flush map {table} {chain.name}"
+        yield f"flush {chain.kind} {table} {chain.name}"
     if fresh := sorted(after - before):
-        declaration = f"{_map_type(table, chain)}; elements = {_elements(fresh)};"
-        yield f"add map {table} {chain.name} {{ {declaration} }}"
+        declaration = f"{_type(table, chain)}; elements = {_elements(fresh)};"
+        yield f"add {chain.kind} {table} {chain.name} {{ {declaration} }}"
 
 
 @lru_cache(maxsize=4)  # the sandboxes of a network have the same map
@@ -166,10 +177,15 @@ def _exchange(old: Verdicts, new: Verdicts) -> list[tuple[str, str]]:
 
 
 def _elements(verdicts: Iterable[tuple[str, str]]) -> str:
-    return f"{{ {', '.join(f'{address} : {verdict}' for address, verdict in verdicts)} }}"
+    texts = (f"{key} : {verdict}" if verdict else key for key, verdict in verdicts)
+    return f"{{ {', '.join(texts)} }}"
 
 
-def _map_type(table: str, chain: Chain) -> str:
+def _type(table: str, chain: Chain) -> str:
+    if chain.kind == "set":
+        return "type ifname"
+    if chain.by_link:
+        return "type ifname : verdict"
     mac = "ether_addr . " if chain.by_mac else ""
     family = table.rpartition(" ")[0] or "ip"  # as nft takes a table without one
     return f"type {mac}{_ADDRESSES[family]} : verdict"

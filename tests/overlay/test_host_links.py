@@ -176,3 +176,14 @@ def macs_of(link, sock):
         found = attributes(body[netlink.IFINFO.size :])
         if string(found.get(notices.IFLA_IFNAME)) == link:
             yield found[netlink.IFLA_ADDRESS].hex(":")
+
+
+async def test_after_each_change_the_kernel_is_as_a_new_daemon_wants_it(lab):
+    (host,) = lab.hosts
+    for names in ["db"], ["db", "old"], ["guest"], ["nobody"], ["web"], ["old", "db", "web"]:
+        await host.reconciler.converge(wanted(lab, *names))
+        assert await host.reconciler.heal() == 0
+    async with reconciling(again := host.restarted()):
+        before = run_in(host.namespace, "nft", "--handle", "list", "ruleset")
+        await again.reconciler.converge(wanted(lab, *names))
+        assert run_in(host.namespace, "nft", "--handle", "list", "ruleset") == before

@@ -240,3 +240,30 @@ def test_maps_change_without_the_commands_that_read_block_lists(space: Path, nft
         found = verify(space, nft, chains, None)
         assert found is not None
         assert found.ours
+
+
+@pytest.mark.parametrize("refill", [False, True])
+def test_sets_of_interfaces_change_without_their_rules(space: Path, nft: Nft, refill: bool) -> None:
+    rules = Chain("forward", ("iifname @links drop", "oifname vmap @ways"), FORWARD.hook)
+    known, heard = replace(space, nft, OPEN), Mock(wraps=nft)
+    for step, members in enumerate(("ab", "abc", "dc", "", "e")):
+        links = tuple(f'"br-{name}"' for name in members)
+        ways = Chain("ways", (), verdicts=tuple((link, "drop") for link in links), by_link=True)
+        chains = rules, Chain("links", (), links=links), ways
+        change = partial(nftables.replace, heard, "ip swl", chains, known, refill=refill)
+        known = in_space(space, change)
+        assert "delete table" not in heard.call_args.args[0]
+        assert ("add rule" in heard.call_args.args[0]) == (step == 0)
+        found = verify(space, nft, chains, None)
+        assert found is not None
+        assert found.ours
+    replace(space, nft, OPEN, known)
+    assert "links" not in run_in(space, "nft", "list", "ruleset")
+
+
+def test_a_table_is_recognised_in_whatever_order_its_maps_came(space: Path, nft: Nft) -> None:
+    first, second = (Chain(name, (), verdicts=(("10.0.0.1", "drop"),)) for name in ("one", "two"))
+    replace(space, nft, (first, second), replace(space, nft, (second,)))
+    found = verify(space, nft, (first, second), None)
+    assert found is not None
+    assert found.ours
