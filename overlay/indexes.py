@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import re
 import secrets
+import socket
 
 from overlay.topology import WAY_OUT
 
@@ -18,6 +19,14 @@ _NUMBERED = re.compile(r"eth([0-9]+)")
 
 def new_index() -> int:
     return secrets.randbelow(INDEX_MAX - INDEX_MIN) + INDEX_MIN
+
+
+def is_of_others(name: str) -> bool:
+    """Whether the host has an interface of that *name*, with an index that we do not give."""
+    try:
+        return socket.if_nametoindex(name) < INDEX_MIN
+    except OSError:
+        return False
 
 
 def index_in_order(name: str) -> int:

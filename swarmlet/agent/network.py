@@ -235,7 +235,7 @@ class HostNetwork:
         self._needs.sandboxes.clear()
         self._is_leaving, self.mesh_servers.is_needed = True, False
         self.open()
-        await self._wait_granted(self._wish.rung)
+        await self.wait_pass()
         await self._encryption.forget()
         await self.detour.forget()
 
@@ -289,7 +289,7 @@ class HostNetwork:
             if task in self._needs.sandboxes:
                 self._wish.ring()
                 with trio.move_on_after(RESOLVER_PATIENCE):
-                    await self._wait_granted(self._wish.rung)
+                    await self.wait_pass()
 
     def retract(self, task: str) -> None:
         """The container that was announced has ended, or will not start."""
@@ -358,9 +358,13 @@ class HostNetwork:
             self._needs.configs = configs
             self._wish.ring()
 
+    async def wait_pass(self) -> None:
+        """Return when a pass has seen to what was wished last."""
+        await self._wait_granted(self._wish.rung)
+
     async def wait_attached(self, sandbox: str) -> None:
         """Return when *sandbox* is as was wished last. Raises NetworkFailed."""
-        await self._wait_granted(self._wish.rung)
+        await self.wait_pass()
         if reason := self._needs.local.faults.get(sandbox) or self._needs.refused.get(sandbox):
             raise NetworkFailed(reason)
         with trio.move_on_after(ATTACH_PATIENCE):
@@ -408,7 +412,7 @@ class HostNetwork:
 
     @property
     def _is_idle(self) -> bool:
-        return not (self._in_cluster or self._needs.local.sandboxes)
+        return not (self._in_cluster or self.local.sandboxes or self.local.networks)
 
     async def _keep(self) -> None:
         """One pass for each wish, until nothing on this host needs a network."""

@@ -89,6 +89,9 @@ class Box:
 
     async def restart_daemon(self) -> None:
         await self.host.stop_daemon()
+        await self.start_daemon()
+
+    async def start_daemon(self) -> None:
         await self.host.start_daemon()
         await self.host.wait_ready()
 

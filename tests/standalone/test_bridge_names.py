@@ -154,11 +154,37 @@ async def test_firewall_rules_for_the_name_of_a_bridge_apply_to_its_containers()
 
         await b.docker("rm", "-f", "db", "both")
         await b.docker("kill", "web")
-        await eventually(lambda: links(b), until=lambda found: "br-shop" not in found)
-        await sh(b, "ip link add br-shop type bridge")
+        await b.host.stop_daemon()
+        await sh(b, "ip link del br-shop; ip link add br-shop type bridge")
+        await b.start_daemon()
         assert "another interface of this host has now" in await b.refused("start", "web")
         assert "has now" in await b.refused("network", "connect", "shop", "other")
         await check_reaches(b, "other", outside)
+        assert "br-shop" not in await sh(b, "nft list ruleset")
+
+
+@pytest.mark.level5
+async def test_a_named_interface_lasts_as_long_as_its_network():
+    async with box() as b:
+        await b.docker("network", "create", "--subnet", "10.88.0.0/24", *named("br-shop"), "shop")
+        index = (await links(b))["br-shop"]["ifindex"]
+        await b.host.popen("busybox", "httpd", "-f", "-p", "10.88.0.1:81", "-h", "/etc")
+        await eventually(lambda: sh(b, "curl -sS -m 5 10.88.0.1:81"))
+        ask = "run", "--rm", "--network", "shop", "busybox", "wget", "-q", "10.88.0.1:81/hosts"
+        await b.docker(*ask)
+        await b.restart_daemon()
+        await b.docker(*ask)
+        assert (await links(b))["br-shop"]["ifindex"] == index
+
+        await b.host.stop_daemon()
+        await sh(b, "ip link del br-shop")  # as a reboot does
+        await b.start_daemon()
+        await eventually(lambda: links(b), until=lambda found: "br-shop" in found)
+        await b.docker("network", "rm", "shop")
+        assert "br-shop" not in await links(b)
+        await b.docker("network", "create", *named("br-yard"), "yard")
+        await b.docker("network", "prune", "-f")
+        assert "br-yard" not in await links(b)
 
 
 @pytest.mark.level5

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from overlay import hostbridges
+from overlay.indexes import is_of_others
 from overlay.sublinks import VLAN, knows
 from overlay.surroundings import Surrounding
 from overlay.topology import IPAddress, is_interface
@@ -116,6 +117,15 @@ def needs_preparing(network: LocalNetwork) -> bool:
 
 def _has_named_link(network: LocalNetwork) -> bool:
     return bool(network.link) and not NAMING.is_own(network.link)
+
+
+def lasting(networks: Iterable[LocalNetwork]) -> set[str]:
+    """Return the ids of those whose interface the host is to have without containers, too.
+
+    Programs of the host listen at one that a user has named. Not if another program has taken
+    the name: our rules would apply to its interface.
+    """
+    return {one.id for one in networks if _has_named_link(one) and not is_of_others(one.link)}
 
 
 def prepare(network: LocalNetwork) -> None:

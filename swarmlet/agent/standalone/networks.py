@@ -86,21 +86,32 @@ def topology_of(
     networks: Mapping[str, LocalNetwork],
     drafts: Drafts | None = None,
     managed: Collection[str] = (),
+    lasting: Collection[str] = (),
 ) -> LocalTopology:
     """Return what the host's network must have for *records*, the containers that are up.
 
     *drafts* are of the topology before. In the networks of the containers *managed* is another one
     that may change them. A container whose network cannot be is left out, and harms no other.
+    The networks *lasting* are there without containers, too.
     """
     drafts = drafts or Drafts()
     drafts.turn()
     records = sorted((r for r in records if has_sandbox(r)), key=lambda record: record.id)
     try:
-        return _topology_of(records, networks, drafts, managed)
+        return _topology_of(records, networks, drafts, managed, lasting)
     except ValueError:
         faults = {r.id: fault for r in records if (fault := fault_of(r, networks))}
         rest = [record for record in records if record.id not in faults]
-        return replace(_topology_of(rest, networks, drafts, managed), faults=faults)
+        sound = [id_ for id_ in lasting if _is_sound(networks[id_])]
+        return replace(_topology_of(rest, networks, drafts, managed, sound), faults=faults)
+
+
+def _is_sound(network: LocalNetwork) -> bool:
+    try:
+        _network(network)
+    except ValueError:
+        return False
+    return True
 
 
 def fault_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
@@ -117,6 +128,7 @@ def _topology_of(
     networks: Mapping[str, LocalNetwork],
     drafts: Drafts,
     managed: Collection[str],
+    lasting: Collection[str] = (),
 ) -> LocalTopology:
     attached = [r for r in records if any(a.network in networks for a in r.config.attachments)]
     used = {a.network for r in attached for a in r.config.attachments if a.network in networks}
@@ -124,7 +136,7 @@ def _topology_of(
         networks=tuple(
             drafts.make((network.id, "network"), network, partial(_network, network))
             for network in sorted(networks.values(), key=lambda network: network.id)
-            if network.id in used
+            if network.id in used or network.id in lasting
         ),
         sandboxes=tuple(
             drafts.make(r.id, (r.config, own, shared), partial(_sandbox, r, own, shared))

@@ -344,6 +344,7 @@ async def _create(call: Call, body: Any) -> Answer:
         ipam_options=asked.ipam.options,
         more=asked.more,
     )
+    await call.node.standalone.sandboxes.follow_networks()
     warnings = filter(None, (warning_for(asked, is_own), *name_warnings(network)))
     return json_response({"Id": network.id, "Warning": "; ".join(warnings)}, 201)
 
@@ -366,6 +367,7 @@ async def remove_network(call: Call) -> Answer:
     if call.request.peer is None:
         try:
             await call.node.standalone.networks.remove(name)
+            await call.node.standalone.sandboxes.follow_networks()
             return Response(204)
         except NoSuch:
             if call.node.status.state is LocalState.INACTIVE:
@@ -473,6 +475,7 @@ async def prune_networks(call: Call) -> Answer:
             with suppress(NoSuch, Forbidden):  # another call has removed or joined it meanwhile
                 await local.remove(network.id)
                 removed.append(network.name)
+    await call.node.standalone.sandboxes.follow_networks()
     of_swarm, refusal = await _prune_in_swarm(call)
     tell_prune(call, "network", 0)
     answer = json_response({"NetworksDeleted": removed + of_swarm or None})
