@@ -95,20 +95,33 @@ class _Reader:
     async def pieces(
         self, ended: Callable[[], bool] | None, *, settle: bool
     ) -> AsyncGenerator[list[Entries], None]:
-        """Yield what is there; then what comes until *ended*, if that is given."""
-        for look in range(1 + SETTLING_LOOKS * settle):
-            now, before, has_more = sortable_time(datetime.now(UTC)), self.start, True
-            while has_more:
-                piece, has_more = await self.page()
-                has_more = has_more and bool(piece) and piece[-1][1] <= now
+        """Yield what is there; then what comes until *ended*, if that is given.
+
+        To *settle* is to look again for what the journal had not taken in yet.
+        """
+        async for piece in self._until_now():
+            yield piece
+        if ended is not None:
+            async with aclosing(self._follow(ended)) as coming:
+                async for piece in coming:
+                    yield piece
+        for _ in range(SETTLING_LOOKS if settle else 0):
+            await trio.sleep(SETTLING_SECONDS)
+            before = self.start
+            async for piece in self._until_now():
                 yield piece
-            if look and self.start == before:
+            if self.start == before:
                 return
-            if ended is not None and not look:
-                async with aclosing(self._follow(ended)) as coming:
-                    async for piece in coming:
-                        yield piece
-            await trio.sleep(SETTLING_SECONDS * settle)
+
+    async def _until_now(self) -> AsyncIterator[list[Entries]]:
+        """It ends, however fast the container writes. No process runs while it yields."""
+        now = sortable_time(datetime.now(UTC))
+        while True:
+            piece, has_more = await self.page()
+            is_last = not (has_more and piece and piece[-1][1] <= now)
+            yield piece  # its reader may empty it
+            if is_last:
+                return
 
     async def page(self) -> tuple[list[Entries], bool]:
         """Return the next entries, and whether there may be more."""
