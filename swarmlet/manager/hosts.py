@@ -7,8 +7,7 @@ that a host uses already. Nodes tell it to the leader, which has it in memory on
 from __future__ import annotations
 
 import ipaddress
-from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import TypeAlias
 
@@ -30,6 +29,7 @@ from swarmlet.model import (
     tunnel_port,
 )
 from swarmlet.model.devices import REQUEST
+from swarmlet.model.overlaps import BySubnet
 from swarmlet.model.subnets import OF_BRIDGE, IPNetwork
 from swarmlet.quickclass import dataclass
 from swarmlet.session import HeldPort, HostView
@@ -283,31 +283,11 @@ def used_addresses(state: ClusterState, hosts: Mapping[NodeId, HostView]) -> Ite
                 yield Used(parse_subnet(one.subnet), node, one.interface, one.is_link)
 
 
-class AllUsed:
-    """What the hosts of a view use, sorted. With it a network costs no look at each host."""
+class AllUsed(BySubnet[Used]):
+    """What the hosts of a view use, in the order of the nodes."""
 
     def __init__(self, view: View) -> None:
-        self._used = list(used_addresses(view.state, view.hosts))
-        self._spans = sorted((*_span(one.subnet), at) for at, one in enumerate(self._used))
-        self._lengths = {(one.subnet.version, one.subnet.prefixlen) for one in self._used}
-
-    def overlapping(self, subnets: Iterable[IPNetwork]) -> list[Used]:
-        """In the order of the nodes. Of two subnets that overlap, one is within the other."""
-        found: list[tuple[int, ...]] = []
-        for subnet in subnets:
-            version, first, last = _span(subnet)
-            found += self._between((version, first), (version, last + 1))
-            for length in (n for v, n in self._lengths if v == version and n < subnet.prefixlen):
-                around = _span(subnet.supernet(new_prefix=length))
-                found += self._between(around, (*around, len(self._used)))
-        return [self._used[at] for at in sorted({span[-1] for span in found})]
-
-    def _between(self, low: tuple[int, ...], high: tuple[int, ...]) -> Sequence[tuple[int, ...]]:
-        return self._spans[bisect_left(self._spans, low) : bisect_left(self._spans, high)]
-
-
-def _span(subnet: IPNetwork) -> tuple[int, int, int]:
-    return subnet.version, int(subnet.network_address), int(subnet.broadcast_address)
+        super().__init__(used_addresses(view.state, view.hosts))
 
 
 def address_faults(view: View, network: Network, used: AllUsed | None = None) -> list[Used]:

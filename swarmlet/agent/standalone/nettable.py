@@ -60,6 +60,7 @@ from swarmlet.agent.standalone.unstored import Store
 from swarmlet.files.durable import is_disk_full
 from swarmlet.files.spares import Spares
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION
+from swarmlet.model.overlaps import BySubnet
 from swarmlet.model.subnets import hides, size_in
 from swarmlet.session import HostView, Kind, NetworkView
 
@@ -344,8 +345,14 @@ class NetworkTable:
         """Return what this host has of its own at this moment."""
         return await self._host.surroundings.look()
 
-    def faults(self, reference: str) -> list[str]:
-        """Return what this host uses of the network's addresses: a card may have come later."""
+    def faults(self, references: Iterable[str]) -> dict[str, list[str]]:
+        """Return what this host uses of each network's addresses: a card may have come later."""
+        # The managers do not know of a host's bridges when they give an overlay its subnets.
+        overlays = (Surrounding(one, f"network {name}") for one, name in self._of_swarm().items())
+        used = BySubnet((*self._host.surroundings.networks, *overlays))
+        return {reference: self._faults_of(reference, used) for reference in references}
+
+    def _faults_of(self, reference: str, used: BySubnet[Surrounding]) -> list[str]:
         if reference == DEFAULT_NETWORK:
             subnets = {self._host.gateway: reference}
             way_out = "give the daemon another --gateway-subnet"
@@ -354,14 +361,11 @@ class NetworkTable:
             way_out = "make the network again with other addresses"
         else:
             return []
-        # The managers do not know of a host's bridges when they give an overlay its subnets.
-        overlays = (Surrounding(one, f"network {name}") for one, name in self._of_swarm().items())
         return sorted(
             f"this host has {one}, and network {name} {subnet}: its containers do not reach what "
             f"is there; {way_out}"
-            for one in (*self._host.surroundings.networks, *overlays)
             for subnet, name in subnets.items()
-            if one.subnet.version == subnet.version and one.subnet.overlaps(subnet)
+            for one in used.overlapping([subnet])
         )
 
     async def remove(self, reference: str) -> None:

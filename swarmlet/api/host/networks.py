@@ -155,7 +155,8 @@ def _local_rows(node: LocalNode) -> list[dict[str, Any]]:
     built_in = [(name, _built_in(node, name)) for name in BUILT_IN]
     others = [(network.id, write_local_network(network)) for network in networks.table.values()]
     others += [(config.id, write_config(config)) for config in networks.configs.values()]
-    return [with_warnings(row, networks.faults(id_)) for id_, row in (*built_in, *others)]
+    rows = dict(built_in + others)
+    return [with_warnings(rows[id_], faults) for id_, faults in networks.faults(rows).items()]
 
 
 def _row_matches(row: Mapping[str, Any], filters: Filters, node: LocalNode) -> bool:
@@ -266,7 +267,7 @@ async def _inspect_local(node: LocalNode, name: str) -> dict[str, Any] | None:
     held = [
         one[key] for one in row["Containers"].values() for key in ("IPv4Address", "IPv6Address")
     ]
-    warnings += node.standalone.networks.faults(network)
+    warnings += node.standalone.networks.faults([network])[network]
     return with_warnings(row | write_status(row, held), warnings)
 
 
