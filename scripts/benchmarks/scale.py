@@ -23,6 +23,8 @@ FACTOR = 10
 #: log, which are 180 bytes in its file.
 CONTAINERS, TASKS, SERVICES, LINES = 50, 100, 40, 60_000
 TEXT = "0123456789" * 10
+#: Networks of one host, with a container each.
+BRIDGES = 20
 #: Seconds for a thousand of something on a busy machine.
 PATIENCE = 900.0
 #: Requests at once, as from several terminals.
@@ -40,6 +42,7 @@ async def measure_scale(report: Report, side: str, *, quick: bool) -> None:
     share = 5 if quick else 1
     measured: list[tuple[Measure, int, int]] = [
         (containers_by_hand, CONTAINERS, 1),
+        (bridges, BRIDGES, 1),
         (tasks, TASKS, 1),
         (tasks, TASKS, 3),
         (one_more_service, SERVICES, 1),
@@ -94,6 +97,19 @@ async def containers_by_hand(costs: Costs, cluster: Side, count: int) -> None:
         await _each(names, partial(_run, cluster, ["sleep", "100000"]))
     async with costs.of(cluster, "rm -f of {} containers", count):
         await _each(names, partial(_remove, cluster))
+
+
+async def bridges(costs: Costs, cluster: Side, count: int) -> None:
+    """As with a Compose project for each. The subnets are named: Docker's pools have 31."""
+    names = [f"b{number}" for number in range(count)]
+    async with costs.of(cluster, "{} bridge networks with a container each", count):
+        for number, name in enumerate(names):
+            network = {"Name": name, "IPAM": {"Config": [{"Subnet": f"10.91.{number}.0/24"}]}}
+            await cluster.call(cluster.first, "POST", "/networks/create", network)
+            await _run(cluster, ["sleep", "100000"], name, name)
+    async with costs.of(cluster, "rm -f of the containers of {} bridges, and a run", count):
+        await _each(names, partial(_remove, cluster))
+        await _run(cluster, ["sleep", "100000"], "next")
 
 
 async def tasks(costs: Costs, cluster: Side, count: int) -> None:
@@ -205,14 +221,14 @@ async def _until_running(cluster: Side, count: int) -> None:
     )
 
 
-async def _run(cluster: Side, command: list[str], name: str) -> None:
+async def _run(cluster: Side, command: list[str], name: str, network: str = "default") -> None:
     body = {"Image": IMAGE, "Cmd": command, "StopSignal": "SIGKILL"}
     log = {"Type": "json-file", "Config": {"max-size": "1g"}}
     await cluster.call(
         cluster.first,
         "POST",
         f"/containers/create?name={name}",
-        {**body, "HostConfig": {"LogConfig": log}},
+        {**body, "HostConfig": {"LogConfig": log, "NetworkMode": network}},
     )
     await cluster.call(cluster.first, "POST", f"/containers/{name}/start")
 
