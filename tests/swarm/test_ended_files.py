@@ -69,6 +69,21 @@ async def test_the_files_of_a_task_that_crashed_or_was_replaced_can_be_read():
         assert "only its log is kept" in await sh(h2, f"docker diff {row}")
 
 
+async def test_a_volume_that_is_not_mounted_does_not_pass_for_an_empty_one():
+    async with swarm(1, 0) as s:
+        await s.first.run("mkdir", "/run/share")
+        share = "volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/run/share"
+        options = "--detach", "--restart-condition=none", f"--mount=src=share,dst=/data,{share}"
+        await s.create("once", *options, command=("sh", "-c", "echo row > /data/db; exit 1"))
+        find = partial(s.first.run, "docker", "ps", "-q", "-fname=once", "-fstatus=exited")
+        ended = (await eventually(find, until=lambda said: said.stdout)).stdout.strip()
+        copy = partial(s.first.run, "docker", "cp", f"{ended}:/data", "-", check=False)
+        said = await eventually(copy, until=lambda said: "is not mounted" in said.stderr)
+        advice = said.stderr.split("`")[1]
+        saved = await s.first.run("sh", "-ec", f"cd /run; {advice}; tar xOf share.tar")
+        assert "row" in saved.stdout
+
+
 async def test_the_image_does_not_pass_for_files_that_are_gone():
     async with swarm(1, 0) as s:
 

@@ -42,4 +42,5 @@ def require_volumes(state: ContainerState, path: str, volumes: Volumes) -> None:
             if (volume := volumes.find(name)) is None:
                 raise Conflict(f"{text} was removed; the other paths can be copied")
             if volume.options.get("device") and not volumes.is_mounted(name):
-                raise Conflict(f"{text} is not mounted; `swarmlet volume backup {name}` reads it")
+                backup = f"swarmlet volume backup -o {name}.tar {name}"
+                raise Conflict(f"{text} is not mounted; `{backup}` reads it")
