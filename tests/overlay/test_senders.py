@@ -11,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from overlay import defaultbridge
 from overlay.naming import Naming
+from overlay.tables import Chain
 from overlay.topology import GatewayPort, Protocol, PublishedPort, Sandbox, SandboxId
 from tests.overlay.lab import (
     INGRESS,
@@ -73,6 +75,22 @@ async def test_nobody_passes_for_a_member_of_the_default_bridge(lab: Lab) -> Non
         send_as(lab, "x", c, d, b"forged")
         send_as(lab, "c", c, d, b"as it should")
         assert await listener.first() == b"as it should"
+
+
+async def test_a_kernel_without_dup_still_has_the_default_bridge(tmp_path, monkeypatch):
+    unknown = (Chain("copies", ("a word that nft does not know",)),)
+    monkeypatch.setattr(defaultbridge, "example", lambda: unknown)
+    boxes = (Sandbox(id=SandboxId(f"m{n}"), gateway=way_out(n, meets=True)) for n in (13, 14))
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        async with reconciling(host):
+            await host.reconciler.converge(
+                replace(topology(lab, 0, *boxes), gateway_ipv6=GATEWAY_6)
+            )
+            assert " dup " not in run_in(host.namespace, "nft", "list", "ruleset")
+            async with Listener(host.sandbox("m14")) as listener:
+                send_as(lab, "m13", way_out(13).address, way_out(14).address, b"to one")
+                assert await listener.first() == b"to one"
 
 
 async def test_nobody_opens_a_flow_whose_answers_go_to_another_network(lab: Lab) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import subprocess
+from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
 
+from swarmlet.runtime import journalreader
 from tests.lab import eventually
 from tests.standalone.box import box
 
@@ -16,12 +18,25 @@ JOURNALD = Path("/lib/systemd/systemd-journald")
 #: In the host's own /run, and without the machine's messages.
 SETTINGS = "[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=no\nRateLimitBurst=0\n"
 
-pytestmark = [
-    pytest.mark.level5,
-    pytest.mark.skipif(not JOURNALD.exists(), reason="scripts/test installs systemd"),
-]
+
+async def test_one_follower_too_many_is_told_so(tmp_path, monkeypatch):
+    program = tmp_path / "journalctl"
+    entry = '{"__CURSOR": "c", "__REALTIME_TIMESTAMP": "1", "MESSAGE": "new"}'
+    program.write_text(f"#!/bin/sh\ncase $* in *--follow*) echo '{entry}'; exec sleep 600; esac\n")
+    program.chmod(0o755)
+    monkeypatch.setattr(journalreader, "PROGRAM", str(program))
+    monkeypatch.setattr(journalreader, "_followers", trio.Semaphore(1))
+    follow = partial(journalreader.read_journal, "c", follow=True, ended=lambda: False)
+    async with aclosing(follow()) as first:
+        assert (await anext(first))[0][2] == [b"new\n"]
+        with pytest.raises(OSError, match="are being followed already"):
+            await anext(follow())
+    async with aclosing(follow()) as later:
+        assert await anext(later)
 
 
+@pytest.mark.level5
+@pytest.mark.skipif(not JOURNALD.exists(), reason="scripts/test installs systemd")
 async def test_logs_reads_the_journal():
     async with box() as b:
         folder = b.host.outside("/run/systemd/journald.conf.d")
