@@ -235,6 +235,6 @@ def _check_offline(certificate: NodeCertificate, now: float, renew_within: float
     if renew_within is not None and certificate.not_after + renew_within < now:
         raise Refused(
             Reason.OFFLINE_TOO_LONG,
-            f"node {certificate.node} was away for longer than the cluster's policy allows "
-            "(ca.max_offline): run `swarmlet node readmit` on a manager, or join it again",
+            f"node {certificate.node} was away for longer than the cluster's policy allows: "
+            "join it again",
         )

@@ -62,7 +62,7 @@ class Gate:
     credentials: Callable[[], Credentials]
     find: Callable[[str], KnownNode | None]  # what the list says of a node id
     clock: ClusterClock
-    renew_within: float | None = None  # ca.max_offline
+    renew_within: float | None = None  # seconds after a certificate's end; None: for ever
 
     def admit(self, certificate: NodeCertificate) -> Admitted:
         """Return the rights of the caller with *certificate*, or raise Refused."""

@@ -113,7 +113,7 @@ def test_policy_ends_the_right_to_renew() -> None:
     late = END + 30 * DAY
     assert ask(now=late).rights is Rights.RENEW_ONLY
     assert ask(now=late, renew_within=31 * DAY).rights is Rights.RENEW_ONLY
-    with pytest.raises(Refused, match="node readmit") as refusal:
+    with pytest.raises(Refused, match="join it again") as refusal:
         ask(now=late, renew_within=29 * DAY)
     assert refusal.value.reason is Reason.OFFLINE_TOO_LONG
 
