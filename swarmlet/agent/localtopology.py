@@ -88,6 +88,13 @@ class LocalTopology:
         return replace(self, sandboxes=sandboxes, host_ports=ports)
 
     @cached_property
+    def empty_networks(self) -> list[Network]:
+        """Those that are there for the host's interface alone."""
+        members = *self.sandboxes, *self.of_tasks.values()
+        used = {attachment.network for one in members for attachment in one.attachments}
+        return [network for network in self.networks if network.id not in used]
+
+    @cached_property
     def host_ports_by_number(self) -> Mapping[tuple[Protocol, int], list[HostPort]]:
         found: dict[tuple[Protocol, int], list[HostPort]] = {}
         for port in self.host_ports:

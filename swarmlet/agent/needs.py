@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import trio
 
 from overlay.drafts import Drafts
 from overlay.faults import Faults
+from overlay.indexes import is_of_others
 from overlay.sublinks import knows
 from overlay.topology import IPAddress, IPNetwork, Topology
 from swarmlet.agent.assignment import Assignment
@@ -129,6 +131,9 @@ class Needs:
         self._gateways = gateways
         if crowded:
             sandboxes, local = sandboxes.difference(crowded), local.without(crowded)
+        # Our rules would apply to an interface of another program that has taken the name.
+        if taken := [one for one in local.empty_networks if is_of_others(one.link)]:
+            local = replace(local, networks=tuple(n for n in local.networks if n not in taken))
         wires = await self._look_at_wires()
         of_overlays = partial(
             build,

@@ -17,13 +17,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from overlay import hostbridges
-from overlay.indexes import is_of_others
 from overlay.sublinks import VLAN, knows
 from overlay.surroundings import Surrounding
 from overlay.topology import IPAddress, is_interface
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
-from swarmlet.agent.standalone.networks import MASQUERADE_OPTION, gateway_of
+from swarmlet.agent.standalone.networks import MASQUERADE_OPTION, gateway_of, has_named_link
 from swarmlet.agent.standalone.records import NETWORKS_FILE, LocalNetwork, LocalNetworks
 from swarmlet.agent.standalone.store import DamagedRecord, read_record
 from swarmlet.agent.surroundings import NAMING
@@ -112,25 +111,12 @@ def _is_among(subnet: str, others: Collection[str]) -> bool:
 
 def needs_preparing(network: LocalNetwork) -> bool:
     """Whether it names an interface of the host, which others may take or remove."""
-    return _has_named_link(network) or bool(network.parent)
-
-
-def _has_named_link(network: LocalNetwork) -> bool:
-    return bool(network.link) and not NAMING.is_own(network.link)
-
-
-def lasting(networks: Iterable[LocalNetwork]) -> set[str]:
-    """Return the ids of those whose interface the host is to have without containers, too.
-
-    Programs of the host listen at one that a user has named. Not if another program has taken
-    the name: our rules would apply to its interface.
-    """
-    return {one.id for one in networks if _has_named_link(one) and not is_of_others(one.link)}
+    return has_named_link(network) or bool(network.parent)
 
 
 def prepare(network: LocalNetwork) -> None:
     """Have what the containers of *network* need of the host's interfaces. Raises Invalid."""
-    if _has_named_link(network):
+    if has_named_link(network):
         there = hostbridges.find(network.link)
         if there is not None and there.alias != NAMING.second_end:
             raise Invalid(

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from overlay.drafts import Drafts
-from overlay.naming import derived_mac
+from overlay.naming import Naming, derived_mac
 from overlay.sublinks import VETH
 from overlay.topology import (
     NAME_LENGTH_MAX,
@@ -86,32 +86,21 @@ def topology_of(
     networks: Mapping[str, LocalNetwork],
     drafts: Drafts | None = None,
     managed: Collection[str] = (),
-    lasting: Collection[str] = (),
 ) -> LocalTopology:
     """Return what the host's network must have for *records*, the containers that are up.
 
     *drafts* are of the topology before. In the networks of the containers *managed* is another one
     that may change them. A container whose network cannot be is left out, and harms no other.
-    The networks *lasting* are there without containers, too.
     """
     drafts = drafts or Drafts()
     drafts.turn()
     records = sorted((r for r in records if has_sandbox(r)), key=lambda record: record.id)
     try:
-        return _topology_of(records, networks, drafts, managed, lasting)
+        return _topology_of(records, networks, drafts, managed)
     except ValueError:
         faults = {r.id: fault for r in records if (fault := fault_of(r, networks))}
         rest = [record for record in records if record.id not in faults]
-        sound = [id_ for id_ in lasting if _is_sound(networks[id_])]
-        return replace(_topology_of(rest, networks, drafts, managed, sound), faults=faults)
-
-
-def _is_sound(network: LocalNetwork) -> bool:
-    try:
-        _network(network)
-    except ValueError:
-        return False
-    return True
+        return replace(_topology_of(rest, networks, drafts, managed), faults=faults)
 
 
 def fault_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
@@ -128,7 +117,6 @@ def _topology_of(
     networks: Mapping[str, LocalNetwork],
     drafts: Drafts,
     managed: Collection[str],
-    lasting: Collection[str] = (),
 ) -> LocalTopology:
     attached = [r for r in records if any(a.network in networks for a in r.config.attachments)]
     used = {a.network for r in attached for a in r.config.attachments if a.network in networks}
@@ -136,7 +124,8 @@ def _topology_of(
         networks=tuple(
             drafts.make((network.id, "network"), network, partial(_network, network))
             for network in sorted(networks.values(), key=lambda network: network.id)
-            if network.id in used or network.id in lasting
+            if network.id in used
+            or drafts.make((network.id, "lasts"), network, partial(_lasts, network))
         ),
         sandboxes=tuple(
             drafts.make(r.id, (r.config, own, shared), partial(_sandbox, r, own, shared))
@@ -152,6 +141,18 @@ def _topology_of(
         openings=tuple(one for record in attached for one in openings_of(record, networks)),
         names=tuple(_names(attached, networks, drafts)),
     )
+
+
+def has_named_link(network: LocalNetwork) -> bool:
+    return bool(network.link) and not Naming().is_own(network.link)
+
+
+def _lasts(network: LocalNetwork) -> bool:
+    """Whether the host is on it without containers, too: its programs may listen there."""
+    try:
+        return has_named_link(network) and bool(_network(network))
+    except ValueError:
+        return False  # its containers are told why
 
 
 def _networks_of(

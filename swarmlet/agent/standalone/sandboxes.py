@@ -18,8 +18,8 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.protocols import check_protocols
-from swarmlet.agent.standalone import interfaces, ports, recordfiles
 from swarmlet.agent.standalone import networks as nets
+from swarmlet.agent.standalone import ports, recordfiles
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid, NoSuch, Taken
 from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
@@ -58,7 +58,6 @@ class Sandboxes:
         self._drafts = Drafts()
         self._dropped: set[str] = set()  # containers that wait for their last sandbox to go
         self._is_shown = True
-        self._lasting: set[str] = set()  # networks, as they were shown last
 
     def adopt(self) -> None:
         """Find out which networks are in use by what outlived the last daemon."""
@@ -214,16 +213,15 @@ class Sandboxes:
         managed = {owner.id for owner in map(self._managed_by, containers) if owner is not None}
         passing = frozenset(record.id for record in up if recordfiles.is_fleeting(record))
         tasks = [record for record in self._tasks() if record.config.attachments]
-        table = self._networks.table
-        self._lasting = interfaces.lasting(table.values())
-        topology = nets.topology_of([*up, *tasks], table, self._drafts, managed, self._lasting)
+        topology = nets.topology_of([*up, *tasks], self._networks.table, self._drafts, managed)
         topology = replace(topology, renewed=frozenset(self._dropped))
         self._host.set_local(topology.with_tasks({record.id for record in tasks}), passing)
 
     async def follow_networks(self) -> None:
         """Networks were made or removed: return when the host has the interfaces that they name."""
-        if self._lasting or interfaces.lasting(self._networks.table.values()):
-            self.show()
+        before = self._host.local.networks
+        self.show()
+        if self._host.local.networks != before:
             with trio.move_on_after(LINK_PATIENCE):
                 await self._host.wait_pass()
 
