@@ -323,7 +323,12 @@ class Pass:
                 yield from self._failure(operation, exc)
             return
         for (operation, _), error in zip(requests, errors, strict=True):
-            if error:
+            route, is_cut_off = operation.resource, error and error.errno == errno.ENETUNREACH
+            if is_cut_off and isinstance(route, Route) and route.is_in_subnet:
+                # Somebody has removed the route to the subnet, by which its router is found.
+                on_link = Create(replace(route, is_in_subnet=False))
+                yield from self._apply_batch(namespace, [on_link])
+            elif error:
                 yield from self._failure(operation, error)
 
     def _delete_links(self, namespace: str, batch: Sequence[Operation]) -> Iterator[Failure]:

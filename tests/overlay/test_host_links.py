@@ -187,3 +187,12 @@ async def test_after_each_change_the_kernel_is_as_a_new_daemon_wants_it(lab):
         before = run_in(host.namespace, "nft", "--handle", "list", "ruleset")
         await again.reconciler.converge(wanted(lab, *names))
         assert run_in(host.namespace, "nft", "--handle", "list", "ruleset") == before
+
+
+async def test_the_way_out_comes_back_without_the_route_to_the_subnet(lab):
+    (host,) = lab.hosts
+    run_in(host.sandbox("guest"), "ip", "route", "flush", "table", "main")
+    await host.reconciler.heal()
+    async with Listener(lab.client) as listener:
+        send_as(lab, "guest", FRONT.subnet[12], OUTSIDE[100], b"out")
+        assert await listener.first() == b"out"
