@@ -21,6 +21,7 @@ import trio.testing
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.container import config_in
+from swarmlet.agent.localtopology import NOTHING_LOCAL
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.api.backend import (
@@ -201,6 +202,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
         node="",
         path_of=str,
         surroundings=Surroundings(gateway, folder),
+        local=NOTHING_LOCAL,
         set_local=lambda *_: None,
         set_configs=lambda *_: None,
     )
