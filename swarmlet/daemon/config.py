@@ -301,10 +301,13 @@ def address_on(interface: str) -> str:
             raise
 
 
-def present_address(name: str, toward: str | None = None, before: str = "") -> str:
+def present_address(
+    name: str, toward: str | None = None, before: str = "", *, is_forwarded: bool = False
+) -> str:
     """Return this host's address on the interface *name*, or that the domain *name* has.
 
     Without a name own_address(). Of a domain's addresses, the one from *before* comes first.
+    One of another LAN counts only if it *is_forwarded* to this host, and comes last.
 
     Raises:
         OSError: there is none just now.
@@ -321,10 +324,17 @@ def present_address(name: str, toward: str | None = None, before: str = "") -> s
     answers = socket.getaddrinfo(name, None, type=socket.SOCK_DGRAM)
     found = sorted({str(where[0]) for *_, where in answers}, key=lambda one: (":" in one, one))
     is_ipv6 = ":" in (before or found[0])  # all nodes of a swarm use the same family
-    usable = [one for one in found if (":" in one) == is_ipv6 and _may_lead_here(one)]
+    of_family = [one for one in found if (":" in one) == is_ipv6]
+    usable = list(filter(_may_lead_here, of_family))
+    if is_forwarded:
+        usable += filter(_is_of_other_lan, of_family)
     if not usable:
-        raise ValueError(f"{name} is {found[0]}, which does not lead other nodes to this host")
+        raise ValueError(_not_leading(name, found[0]))
     return before if before in usable else usable[0]
+
+
+def _not_leading(name: str, address: str) -> str:
+    return f"{name} is {address}, which does not lead other nodes to this host"
 
 
 def _may_lead_here(text: str) -> bool:
@@ -351,7 +361,7 @@ def reach_of(
         listen = ANY_ADDRESS + (every[1] or f":{DEFAULT_PORT}")
     (host, port), card = parse_address(listen), ""
     if host != ANY_ADDRESS:
-        host = _given(host)[0]
+        host = _given(host)
         listen, card = format_address((host, port)), host
         if not advertise and _takes_place_of_route(host, toward):
             return Reach(listen=listen, advertise=host)
@@ -363,18 +373,25 @@ def reach_of(
             f"{advertise}: nodes are reached at the port that they listen on, here {port}; "
             "leave it out, or choose another with --listen-addr"
         )
-    if _is_public(host) and not is_own(host):
-        return Reach(listen=listen, advertise=host)  # something on the way translates it
-    if _is_of_other_lan(host):
-        if may_be_forwarded and card and _may_lead_here(card) and (":" in card) == (":" in host):
-            return Reach(listen=listen, advertise=host, card=card)
-        raise ValueError(
-            f"{_not_own(host)}. If a router forwards it to this host, name the address that it "
-            "is forwarded to as well: --listen-addr ADDRESS"
-        )
-    address, interface = _given(host)
-    return Reach(
-        listen=listen, advertise=address, follows_address=bool(interface), interface=interface
+    return _advertised(listen, host, card if may_be_forwarded else "")
+
+
+def _advertised(listen: str, host: str, card: str) -> Reach:
+    """*host* is an address or a name for one. A router may forward it to *card*, if any."""
+    name = "" if _is_address(host) else host
+    address = _named(name, is_forwarded=True) if name else host
+    reach = Reach(listen=listen, advertise=address, follows_address=bool(name), interface=name)
+    is_interface = bool(name) and "." not in name  # whose address of IPv6 may still be tentative
+    if is_interface or _may_lead_here(address):
+        return reach  # the host has it, or something on the way translates it
+    if not _is_of_other_lan(address):
+        return replace(reach, advertise=_given(address))  # of the others, only loopback passes
+    if card and _may_lead_here(card) and (":" in card) == (":" in address):
+        return replace(reach, card=card)
+    fault = f"{_not_leading(name, address)}; {_it_has()}" if name else _not_own(address)
+    raise ValueError(
+        f"{fault}. If a router forwards it to this host, name the address that it "
+        "is forwarded to as well: --listen-addr ADDRESS"
     )
 
 
@@ -394,7 +411,7 @@ def data_address_of(text: str, reach: Reach) -> str:
     """
     if text in ("", reach.advertise, reach.interface):
         return ""
-    address = text if _is_public(text) else _given(text)[0]
+    address = text if _is_public(text) else _given(text)
     if (":" in address) != (":" in reach.advertise):
         raise ValueError(f"{address} and {reach.advertise} must both be of IPv4, or both of IPv6")
     data, advertised = map(ipaddress.ip_address, (address, reach.advertise))
@@ -428,15 +445,14 @@ def check_apart(gateway_subnet: str, address: str) -> None:
         )
 
 
-def _given(text: str) -> tuple[str, str]:
-    """Return the address of this host that *text* names, and *text* if it is a name for one."""
-    try:
-        address = ipaddress.ip_address(text)
-    except ValueError:
-        return _named(text), text
+def _given(text: str) -> str:
+    """Return the address of this host that *text* is, or is a name for."""
+    if not _is_address(text):
+        return _named(text)
+    address = ipaddress.ip_address(text)
     if address.is_unspecified or address.is_multicast or not is_own(text):
         raise ValueError(_not_own(text))
-    return text, ""
+    return text
 
 
 def _not_own(address: str) -> str:
@@ -447,9 +463,9 @@ def _it_has() -> str:
     return f"it has {', '.join(_own_addresses()) or 'none'}"
 
 
-def _named(text: str) -> str:
+def _named(text: str, *, is_forwarded: bool = False) -> str:
     try:
-        return present_address(text)
+        return present_address(text, is_forwarded=is_forwarded)
     except (OSError, UnicodeError):
         raise ValueError(
             f"{text} is neither an address of this host nor an interface with one, nor a name "

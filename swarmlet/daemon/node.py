@@ -333,12 +333,10 @@ class Node:
             await trio.sleep(DOMAIN_LOOK if is_domain else ADDRESS_LOOK)
             try:
                 if is_domain:
+                    look = partial(present_address, is_forwarded=bool(self._membership.card))
+                    before = self._membership.advertise
                     address = await trio.to_thread.run_sync(
-                        present_address,
-                        name,
-                        toward,
-                        self._membership.advertise,
-                        abandon_on_cancel=True,
+                        look, name, toward, before, abandon_on_cancel=True
                     )
                 else:
                     address = present_address(name, toward)

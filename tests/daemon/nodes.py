@@ -15,10 +15,10 @@ from swarmlet.identity import Vault
 from tests.manager.leading import NO_FILES
 
 
-async def founder(folder: Path, advertise: str = "127.0.0.1") -> Node:
+async def founder(folder: Path, advertise: str = "127.0.0.1", listen: str = "") -> Node:
     """It does not run yet, and is to be closed."""
     settings, vault = Settings(state_dir=folder, run_dir=folder), Vault(folder / "identity")
-    request = InitRequest(advertise=advertise)
+    request = InitRequest(listen=listen, advertise=advertise)
     membership, credentials, founding = await found_cluster(request, settings, vault)
     network = Mock(gateway=ip_network(GATEWAY_SUBNET), underlay_mtu=1500, tunnel_keys=())
     network.detour = Mock(own_address="", facts=("", ""))

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from contextlib import closing
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -80,6 +81,25 @@ def test_a_domain_stands_for_its_address_and_is_followed(domains: dict[str, str]
     assert present_address("plant.example") == "192.88.99.10"
 
 
+def test_a_domain_may_name_an_address_of_another_lan_that_is_forwarded(domains, monkeypatch):
+    monkeypatch.setattr("swarmlet.daemon.config.is_own", {"10.0.0.2", "127.0.1.1"}.__contains__)
+    reach = partial(reach_of, "10.0.0.2", "shop.example", None)
+    assert reach(may_be_forwarded=True) == Reach(
+        listen="10.0.0.2:7947",
+        advertise="10.9.9.9",
+        follows_address=True,
+        interface="shop.example",
+        card="10.0.0.2",
+    )
+    with pytest.raises(ValueError, match=r"shop.example is 10.9.9.9, .* --listen-addr"):
+        reach()
+    domains["shop.example"] = "10.0.0.1 10.0.0.2"
+    assert reach(may_be_forwarded=True).card == "", "its own address comes first"
+    for domains["shop.example"] in ("0.0.0.0", "127.0.1.1", "169.254.1.1"):
+        with pytest.raises(ValueError, match="does not lead other nodes to this host"):
+            reach(may_be_forwarded=True)
+
+
 @pytest.mark.parametrize("answer", ["0.0.0.0", "127.0.1.1", "10.9.9.9", ""])
 def test_a_domain_is_not_followed_to_where_nobody_finds_the_node(domains, answer):
     domains["plant.example"] = answer
@@ -119,6 +139,18 @@ async def test_a_node_moves_with_its_domain_and_stays_while_that_is_unknown(
             await eventually(stored, until=lambda address: address == "192.88.99.10")
             nursery.cancel_scope.cancel()
         assert (node.address, told.call_count) == ("192.88.99.10", 1)
+
+
+async def test_a_forwarded_node_moves_with_its_domain(tmp_path, monkeypatch, domains):
+    monkeypatch.setattr("swarmlet.daemon.config.is_own", {"10.0.0.2"}.__contains__)
+    monkeypatch.setattr("swarmlet.daemon.node.DOMAIN_LOOK", 0.001)
+    with closing(await founder(tmp_path, "shop.example", listen="10.0.0.2")) as node:
+        monkeypatch.setattr(node.gossip, "moved", Mock())
+        domains["shop.example"] = "10.9.9.10"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(node._follow_address)
+            await eventually(lambda: node.address, until=lambda address: address == "10.9.9.10")
+            nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("advertise", ["127.0.0.1", "127.0.0.1:7947", "127.0.0.1:2377"])

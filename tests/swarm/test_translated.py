@@ -86,7 +86,8 @@ async def test_machines_with_the_same_address_behind_routers_that_forward() -> N
         await h2.run("docker", "swarm", "init", "--advertise-addr", second, *card)
         join = "swarmlet", "join", "--token", await s.token("manager", h2), f"{second}:7947"
         await outside.run(*join)
-        await h3.run(*join, "--advertise-addr", third, *card)
+        await h3.run("tee", "/etc/hosts", stdin=f"{third} cell.example\n")
+        await h3.run(*join, "--advertise-addr", "cell.example", *card)
         await h3.stop_daemon()  # it has stored how it is reached
         await h3.start_daemon()
         await h3.wait_ready()
