@@ -35,6 +35,8 @@ WHITEOUT = b".wh."
 OPAQUE = b".wh..wh..opq"
 #: AUFS kept its own books under this prefix; nothing of them is part of the image.
 AUFS = b".wh..wh."
+#: There it kept a further name of hard-linked files, and a tar may give their bytes under that one.
+AUFS_LINKS = b".wh..wh.plnk"
 WHITEOUT_DEVICE = os.makedev(0, 0)
 OPAQUE_XATTRS = ("trusted.overlay.opaque", "user.overlay.opaque")
 #: As the kernel: a chain of more links is a loop.
@@ -121,7 +123,9 @@ class Placer:
             raise
 
     def finish(self) -> None:
-        """Set the times of the directories, deepest first."""
+        """Remove what was only there to be linked to; set the times of the directories."""
+        with contextlib.suppress(FileNotFoundError):
+            self._remove(self._root, (AUFS_LINKS,))
         for path, mtime_ns in sorted(self._times.items(), key=lambda item: -len(item[0])):
             with contextlib.suppress(BadLayer, FileNotFoundError):  # something took its place
                 handle = self._walk(path, create=False)
@@ -151,6 +155,8 @@ class Placer:
             return
         name = path[-1]
         if any(part.startswith(AUFS) for part in path if part != OPAQUE):
+            if path[:-1] == (AUFS_LINKS,) and entry.kind is Kind.FILE:
+                self._make_file(self._directory(path[:-1]), entry, content)
             return
         if any(part.startswith(WHITEOUT) for part in path[:-1]):
             raise BadLayer(f"{entry.name} lies inside of a whiteout")

@@ -342,6 +342,17 @@ def test_books_of_aufs_are_left_out(room: Path) -> None:
     assert os.listdir(room / "layer") == []
 
 
+def test_hard_links_of_aufs_get_the_bytes_that_its_books_hold(room: Path) -> None:
+    books = ".wh..wh.plnk/93.1187"
+    links = hard_link("bin/perl", books), hard_link("bin/perl5", books)
+    unpack(room, directory("./", mtime=7), (member(books, mode=0o755), b"program"), *links)
+    layer = room / "layer"
+    assert (os.listdir(layer), layer.stat().st_mtime) == (["bin"], 7)
+    found = (layer / "bin/perl").stat()
+    assert (found.st_nlink, stat.S_IMODE(found.st_mode)) == (2, 0o755)
+    assert (layer / "bin/perl5").read_bytes() == b"program"
+
+
 def test_lookup_through_layers_stops_where_one_hides(room: Path) -> None:
     top, bottom = room / "top", room / "bottom"
     (bottom / "d/e").mkdir(parents=True)
