@@ -375,6 +375,7 @@ async def test_who_reaches_whom_on_a_host() -> None:
         assert "eight" in await b.names("--filter", f"network={bridge}")
         assert await b.names("--filter", "network=br") == []
         await b.docker("rm", "-f", "seven", "eight")
+        await b.docker("volume", "create", "data")  # it is there, so no event tells of it
         now = int(time.time())
         span = ("--since", "1", "--until", str(now + 1), "--format", "{{.Action}}")
         said = await b.out("events", *span, "--filter", "network=own")

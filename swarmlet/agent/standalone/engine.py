@@ -425,8 +425,10 @@ class Engine(Holdings):
             options=options,
             anonymous=is_anonymous,
         )
+        asked_at = time.time()
         record = await trio.to_thread.run_sync(make)
-        self.publish("volume", "create", record.name, {"driver": "local"})
+        if record.created_at >= asked_at:
+            self.publish("volume", "create", record.name, {"driver": "local"})
         return record
 
     async def remove_volume(self, name: str) -> int:
