@@ -17,6 +17,7 @@ from swarmlet.model import NAMESPACE
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.stack.exporting import given, own_options
 from swarmlet.stack.kubefiles import Files
+from swarmlet.stack.kubenames import manifest
 from swarmlet.stack.kubeworkloads import CLAIM, Writer
 from swarmlet.stack.manifests import read_manifests
 from swarmlet.stack.naming import DEFAULT, dns_label, scoped, share_name
@@ -49,9 +50,9 @@ def write_manifests(
         }
         noted += [(document, spec, remainder) for document in documents[:1]]
         workloads += documents
-    maps = [writer.manifest("v1", "ConfigMap", name, **data) for name, data in files.maps.items()]
+    maps = [manifest(stack, "v1", "ConfigMap", name, **data) for name, data in files.maps.items()]
     volumes = [
-        writer.manifest("v1", "PersistentVolumeClaim", name, spec=CLAIM)
+        manifest(stack, "v1", "PersistentVolumeClaim", name, spec=CLAIM)
         for name in sorted(writer.claims)
         if "{{" not in name
     ]

@@ -11,15 +11,15 @@ from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.users import split_user
-from swarmlet.ingress.routes import LABEL, read_routes
+from swarmlet.ingress.routes import LABEL
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
-from swarmlet.model.podnames import DOMAIN, tasks_name
-from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, OUTSIDE, RECREATE
+from swarmlet.model.podnames import DOMAIN
+from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, RECREATE
 from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given
-from swarmlet.stack.ingresses import REDIRECT
 from swarmlet.stack.kubefiles import Files
+from swarmlet.stack.kubenames import manifest, write_names_outside, write_services
 from swarmlet.stack.naming import IMAGE, NO_IMAGE, SELECTED, asked_image, dns_label
 from swarmlet.stack.nodeaffinity import kubernetes_label, write_constraints
 from swarmlet.stack.pods import PROPAGATION, PULLS, RESTARTS
@@ -33,8 +33,6 @@ VALUE = re.compile(r"([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?\Z")
 KEY = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?(?=.)" + VALUE.pattern)
 #: The end of the name of a volume that each task has for itself.
 SLOT = "-{{.Task.Slot}}"
-#: What Kubernetes takes as a `nodePort`, unless it is set up otherwise; 0 leaves it the choice.
-NODE_PORTS = frozenset((0, *range(30000, 32768)))
 HOSTNAME = "kubernetes.io/hostname"
 #: For how long an update watches a new task, if nothing else is said.
 MONITOR = 5 * NANOSECONDS
@@ -55,21 +53,15 @@ class Writer:
         """What Kubernetes takes as the name of a service or volume."""
         return dns_label(self.short(name))
 
-    def manifest(self, version: str, kind: str, name: str, **more: Any) -> Document:
-        meta: Document = {"name": name}
-        if self._stack != "default":
-            meta["namespace"] = dns_label(self._stack)
-        return {"apiVersion": version, "kind": kind, "metadata": meta, **more}
-
     def workload(self, spec: Document) -> Iterator[Document]:
         """The workload, and what makes it known to others."""
         name = self.name_of(spec["Name"])
         first = spec["TaskTemplate"]["ContainerSpec"]
         if first["Image"] == NO_IMAGE:
-            yield from self._names_outside(spec)
+            yield from write_names_outside(self._stack, spec)
             return
         template = self._template(name, spec)
-        services = list(self._services(name, spec, template["metadata"]["labels"]))
+        services = list(write_services(self._stack, name, spec, template["metadata"]["labels"]))
         ((mode, counts),) = spec["Mode"].items()
         ours = NAMESPACE, IMAGE, LABEL, RECREATE
         labels = {k: v for k, v in spec["Labels"].items() if k not in ours}
@@ -87,7 +79,9 @@ class Writer:
             schedule = (spec.get("Swarmlet") or {}).get("Schedule")
             if schedule:
                 body = {**_schedule(schedule), "jobTemplate": {"spec": body}}
-            made = self.manifest("batch/v1", "CronJob" if schedule else "Job", name, spec=body)
+            made = manifest(
+                self._stack, "batch/v1", "CronJob" if schedule else "Job", name, spec=body
+            )
         else:
             body = {"selector": {"matchLabels": template["metadata"]["labels"]}}
             update = spec.get("UpdateConfig") or {}
@@ -105,20 +99,15 @@ class Writer:
                 body["updateStrategy"] = {"type": "RollingUpdate", "rollingUpdate": most}
             seconds = update.get("Monitor", MONITOR) // NANOSECONDS
             body |= {} if seconds == MONITOR // NANOSECONDS else {"minReadySeconds": seconds}
-            made = self.manifest("apps/v1", kind, name, spec={**body, "template": template})
+            made = manifest(self._stack, "apps/v1", kind, name, spec={**body, "template": template})
         made["metadata"] |= _marked(labels)
         yield made
         if scale := (spec.get("Swarmlet") or {}).get("Autoscale"):
             body = _autoscale(made["kind"], name, scale)
-            yield self.manifest("autoscaling/v2", "HorizontalPodAutoscaler", name, spec=body)
+            yield manifest(
+                self._stack, "autoscaling/v2", "HorizontalPodAutoscaler", name, spec=body
+            )
         yield from services
-
-    def _names_outside(self, spec: Document) -> Iterator[Document]:
-        for network in spec["TaskTemplate"].get("Networks") or ():
-            for name, _, outside in (a.partition(OUTSIDE) for a in network.get("Aliases") or ()):
-                if outside and "." not in name:
-                    body = {"type": "ExternalName", "externalName": outside}
-                    yield self.manifest("v1", "Service", name, spec=body)
 
     def _template(self, name: str, spec: Document) -> Document:
         task, own = spec["TaskTemplate"], spec.get("Swarmlet") or {}
@@ -322,86 +311,6 @@ class Writer:
         written["mountPropagation"] = ways.get(way)
         return given({**written, "subPath": options.get("Subpath")})
 
-    def _services(self, name: str, spec: Document, labels: Document) -> Iterator[Document]:
-        own = spec.get("Swarmlet") or {}
-        aliases: list[str] = []
-        for network in spec["TaskTemplate"].get("Networks") or ():
-            aliases += network.get("Aliases") or ()
-        inner = {one["Target"]: one["Port"] for one in own.get("InnerPorts") or ()}
-        published = [
-            port
-            for port in spec["EndpointSpec"].get("Ports") or ()
-            if port.get("PublishMode") != "host"
-        ]
-        ports: dict[tuple[int, str], Document] = {}
-        for one in own.get("InnerPorts") or ():
-            said = {"port": one["Port"], "targetPort": one["Target"]}
-            ports[one["Target"], one["Protocol"]] = {**said, "protocol": one["Protocol"].upper()}
-        balances = any(inner.get(p["TargetPort"]) == p.get("PublishedPort", 0) for p in published)
-        # What no cluster gives out as a port of its nodes is that of a load balancer beside it.
-        apart = not balances and any(p.get("PublishedPort", 0) not in NODE_PORTS for p in published)
-        for one in published:
-            target, protocol = one["TargetPort"], one["Protocol"]
-            number, outer = inner.get(target, target), one.get("PublishedPort", 0)
-            said = {"port": outer if balances and outer else number, "targetPort": target}
-            said |= {} if balances or apart or not outer else {"nodePort": outer}
-            ports[target, protocol] = given({**said, "protocol": protocol.upper()})
-        routes = read_routes(name, spec["Labels"].get(LABEL, ""))
-        for route in routes:
-            ports.setdefault((route.port, "tcp"), {"port": route.port, "targetPort": route.port})
-        listed = _named_ports(list(ports.values()))
-        ready, every = (tasks_name(spec["Name"], with_unready=flag) for flag in (False, True))
-        pairs = [alias.partition(OUTSIDE)[::2] for alias in aliases if ORDINAL not in alias]
-        headless = {alias: meant for alias, meant in pairs if meant in (ready, every)}
-        aliases = [alias for alias, meant in pairs if not meant or alias in headless]
-        names = [one for one in aliases if f"{one}.{self._stack}" in aliases]
-        names = names or ([name] if listed else [])
-        kind = "LoadBalancer" if balances else "NodePort" if published and not apart else ""
-        for alias in names:
-            body: Document = {"type": kind, "selector": labels, "ports": listed}
-            if spec["EndpointSpec"].get("Mode") == "dnsrr" or alias in headless:
-                body |= {"type": "", "clusterIP": "None"}
-                body["publishNotReadyAddresses"] = headless.get(alias) == every
-            else:
-                kind = ""  # the others are names alone
-            if not body["type"]:
-                body["ports"] = [given({**one, "nodePort": 0}) for one in listed]
-            yield self.manifest("v1", "Service", alias, spec=given(body))
-        if apart:
-            body = {"type": "LoadBalancer", "selector": labels, "ports": _outer_ports(published)}
-            yield self.manifest("v1", "Service", f"{name[:53]}-published", spec=body)
-        if routes:
-            numbers = {one["targetPort"]: one["port"] for one in listed}
-            for is_plain in sorted({one.is_plain for one in routes}):
-                rules = [
-                    _rule(one, names[0], numbers[one.port])
-                    for one in routes
-                    if one.is_plain == is_plain
-                ]
-                known_as = f"{name}-http" if is_plain else name
-                version = "networking.k8s.io/v1"
-                made = self.manifest(version, "Ingress", known_as, spec={"rules": rules})
-                made["metadata"] |= {"annotations": {REDIRECT: "false"}} if is_plain else {}
-                yield made
-
-
-def _outer_ports(published: Sequence[Document]) -> list[Document]:
-    numbers = {
-        (one.get("PublishedPort") or one["TargetPort"], one["Protocol"].upper()): one["TargetPort"]
-        for one in published
-    }
-    return _named_ports(
-        [{"port": n, "targetPort": to, "protocol": kind} for (n, kind), to in numbers.items()]
-    )
-
-
-def _named_ports(ports: list[Document]) -> list[Document]:
-    """Where a Service has several, each needs a name of its own."""
-    if len(ports) < 2:
-        return ports
-    words = (one.get("protocol", "TCP").replace("TCP", "port").lower() for one in ports)
-    return [{"name": f"{w}-{one['port']}", **one} for w, one in zip(words, ports, strict=True)]
-
 
 def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Document:
     """Take out of *pod* what a StatefulSet says for it: the host name, and each task's claims."""
@@ -418,13 +327,6 @@ def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Documen
     headless = (one["metadata"]["name"] for one in services if "clusterIP" in one["spec"])
     templates = [{"metadata": {"name": claim}, "spec": CLAIM} for claim in claims.values()]
     return given({"serviceName": next(headless, name), "volumeClaimTemplates": templates})
-
-
-def _rule(route: Any, service: str, port: int) -> Document:
-    backend = {"service": {"name": service, "port": {"number": port}}}
-    kind = "Exact" if route.is_exact else "Prefix"
-    paths = [{"path": route.path, "pathType": kind, "backend": backend}]
-    return given({"host": route.host, "http": {"paths": paths}})
 
 
 def _marked(labels: Mapping[str, str]) -> Document:
