@@ -16,8 +16,8 @@ services, whose tasks pods.py makes (podvariables.py, probes.py), and whose name
 kubeservices.py adds. partial.py keeps what manifests that are not applied this time gave them, and
 claims.py finds their volumes. leftout.py and unreachable.py say what a pod does not get.
 
-The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests, with
-an annotation for what they cannot say (remainder.py).
+The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests
+(kubeworkloads.py, kubenames.py), with an annotation for what they cannot say (remainder.py).
 
 What always holds
     - Pure: files are read by a function that the caller gives. The daemon imports none of this.

@@ -17,7 +17,7 @@ from swarmlet.model import NAMESPACE
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.stack.exporting import given, own_options
 from swarmlet.stack.kubefiles import Files
-from swarmlet.stack.kubenames import manifest
+from swarmlet.stack.kubenames import join_shared, manifest, pod_of
 from swarmlet.stack.kubeworkloads import CLAIM, Writer
 from swarmlet.stack.manifests import read_manifests
 from swarmlet.stack.naming import DEFAULT, dns_label, scoped, share_name
@@ -50,6 +50,7 @@ def write_manifests(
         }
         noted += [(document, spec, remainder) for document in documents[:1]]
         workloads += documents
+    workloads = join_shared(workloads)
     maps = [manifest(stack, "v1", "ConfigMap", name, **data) for name, data in files.maps.items()]
     volumes = [
         manifest(stack, "v1", "PersistentVolumeClaim", name, spec=CLAIM)
@@ -81,8 +82,7 @@ def _annotate(document: Document, remainder: Document) -> None:
 
 def _names_a_share(document: Document) -> bool:
     """Whether a workload has one with a name of its own, which counts only beside a remainder."""
-    spec = document["spec"].get("jobTemplate", document)["spec"]
-    volumes = spec["template"]["spec"].get("volumes", ()) if "template" in spec else ()
+    volumes = pod_of(document).get("spec", {}).get("volumes", ())
     shares = (one for one in volumes if "nfs" in one)
     return any(one["name"] != share_name(**one["nfs"]) for one in shares)
 

@@ -5,6 +5,7 @@ The opposite of kubeservices.py and ingresses.py.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -13,11 +14,12 @@ from swarmlet.model.podnames import tasks_name
 from swarmlet.model.specs import ORDINAL, OUTSIDE
 from swarmlet.stack.exporting import given
 from swarmlet.stack.ingresses import REDIRECT
-from swarmlet.stack.naming import dns_label
+from swarmlet.stack.naming import NAME_ONLY, SELECTED, dns_label
 
 Document = dict[str, Any]
 #: What Kubernetes takes as a `nodePort`, unless it is set up otherwise; 0 leaves it the choice.
 NODE_PORTS = frozenset((0, *range(30000, 32768)))
+SERVICE_NAME = re.compile(r"[a-z]([a-z0-9-]{0,61}[a-z0-9])?\Z")
 
 
 def manifest(stack: str, version: str, kind: str, name: str, **more: Any) -> Document:
@@ -25,6 +27,12 @@ def manifest(stack: str, version: str, kind: str, name: str, **more: Any) -> Doc
     if stack != "default":
         meta["namespace"] = dns_label(stack)
     return {"apiVersion": version, "kind": kind, "metadata": meta, **more}
+
+
+def pod_of(document: Document) -> Document:
+    """The template of a workload's pods; empty for another object."""
+    pod: Document = document["spec"].get("jobTemplate", document)["spec"].get("template", {})
+    return pod
 
 
 def write_names_outside(stack: str, spec: Document) -> Iterator[Document]:
@@ -35,19 +43,87 @@ def write_names_outside(stack: str, spec: Document) -> Iterator[Document]:
                 yield manifest(stack, "v1", "Service", name, spec=body)
 
 
-def write_services(stack: str, name: str, spec: Document, labels: Document) -> Iterator[Document]:
-    own = spec.get("Swarmlet") or {}
-    aliases: list[str] = []
-    for network in spec["TaskTemplate"].get("Networks") or ():
-        aliases += network.get("Aliases") or ()
-    inner = {one["Target"]: one["Port"] for one in own.get("InnerPorts") or ()}
+def write_services(stack: str, name: str, spec: Document) -> Iterator[Document]:
+    """Those of the workload *name*, and its Ingresses."""
+    routes = read_routes(name, spec["Labels"].get(LABEL, ""))
+    kind, listed, apart = _ports(spec, routes)
+    aliases = _aliases(spec)
+    # Only a Service gives a name together with its namespace.
+    of_services = [one for one in aliases if f"{one}.{stack}" in aliases]
+    names = of_services or ([name] if listed else [])
+    selector = {SELECTED: name}
+    for alias in names:
+        body: Document = {"type": kind, "selector": selector, "ports": listed}
+        # A virtual address must have its ports listed. Those that lead to the same number of the
+        # pod are not known here: every port does.
+        if spec["EndpointSpec"].get("Mode") == "dnsrr" or aliases.get(alias) or not listed:
+            body |= {"type": "", "clusterIP": "None"}
+            every = tasks_name(spec["Name"], with_unready=True)
+            body["publishNotReadyAddresses"] = aliases.get(alias) == every
+        else:
+            kind = ""  # the others are names alone
+        if not body["type"]:
+            body["ports"] = [given({**one, "nodePort": 0}) for one in listed]
+        yield manifest(stack, "v1", "Service", alias, spec=given(body))
+    if apart:
+        body = {"type": "LoadBalancer", "selector": selector, "ports": apart}
+        yield manifest(stack, "v1", "Service", f"{name[:53]}-published", spec=body)
+    if not of_services and not any(mode.endswith("Job") for mode in spec["Mode"]):
+        for alias in dict.fromkeys((name, *aliases) if aliases else ()):
+            if alias not in names and SERVICE_NAME.match(alias):
+                body = {"selector": selector, "clusterIP": "None"}
+                made = manifest(stack, "v1", "Service", alias, spec=body)
+                made["metadata"]["annotations"] = {NAME_ONLY: ""}
+                yield made
+    if routes:
+        yield from _ingresses(stack, name, names[0], routes, listed)
+
+
+def join_shared(documents: Sequence[Document]) -> list[Document]:
+    """Return *documents* with one Service for each name, which selects all pods that have it."""
+    labels = (pod["metadata"]["labels"] for pod in map(pod_of, documents) if pod)
+    pods = {one[SELECTED]: one for one in labels}
+    by_name: dict[str, list[Document]] = {}
+    for one in documents:
+        if one["kind"] == "Service" and "selector" in one["spec"]:
+            by_name.setdefault(one["metadata"]["name"], []).append(one)
+    spare: set[int] = set()
+    for name, services in by_name.items():
+        if len(services) > 1:
+            selector = {f"{SELECTED}/{name}": ""}
+            for one in services:
+                pods[one["spec"]["selector"][SELECTED]] |= selector
+            kept, *others = sorted(services, key=_says_less)
+            kept["spec"]["selector"] = selector
+            spare.update(map(id, others))
+    return [one for one in documents if id(one) not in spare]
+
+
+def _says_less(service: Document) -> tuple[bool, ...]:
+    spec = service["spec"]
+    return "type" not in spec, "ports" not in spec, "annotations" in service["metadata"]
+
+
+def _aliases(spec: Document) -> dict[str, str]:
+    """The names of a service, each with the name of its tasks if it gives their addresses."""
+    of_tasks = [tasks_name(spec["Name"], with_unready=flag) for flag in (False, True)]
+    networks = spec["TaskTemplate"].get("Networks") or ()
+    aliases = (alias for network in networks for alias in network.get("Aliases") or ())
+    pairs = (alias.partition(OUTSIDE)[::2] for alias in aliases if ORDINAL not in alias)
+    return {alias: meant for alias, meant in pairs if not meant or meant in of_tasks}
+
+
+def _ports(spec: Document, routes: Sequence[Route]) -> tuple[str, list[Document], list[Document]]:
+    """Return the type and the ports of its Service, and the ports of a load balancer beside it."""
+    translated = (spec.get("Swarmlet") or {}).get("InnerPorts") or ()
+    inner = {one["Target"]: one["Port"] for one in translated}
     published = [
         port
         for port in spec["EndpointSpec"].get("Ports") or ()
         if port.get("PublishMode") != "host"
     ]
     ports: dict[tuple[int, str], Document] = {}
-    for one in own.get("InnerPorts") or ():
+    for one in translated:
         said = {"port": one["Port"], "targetPort": one["Target"]}
         ports[one["Target"], one["Protocol"]] = {**said, "protocol": one["Protocol"].upper()}
     balances = any(inner.get(p["TargetPort"]) == p.get("PublishedPort", 0) for p in published)
@@ -59,43 +135,24 @@ def write_services(stack: str, name: str, spec: Document, labels: Document) -> I
         said = {"port": outer if balances and outer else number, "targetPort": target}
         said |= {} if balances or apart or not outer else {"nodePort": outer}
         ports[target, protocol] = given({**said, "protocol": protocol.upper()})
-    routes = read_routes(name, spec["Labels"].get(LABEL, ""))
     for route in routes:
         ports.setdefault((route.port, "tcp"), {"port": route.port, "targetPort": route.port})
-    listed = _named_ports(list(ports.values()))
-    ready, every = (tasks_name(spec["Name"], with_unready=flag) for flag in (False, True))
-    pairs = [alias.partition(OUTSIDE)[::2] for alias in aliases if ORDINAL not in alias]
-    headless = {alias: meant for alias, meant in pairs if meant in (ready, every)}
-    aliases = [alias for alias, meant in pairs if not meant or alias in headless]
-    names = [one for one in aliases if f"{one}.{stack}" in aliases]
-    names = names or ([name] if listed else [])
     kind = "LoadBalancer" if balances else "NodePort" if published and not apart else ""
-    for alias in names:
-        body: Document = {"type": kind, "selector": labels, "ports": listed}
-        if spec["EndpointSpec"].get("Mode") == "dnsrr" or alias in headless:
-            body |= {"type": "", "clusterIP": "None"}
-            body["publishNotReadyAddresses"] = headless.get(alias) == every
-        else:
-            kind = ""  # the others are names alone
-        if not body["type"]:
-            body["ports"] = [given({**one, "nodePort": 0}) for one in listed]
-        yield manifest(stack, "v1", "Service", alias, spec=given(body))
-    if apart:
-        body = {"type": "LoadBalancer", "selector": labels, "ports": _outer_ports(published)}
-        yield manifest(stack, "v1", "Service", f"{name[:53]}-published", spec=body)
-    if routes:
-        numbers = {one["targetPort"]: one["port"] for one in listed}
-        for is_plain in sorted({one.is_plain for one in routes}):
-            rules = [
-                _rule(one, names[0], numbers[one.port])
-                for one in routes
-                if one.is_plain == is_plain
-            ]
-            known_as = f"{name}-http" if is_plain else name
-            version = "networking.k8s.io/v1"
-            made = manifest(stack, version, "Ingress", known_as, spec={"rules": rules})
-            made["metadata"] |= {"annotations": {REDIRECT: "false"}} if is_plain else {}
-            yield made
+    return kind, _named_ports(list(ports.values())), _outer_ports(published) if apart else []
+
+
+def _ingresses(
+    stack: str, name: str, service: str, routes: Sequence[Route], ports: Sequence[Document]
+) -> Iterator[Document]:
+    numbers = {one["targetPort"]: one["port"] for one in ports}
+    for is_plain in sorted({one.is_plain for one in routes}):
+        rules = [
+            _rule(one, service, numbers[one.port]) for one in routes if one.is_plain == is_plain
+        ]
+        known_as = f"{name}-http" if is_plain else name
+        made = manifest(stack, "networking.k8s.io/v1", "Ingress", known_as, spec={"rules": rules})
+        made["metadata"] |= {"annotations": {REDIRECT: "false"}} if is_plain else {}
+        yield made
 
 
 def _outer_ports(published: Sequence[Document]) -> list[Document]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from swarmlet.stack.leftout import SERVER, SERVER_MARKS
+from swarmlet.stack.naming import NAME_ONLY
 from swarmlet.stack.remainder import (
     ANNOTATION,
     Remainder,
@@ -61,6 +62,13 @@ class Manifest:
     @property
     def is_headless(self) -> bool:
         return self.spot.at("spec", "clusterIP").text() == "None"
+
+    @property
+    def is_name_only(self) -> bool:
+        """Whether it is a Service that export wrote for Kubernetes alone, still without ports."""
+        if self.kind != "Service" or NAME_ONLY not in self.annotations:
+            return False
+        return self.is_headless and not self.spot.at("spec", "ports")
 
     @property
     def labels(self) -> dict[str, str]:

@@ -14,7 +14,7 @@ from swarmlet.fields.users import split_user
 from swarmlet.ingress.routes import LABEL
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.podnames import DOMAIN
-from swarmlet.model.specs import ACCESS, ALL, IMAGE_USER, ORDINAL, RECREATE
+from swarmlet.model.specs import ACCESS, ALL, HOST_GATEWAY, IMAGE_USER, ORDINAL, RECREATE
 from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given
@@ -33,6 +33,7 @@ VALUE = re.compile(r"([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?\Z")
 KEY = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?(?=.)" + VALUE.pattern)
 #: The end of the name of a volume that each task has for itself.
 SLOT = "-{{.Task.Slot}}"
+NAME_SERVERS_MAX = 3
 HOSTNAME = "kubernetes.io/hostname"
 #: For how long an update watches a new task, if nothing else is said.
 MONITOR = 5 * NANOSECONDS
@@ -61,7 +62,7 @@ class Writer:
             yield from write_names_outside(self._stack, spec)
             return
         template = self._template(name, spec)
-        services = list(write_services(self._stack, name, spec, template["metadata"]["labels"]))
+        services = list(write_services(self._stack, name, spec))
         ((mode, counts),) = spec["Mode"].items()
         ours = NAMESPACE, IMAGE, LABEL, RECREATE
         labels = {k: v for k, v in spec["Labels"].items() if k not in ours}
@@ -83,7 +84,7 @@ class Writer:
                 self._stack, "batch/v1", "CronJob" if schedule else "Job", name, spec=body
             )
         else:
-            body = {"selector": {"matchLabels": template["metadata"]["labels"]}}
+            body = {"selector": {"matchLabels": {SELECTED: name}}}
             update = spec.get("UpdateConfig") or {}
             kind = "Deployment" if mode == "Replicated" else "DaemonSet"
             body |= {"replicas": counts.get("Replicas", 1)} if mode == "Replicated" else {}
@@ -133,8 +134,8 @@ class Writer:
             for key, value in (first.get("Labels") or {}).items()
             if key not in (NAMESPACE, CONTAINER_NAME, TEMPLATED, IMAGE_USER, DOMAIN)
         }
-        marked = _marked(labels)
-        marked.setdefault("labels", {SELECTED: name})  # a Deployment needs one
+        # Its own labels may be those of other services, too.
+        marked = _marked({**labels, SELECTED: name})
         ports = {p["TargetPort"]: p["Protocol"] for p in spec["EndpointSpec"].get("Ports") or ()}
         ports |= {one["Target"]: one["Protocol"] for one in own.get("InnerPorts") or ()}
         outside = {
@@ -177,13 +178,10 @@ class Writer:
             "hostPID": own.get("Pid") == "host",
             "hostIPC": own.get("Ipc") == "host",
             "shareProcessNamespace": "pid" in (own.get("Shares") or ()),
-            "hostAliases": [
-                {"ip": address, "hostnames": names}
-                for address, *names in (line.split() for line in first.get("Hosts") or ())
-            ],
+            "hostAliases": list(_host_aliases(first.get("Hosts") or ())),
             "dnsConfig": given(
                 {
-                    "nameservers": dns.get("Nameservers"),
+                    "nameservers": (dns.get("Nameservers") or [])[:NAME_SERVERS_MAX],
                     "searches": dns.get("Search"),
                     "options": [
                         dict(zip(("name", "value"), option.split(":", 1), strict=False))
@@ -205,7 +203,7 @@ class Writer:
                     ],
                 }
             ),
-            **_placement(task.get("Placement") or {}, marked["labels"]),
+            **_placement(task.get("Placement") or {}, {SELECTED: name}),
             "volumes": list(volumes.values()),
         }
         pod = given(pod) | ({"hostUsers": False} if own.get("Userns") == "private" else {})
@@ -327,6 +325,13 @@ def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Documen
     headless = (one["metadata"]["name"] for one in services if "clusterIP" in one["spec"])
     templates = [{"metadata": {"name": claim}, "spec": CLAIM} for claim in claims.values()]
     return given({"serviceName": next(headless, name), "volumeClaimTemplates": templates})
+
+
+def _host_aliases(lines: Sequence[str]) -> Iterator[Document]:
+    for address, *names in map(str.split, lines):
+        names = [name for name in names if all(one == dns_label(one) for one in name.split("."))]
+        if names and address != HOST_GATEWAY:
+            yield {"ip": address, "hostnames": names}
 
 
 def _marked(labels: Mapping[str, str]) -> Document:

@@ -74,6 +74,7 @@ def read_manifests(
     """*namespace* is that of what names none, *earlier* what the swarm has of other manifests."""
     findings.checks_shapes = True
     found = [Manifest(spot, namespace) for spot in each_object(documents, findings)]
+    found = [one for one in found if not one.is_name_only]
     notes = ((m.namespace, m.annotations.get(ANNOTATION, "")) for m in found)
     behind = {at: stack for at, text in notes if (stack := stack_behind(text, at))}
     for one in found:  # a stack may have a name that a namespace may not
@@ -197,7 +198,7 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
     task, own = write_task(one.namespace, template, known, fields)
     image = task["ContainerSpec"]["Image"]
     for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
-        labels = {k: v for k, v in container.get("Labels", {}).items() if k != SELECTED}
+        labels = {k: v for k, v in container.get("Labels", {}).items() if not _selects(k)}
         container["Labels"] = labelled(one.namespace, labels)
     if one.kind == "StatefulSet":  # each task has a name for good
         for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
@@ -231,6 +232,10 @@ def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
         if update.get("Parallelism") == 0:
             spec["Labels"][RECREATE] = ""
     return {**spec, **({"Swarmlet": own} if own else {})}, template
+
+
+def _selects(label: str) -> bool:
+    return label.partition("/")[0] == SELECTED
 
 
 def _schedule(spot: Spot) -> Document:

@@ -21,8 +21,11 @@ IMAGE = "com.docker.stack.image"
 FIRST_NAME = "swarmlet.stack.name"
 #: Of a service of manifests: the routes that its workload names. The others are of Ingresses.
 OWN_ROUTES = "swarmlet.stack.routes"
-#: A label of exported pods that have no other, by which Kubernetes finds them.
+#: The label by which Kubernetes finds the pods of an exported service. Several services that have
+#: one name are found by this, a slash and that name.
 SELECTED = "swarmlet.service"
+#: An annotation of an exported Service for a name that a workload has here without one.
+NAME_ONLY = "swarmlet.name-only"
 #: What a service without tasks runs, which only has names for others.
 NO_IMAGE = "scratch:latest"
 #: The network of services that name none.

@@ -120,7 +120,7 @@ WORKLOADS = yaml.safe_load("""
 - [Job, {completions: 4, parallelism: 2, backoffLimit: 0}]
 - [CronJob, {schedule: 0 3 * * *, startingDeadlineSeconds: 9, successfulJobsHistoryLimit: 7}]
 """)
-SERVICES = """[{ports: [{port: 80, targetPort: 8080}]}, {clusterIP: None},
+SERVICES = """[{ports: [{port: 80, targetPort: 8080}]}, {ports: [{port: 80}]}, {clusterIP: None},
                {clusterIP: None, publishNotReadyAddresses: true},
                {type: NodePort, ports: [{port: 53, protocol: UDP, nodePort: 30053}]},
                {type: LoadBalancer, ports: [{port: 443, targetPort: 8443}]},
@@ -319,28 +319,94 @@ def test_what_kubernetes_would_refuse_is_in_the_annotation() -> None:
     text = """
         services:
           My_db: {image: a, hostname: "db{{.Task.Slot}}", restart: on-failure, labels: {a/b/c: d},
+                  extra_hosts: ["host:host-gateway", "a_b:10.0.0.1", "plc.lan:10.0.0.2"],
+                  dns: [10.0.0.1, 10.0.0.2, 10.0.0.3, 10.0.0.4],
                   volumes: ["db_data:/data"]}
         volumes: {db_data: {}}
         """
     stack, _ = reading.read(textwrap.dedent(text))
-    comes_back(stack, "kubernetes")
-    present = deployed(stack)
-    text = kubernetes_text("shop", dict(present.service), present)
-    space, claim, workload = yaml.safe_load_all(text)
+    space, claim, workload, _ = exported(stack)
     assert (space["kind"], space["metadata"]) == ("Namespace", {"name": "shop"})
     assert (claim["metadata"]["name"], workload["metadata"]["name"]) == ("db-data", "my-db")
     pod = workload["spec"]["template"]
     assert "a/b/c" not in pod["metadata"]["labels"]
     assert (pod["spec"]["restartPolicy"], pod["spec"].get("hostname")) == ("Always", None)
+    assert pod["spec"]["hostAliases"] == [{"ip": "10.0.0.2", "hostnames": ["plc.lan"]}]
+    assert len(pod["spec"]["dnsConfig"]["nameservers"]) == 3
+
+
+def exported(stack: Stack) -> list[dict[str, Any]]:
+    comes_back(stack, "kubernetes")
+    present = deployed(stack)
+    return list(yaml.safe_load_all(kubernetes_text("shop", dict(present.service), present)))
+
+
+def who_is_found(documents: list[dict[str, Any]]) -> dict[str, list[str]]:
+    """The Deployments that Kubernetes would put behind each Service, which it would accept."""
+    pods = {
+        one["metadata"]["name"]: one["spec"]["template"]["metadata"]["labels"].items()
+        for one in documents
+        if one["kind"] == "Deployment"
+    }
+    found: dict[str, list[str]] = {}
+    for one in documents:
+        if one["kind"] == "Service":
+            name, spec = one["metadata"]["name"], one["spec"]
+            assert name not in found
+            assert spec.get("ports") or spec.get("clusterIP") == "None"
+            found[name] = [pod for pod, has in pods.items() if spec["selector"].items() <= has]
+    return found
+
+
+def test_each_name_of_a_compose_file_leads_to_its_own_pods_in_kubernetes() -> None:
+    text = """
+        services:
+          web: {image: a, labels: {team: x}, ports: ["8080:80"],
+                networks: {default: {aliases: [www]}}}
+          old: {image: a, labels: {team: x}, networks: {default: {aliases: [www, a.b, A_b]}}}
+          db: {image: a}
+          once: {image: a, deploy: {mode: replicated-job}}
+        """
+    assert who_is_found(exported(reading.read(textwrap.dedent(text))[0])) == {
+        "web": ["web"],
+        "web-published": ["web"],
+        "www": ["web", "old"],
+        "old": ["old"],
+        "db": ["db"],
+    }
+
+
+def test_a_service_of_two_workloads_is_exported_once() -> None:
+    def deployment(name: str, **labels: str) -> str:
+        pod = {
+            "metadata": {"labels": labels},
+            "spec": {"containers": [{"name": "a", "image": "a"}]},
+        }
+        return json.dumps(
+            {"kind": "Deployment", "metadata": {"name": name}, "spec": {"template": pod}}
+        )
+
+    spec = {"selector": {"app": "a"}, "ports": [{"port": 80}]}
+    front = json.dumps({"kind": "Service", "metadata": {"name": "front"}, "spec": spec})
+    parts = deployment("web", app="a"), deployment("canary", app="a", track="new"), front
+    stack, _ = applied("\n---\n".join(parts))
+    assert who_is_found(exported(stack)) == {"front": ["web", "canary"]}
+
+
+def test_a_name_for_kubernetes_alone_counts_once_it_is_given_a_port() -> None:
+    documents = exported(reading.read("services: {db: {image: a}}")[0])
+    del documents[-1]["spec"]["clusterIP"]
+    documents[-1]["spec"] |= {"type": "LoadBalancer", "ports": [{"port": 5432}]}
+    stack, findings = applied(yaml.safe_dump_all(documents))
+    assert not findings.found
+    (port,) = stack.services["shop_db"]["EndpointSpec"]["Ports"]
+    assert port["PublishedPort"] == 5432
 
 
 def test_a_port_that_is_not_for_nodes_of_kubernetes_is_a_load_balancer() -> None:
     """Its API server takes a `nodePort` from 30000 on only, and each name of a port once."""
     stack, _ = reading.read('services: {dns: {image: a, ports: ["5353:53", "5353:53/udp"]}}')
-    comes_back(stack, "kubernetes")
-    present = deployed(stack)
-    found = yaml.safe_load_all(kubernetes_text("shop", dict(present.service), present))
-    inner, outer = (one["spec"] for one in found if one["kind"] == "Service")
+    inner, outer = (one["spec"] for one in exported(stack) if one["kind"] == "Service")
     assert (inner.get("type"), outer["type"]) == (None, "LoadBalancer")
     for spec, number in ((inner, 53), (outer, 5353)):
         assert spec["ports"] == [
