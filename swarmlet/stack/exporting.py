@@ -24,7 +24,7 @@ from swarmlet.stack.compose import read_text
 from swarmlet.stack.naming import DEFAULT, FIRST_NAME, IMAGE, asked_image, scoped
 from swarmlet.stack.remainder import SECTION, find_fields, write_remainder
 from swarmlet.stack.services import CONCURRENT, OWN, SCHEDULE
-from swarmlet.stack.tree import Findings
+from swarmlet.stack.tree import Findings, Whole
 from swarmlet.stack.variables import escaped
 
 Document = dict[str, Any]
@@ -261,7 +261,9 @@ class _Writer:
         written = {"source": source, "target": file["Name"]}
         if (file["UID"], file["GID"]) != ("0", "0"):
             written |= {"uid": file["UID"], "gid": file["GID"]}
-        return {**written, **({} if file["Mode"] == 0o444 else {"mode": f"0{file['Mode']:o}"})}
+        if file["Mode"] != 0o444:
+            written["mode"] = Whole(file["Mode"], f"0{file['Mode']:o}")
+        return written
 
     def _mount(self, mount: Document) -> Document:
         written: Document = {"type": mount["Type"], "target": mount["Target"]}
@@ -399,7 +401,7 @@ def _ports(ports: Iterable[Document], bound: Iterable[Document]) -> list[Documen
             {
                 "name": port.get("Name"),
                 "target": port["TargetPort"],
-                "published": str(port.get("PublishedPort") or ""),
+                "published": port.get("PublishedPort"),
                 "protocol": port["Protocol"] if port["Protocol"] != "tcp" else "",
                 "mode": port["PublishMode"] if port["PublishMode"] != "ingress" else "",
                 "host_ip": addresses.get(

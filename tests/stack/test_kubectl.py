@@ -6,13 +6,11 @@ import json
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from swarmlet.cli.exporting import kubernetes_text
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.exporting import write_compose
 from swarmlet.stack.remainder import ANNOTATION
-from swarmlet.stack.yamltext import read_documents
+from swarmlet.stack.yamltext import read_documents, write_documents
 from tests.stack.reading import deployed
 from tests.stack.reading import read as read_compose
 from tests.stack.test_manifests import completed, read, service, workload
@@ -119,7 +117,7 @@ def test_manifests_come_back_from_a_compose_file() -> None:
     (first,), _ = read((Path(__file__).parent / "kubectl" / "shop.yaml").read_text())
     specs, present = exported(first)
     present["network"] = dict(first.networks)
-    text = yaml.safe_dump(write_compose("default", specs, present)).replace("$", "$$")
+    text = write_documents(write_compose("default", specs, present)).replace("$", "$$")
     again, said = read_compose(text, name="default")
     assert said == []
     for spec in specs:

@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import subprocess
+import textwrap
 from pathlib import Path
 from typing import Any
 
@@ -113,3 +114,25 @@ def test_what_runs_can_be_exported_and_deployed_again(
             "Nothing would change.\n",
             "",
         )
+
+
+def test_dockers_client_deploys_an_export(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its schema takes a published port and a file's mode as numbers only."""
+    text = """
+        services:
+          web: {image: "busybox:1", ports: ["8080:80"], secrets: [{source: token, mode: 0440}]}
+        secrets: {token: {file: token}}
+        """
+    with open_shell(tmp_path, monkeypatch) as shell:
+        path = lay_out(tmp_path, textwrap.dedent(text))
+        assert shell.type(f"swarmlet stack deploy -d -c {path} shop")[0] == 0
+        before = shown(shell.paths[H1])["services"]
+        exported = shell.type("swarmlet export --as compose shop")[1]
+        assert "mode: 0440\n" in exported
+        path.write_text(exported.removeprefix("name: shop\n"))
+        assert shell.type("swarmlet service rm -d shop_web")[0] == 0
+        options = "--detach=true", "--resolve-image=never"
+        docker(shell, "stack", "deploy", *options, "-c", str(path), "shop")
+        (old,), (new,) = before.values(), shown(shell.paths[H1])["services"].values()
+        assert new["EndpointSpec"] == old["EndpointSpec"]
+        assert new["TaskTemplate"]["ContainerSpec"]["Secrets"][0]["File"]["Mode"] == 0o440
