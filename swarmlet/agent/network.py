@@ -37,6 +37,7 @@ from swarmlet.agent.gathering import Gathering
 from swarmlet.agent.localtopology import LocalTopology
 from swarmlet.agent.needs import NO_NODE, Needs
 from swarmlet.agent.pathmtu import PathMtus
+from swarmlet.agent.reservations import Reservations
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.sixservers import MeshServers, SixServers
 from swarmlet.agent.surroundings import Surroundings
@@ -82,6 +83,7 @@ class HostNetwork:
         boundary: Boundary = UNMARKED,
         keeper: SocketKeeper | None = None,
         make_room: Callable[[], None] = lambda: None,
+        own_ports: Collection[int] = (),
     ) -> None:
         """*address* is this host's own while it is in no cluster; *keeper* the resolver's.
 
@@ -96,6 +98,7 @@ class HostNetwork:
         self._reconciler = Reconciler(run_dir=run_dir, on_other_mtu=self.poke)
         self._resolver = Resolver(run_dir=run_dir, keeper=keeper)
         self._six_ports = SixPorts(boundary)
+        self._reserved = Reservations(own_ports)
         self._six_servers = SixServers(self.path_of, self.poke)
         self.mesh_servers = MeshServers(self.path_of)
         self._encryption = Encryption(run_dir, state_dir, self.poke)
@@ -104,7 +107,7 @@ class HostNetwork:
         self.surroundings = Surroundings(
             self._gateway,
             state_dir,
-            self._six_ports.inodes,
+            lambda: self._six_ports.inodes() | self._reserved.inodes(),
             lambda: (self.card or self._needs.address()) if self._in_cluster else "",
         )
         #: This host's own address, where a router forwards the advertised one of a LAN to it.
@@ -348,6 +351,7 @@ class HostNetwork:
         self._needs.passing = passing
         if local != self._needs.local:
             self._needs.local = local
+            self._reserved.update(local.host_ports)
             self.surroundings.containers = local.host_ports
             self.surroundings.sandboxes = len(local.sandboxes)
             self._wish.ring()
@@ -396,7 +400,7 @@ class HostNetwork:
                 await nursery.start(self._resolver.run)
                 nursery.start_soon(self._six_ports.run)
                 sides = self.surroundings, self._encryption, self.detour, self._paths
-                for side in (*sides, self._six_servers, self.mesh_servers):
+                for side in (*sides, self._six_servers, self.mesh_servers, self._reserved):
                     nursery.start_soon(self._boundary.keep_up, side.run)
                 nursery.start_soon(self._follow_programs)
                 nursery.start_soon(self._make_room_after, self._done.rung)

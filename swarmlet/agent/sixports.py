@@ -6,9 +6,10 @@ Connections by IPv4 go through the kernel (overlay/publishing.py), SCTP only so,
 where a server takes them (sixservers.py). What is here ends with the daemon and comes back with the
 next one.
 
-The published ports themselves are not listened on, or a program of the host that starts later could
-not have them: the host's rules take their connections to other ports (Topology.redirects). Where
-many lead to one, the kernel's table of connections says which of them a client has asked.
+They are not answered at the published ports themselves, or a program of the host that starts later
+could not have a service's: the host's rules take the connections to other ports
+(Topology.redirects). Where many lead to one, the kernel's table of connections says which of them a
+client has asked.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from overlay.naming import Naming
 from swarmlet.agent.cards import is_own
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.trees import remove_all
+from swarmlet.model import detour_port, tunnel_port
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import format_address
@@ -81,6 +82,15 @@ class Settings:
     def where(self) -> list[str]:
         """What a node's Reach comes from, unless `init` or `join` were given other addresses."""
         return [self.listen, self.advertise]
+
+    @property
+    def own_ports(self) -> frozenset[int]:
+        """The ports of this daemon by these settings, also those that it opens only when needed."""
+        port = DEFAULT_PORT
+        with suppress(ValueError):  # `init` and `join` say what is wrong with it
+            port = parse_address(self.listen)[1]
+        tunnels = tunnel_port(port, 0), tunnel_port(port, 1), detour_port(port)
+        return frozenset((self.registry_port, self.data_path_port, port, *tunnels))
 
     @property
     def socket_path(self) -> Path:

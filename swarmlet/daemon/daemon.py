@@ -92,6 +92,7 @@ class Daemon:
             state_dir=settings.state_dir,
             keeper=self.supervisor.table.deposit,
             make_room=make_room,
+            own_ports=settings.own_ports,
             boundary=boundary,
         )
         self.events = EventBus(boundary)

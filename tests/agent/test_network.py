@@ -21,6 +21,7 @@ from swarmlet.agent import network
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.network import ATTACH_PATIENCE, HostNetwork, NetworkFailed
+from swarmlet.agent.reservations import Reservations
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.model import NodeId
 from swarmlet.session import Kind
@@ -180,6 +181,7 @@ async def test_a_container_whose_ports_the_kernel_refuses_does_not_start_without
 ) -> None:
     monkeypatch.setattr(SlowKernel, "refused", Ruleset(HOST, "ip swl", ()))
     monkeypatch.setattr(SixPorts, "update", lambda *_: ())
+    monkeypatch.setattr(Reservations, "update", lambda *_: None)
     port = HostPort(protocol=Protocol.TCP, port=8080, sandbox=SandboxId("web"), target_port=80)
     sandboxes = tuple(LocalSandbox(id=name, interface="eth0") for name in ("web", "quiet"))
     async with slow_host(tmp_path, monkeypatch) as host:

@@ -127,3 +127,26 @@ async def test_df_counts_and_prune_gives_back_what_nothing_needs(client: str) ->
         said = await b.out("system", "prune", "-f", "--volumes")
         assert "unused" in said
         assert await b.names() == ["runs"]
+
+
+async def test_a_published_port_is_in_use_for_programs_of_the_host() -> None:
+    async with box() as b:
+        serve = "busybox", "httpd", "-f", "-p", "80", "-h", "/var/www"
+        await b.docker("run", "-d", "--name", "web", "-p", "8080:80", "-p", "5000:80", *serve)
+        rival = "busybox", "httpd", "-p", "8080"
+        for _ in range(2):
+            await b.wait_serving(8080)
+            assert "in use" in (await b.host.run(*rival, check=False)).stderr
+            assert ":8080 " in (await b.host.run("ss", "-ltn")).stdout
+            assert "in the way" not in (await b.swarmlet("net", "exposed")).stdout
+            await b.restart_daemon()
+        await b.docker("restart", "-t", "0", "web")
+        await b.wait_serving(8080)
+        await b.docker("stop", "-t", "0", "web")
+        await b.host.run(*rival)
+        assert "already" in await b.refused("start", "web")
+        # The daemon's registry has got its port, though the container was there first.
+        await eventually(
+            lambda: b.host.run("curl", "-sf", "http://127.0.0.1:5000/v2/", check=False),
+            until=lambda done: done.code == 0,
+        )
