@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 #: Options end at the image or the container: what follows is the command's own.
 CONTEXT = {"allow_interspersed_args": False, "help_option_names": ["--help"]}
-_KEYS_HELP = "Keys that detach the terminal (default ctrl-p,ctrl-q)."
+_KEYS_HELP = "Keys that detach the terminal (default: as in config.json, or ctrl-p,ctrl-q)."
 
 
 def _keys_option(function: F) -> F:

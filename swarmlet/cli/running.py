@@ -79,6 +79,22 @@ def check_keys(text: str) -> None:
         raise Misuse(f"--detach-keys: {exc}") from None
 
 
+def _users_keys() -> str:
+    """The detach keys of Docker's config.json. A fault in that file keeps nobody from a shell."""
+    from swarmlet.docker.logins import LoginError, Logins
+
+    try:
+        file = Logins()
+    except LoginError:
+        return ""  # it may name no keys at all; commands that need a login report it
+    try:
+        parse_keys(file.detach_keys())
+    except ValueError as exc:
+        progress(f"warning: ignoring detachKeys in {file.path}: {exc}")
+        return ""
+    return file.detach_keys()
+
+
 def _make(
     app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]
 ) -> tuple[str, dict[str, Any]]:
@@ -169,12 +185,13 @@ class Follower:
         start: Callable[[], None],
     ) -> int:
         """Return the exit code; 0 when it was let go of."""
+        keys = self._keys or (_users_keys() if self._terminal and stdin else "")
         query = {
             "stream": True,
             "stdin": stdin or None,
             "stdout": "stdout" in outputs or None,
             "stderr": "stderr" in outputs or None,
-            "detachKeys": self._keys or None,
+            "detachKeys": keys or None,
         }
         connection, leftover = self._app.client.upgrade(
             f"/containers/{self._id}/attach", query=query
@@ -188,9 +205,7 @@ class Follower:
         except BaseException:
             connection.close()
             raise
-        duplex = Duplex(
-            connection, leftover, framed=not self._terminal, stdin=stdin, keys=self._keys
-        )
+        duplex = Duplex(connection, leftover, framed=not self._terminal, stdin=stdin, keys=keys)
         signals = proxied_signals(self._kill, self._id[:SHORT_ID]) if sig_proxy else nullcontext()
         try:
             with signals, _terminal(self._terminal, stdin, self._resize):
@@ -232,6 +247,7 @@ def execute(
     detach, terminal, interactive = options["detach"], options["tty"], options["interactive"]
     if not detach:
         check_terminal(terminal, interactive)
+        keys = keys or (_users_keys() if terminal and interactive else "")
     body = {
         "AttachStdin": interactive and not detach,
         "AttachStdout": not detach,

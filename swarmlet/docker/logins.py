@@ -145,6 +145,10 @@ class Logins:
             if value
         }
 
+    def detach_keys(self) -> str:
+        """The keys that the same file names in place of ctrl-p,ctrl-q, unchecked."""
+        return str(self._document.get("detachKeys") or "")
+
     def store(self, server: str, user: str, password: str) -> str:
         """Keep them; return where. Raises LoginError."""
         if helper := self._helper(server):

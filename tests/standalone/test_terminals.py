@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 import trio
 
@@ -40,6 +42,52 @@ async def test_a_terminal_is_attached_detached_and_left_as_it_was(client: str) -
             await t.see("kept")
             assert await t.end() == 7
         assert (await b.inspect("sh"))["State"]["ExitCode"] == 7
+
+
+def configured(b, document):
+    """The words that run the client with *document* as its config.json."""
+    folder = Path(b.lab.folder, "settings")
+    folder.mkdir(exist_ok=True)
+    (folder / "config.json").write_text(document)
+    return "env", f"DOCKER_CONFIG={folder}", b.client
+
+
+async def detach_by(b, keys, *words):
+    """Run *words*, see that ctrl-p gets through at once, and leave by *keys*."""
+    async with terminal(b.host, *words) as t:
+        t.type("\n")
+        await t.see("# ")
+        t.type("stty raw -echo; echo ra''w; head -c1 | od -An -tx1; stty sane; echo do''ne\n")
+        await t.see("raw\n")
+        t.type("\x10")
+        await t.see(" 10\n")
+        await t.see("done")
+        t.type(keys)
+        await t.end()
+
+
+@both_clients
+async def test_the_detach_keys_of_config_json_free_ctrl_p(client: str) -> None:
+    async with box(client) as b:
+        own = configured(b, '{"detachKeys": "ctrl-x,x"}')
+        await detach_by(b, "\x18x", *own, "run", "-it", "--name", "sh", "busybox", "sh")
+        await detach_by(b, "\x18x", *own, "attach", "sh")
+        await detach_by(b, "\x18x", *own, "exec", "-it", "sh", "sh")
+        await detach_by(b, "\x19", *own, "exec", "-it", "--detach-keys", "ctrl-y", "sh", "sh")
+        assert await b.commands("sh") == ["sh"] * 3
+
+
+async def test_a_faulty_config_json_leaves_the_default_detach_keys() -> None:
+    async with box("swarmlet") as b:
+        await b.docker("run", "-dit", "--name", "sh", "busybox", "sh")
+        warning = "warning: ignoring detachKeys"
+        for document, said in ('{"detachKeys": "ctrl-"}', warning), ("{", "# "):
+            async with terminal(b.host, *configured(b, document), "exec", "-it", "sh", "sh") as t:
+                await t.see(said)
+                t.type("\n")
+                await t.see("# ")
+                t.type("\x10\x11")
+                assert await t.end() == 0
 
 
 @both_clients
