@@ -6,12 +6,15 @@ import base64
 import fcntl
 import json
 import os
+import pwd
 import stat
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from swarmlet.cli import manifest, running
+from swarmlet.cli.app import Failure
 from swarmlet.cli.logins import auth_header
 from swarmlet.docker.logins import HUB, LoginError, Logins, registry_of, server_name
 
@@ -166,3 +169,14 @@ def test_a_login_by_sudo_leaves_the_file_to_its_user(tmp_path):
     os.chown(path, 1234, 2345)
     Logins(path).store("a:1", "eva", "c")
     assert (path.stat().st_uid, path.stat().st_gid) == (1234, 2345)
+
+
+def test_a_user_without_a_home_directory_has_no_settings(monkeypatch, capsys):
+    monkeypatch.delenv("HOME", raising=False)
+    monkeypatch.delenv("DOCKER_CONFIG", raising=False)
+    monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)
+    assert auth_header("busybox") == {}
+    assert "set HOME or DOCKER_CONFIG; asking without a login" in capsys.readouterr().err
+    assert running._users_keys() == ""
+    with pytest.raises(Failure, match="no home directory"):
+        manifest._folder_of("shop/web")

@@ -7,7 +7,6 @@ go on with it.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.base import for_each
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.logins import auth_header
+from swarmlet.docker.logins import LoginError, config_folder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -184,8 +184,10 @@ def _plain(name: str) -> str:
 
 
 def _folder_of(name: str) -> Path:
-    folder = os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker"
-    return Path(folder, "manifests", _plain(name))
+    try:
+        return config_folder() / "manifests" / _plain(name)
+    except LoginError as exc:
+        raise Failure(str(exc)) from None
 
 
 def _file_of(name: str, image: str, *, must_be: bool = False) -> Path:

@@ -79,12 +79,19 @@ class LoginError(Exception):
     """The logins cannot be read or written; the text says why."""
 
 
+def config_folder() -> Path:
+    """Where Docker's client keeps this user's settings. Raises LoginError."""
+    try:
+        return Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker")
+    except RuntimeError:  # no HOME, and a user id that is not in /etc/passwd
+        raise LoginError("this user has no home directory: set HOME or DOCKER_CONFIG") from None
+
+
 class Logins:
     """The file of one user. Other things in it stay as they are."""
 
     def __init__(self, path: Path | None = None) -> None:
-        folder = os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker"
-        self.path = path or Path(folder, "config.json")
+        self.path = path or config_folder() / "config.json"
         self._document = self._read()
 
     def find(self, server: str) -> dict[str, str] | None:
