@@ -177,6 +177,6 @@ def test_a_user_without_a_home_directory_has_no_settings(monkeypatch, capsys):
     monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)
     assert auth_header("busybox") == {}
     assert "set HOME or DOCKER_CONFIG; asking without a login" in capsys.readouterr().err
-    assert running._users_keys() == ""
+    assert running._detach_keys("", typed=True) == ""
     with pytest.raises(Failure, match="no home directory"):
         manifest._folder_of("shop/web")

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
+def explained() -> Iterator[None]:
     try:
         yield
     except LoginError as exc:
@@ -71,7 +71,7 @@ def login(app: App, server: str, username: str, password: str, password_stdin: b
     password = password or prompt("Password", hidden=True)
     name = server_name(server)
     app.client.post("/auth", credentials(username, password, name))
-    with _explained():
+    with explained():
         where = Logins().store(name, username, password)
     if os.sep in where:
         progress(f"The password is stored unencrypted in {where}.")
@@ -86,7 +86,7 @@ def logout(server: str) -> None:
     swarmlet logout registry.example.com
     """
     name = server_name(server)
-    with _explained():
+    with explained():
         was_known = Logins().forget(name)
     if not was_known:
         emit(f"Not logged in to {name}")

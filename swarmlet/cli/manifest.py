@@ -13,8 +13,8 @@ from pathlib import Path
 from swarmlet.cli.app import App, Failure, Misuse, emit
 from swarmlet.cli.base import for_each
 from swarmlet.cli.declare import argument, command, option, pass_app
-from swarmlet.cli.logins import auth_header
-from swarmlet.docker.logins import LoginError, config_folder
+from swarmlet.cli.logins import auth_header, explained
+from swarmlet.docker.logins import config_folder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -184,10 +184,8 @@ def _plain(name: str) -> str:
 
 
 def _folder_of(name: str) -> Path:
-    try:
+    with explained():
         return config_folder() / "manifests" / _plain(name)
-    except LoginError as exc:
-        raise Failure(str(exc)) from None
 
 
 def _file_of(name: str, image: str, *, must_be: bool = False) -> Path:

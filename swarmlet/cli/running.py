@@ -79,8 +79,13 @@ def check_keys(text: str) -> None:
         raise Misuse(f"--detach-keys: {exc}") from None
 
 
-def _users_keys() -> str:
-    """The detach keys of Docker's config.json. A fault in that file keeps nobody from a shell."""
+def _detach_keys(given: str, *, typed: bool) -> str:
+    """Those *given*, or where keys are *typed* at a terminal, those of Docker's config.json.
+
+    A fault in that file keeps nobody from a shell.
+    """
+    if given or not typed:
+        return given
     from swarmlet.docker.logins import LoginError, Logins
 
     try:
@@ -185,7 +190,7 @@ class Follower:
         start: Callable[[], None],
     ) -> int:
         """Return the exit code; 0 when it was let go of."""
-        keys = self._keys or (_users_keys() if self._terminal and stdin else "")
+        keys = _detach_keys(self._keys, typed=self._terminal and stdin)
         query = {
             "stream": True,
             "stdin": stdin or None,
@@ -247,7 +252,7 @@ def execute(
     detach, terminal, interactive = options["detach"], options["tty"], options["interactive"]
     if not detach:
         check_terminal(terminal, interactive)
-        keys = keys or (_users_keys() if terminal and interactive else "")
+        keys = _detach_keys(keys, typed=terminal and interactive)
     body = {
         "AttachStdin": interactive and not detach,
         "AttachStdout": not detach,

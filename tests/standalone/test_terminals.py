@@ -75,6 +75,9 @@ async def test_the_detach_keys_of_config_json_free_ctrl_p(client: str) -> None:
         await detach_by(b, "\x18x", *own, "exec", "-it", "sh", "sh")
         await detach_by(b, "\x19", *own, "exec", "-it", "--detach-keys", "ctrl-y", "sh", "sh")
         assert await b.commands("sh") == ["sh"] * 3
+        await b.docker("create", "-it", "--name", "later", "busybox", "sh")
+        await detach_by(b, "\x18x", *own, "start", "-ai", "later")
+        assert await b.state("later") == "running"
 
 
 async def test_a_faulty_config_json_leaves_the_default_detach_keys() -> None:
