@@ -21,7 +21,7 @@ from swarmlet.model import NAMESPACE
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.numerals import DURATION_UNITS
 from swarmlet.stack.compose import read_text
-from swarmlet.stack.naming import DEFAULT, FIRST_NAME, IMAGE, asked_image, scoped
+from swarmlet.stack.naming import DEFAULT, FIRST_NAME, IMAGE, asked_image, free_name, scoped
 from swarmlet.stack.remainder import SECTION, find_fields, write_remainder
 from swarmlet.stack.services import CONCURRENT, OWN, SCHEDULE
 from swarmlet.stack.tree import Findings, Whole
@@ -116,6 +116,7 @@ class _Writer:
         self._present = present
         #: what the file calls the configs whose content it has, by their names in the swarm
         self.first_names: dict[str, str] = {}
+        self._keys: dict[tuple[str, str], str] = {}  # section and name in the swarm -> in the file
         self.sections: dict[str, Document] = {
             "networks": {},
             "volumes": {},
@@ -135,6 +136,8 @@ class _Writer:
     def _name(self, section: str, name: str, said: Document) -> str:
         """List what is called *name* in the swarm, and return what the file calls it."""
         short = re.sub("[^a-zA-Z0-9._-]+", "-", self.short(name)).strip("-")  # of a template
+        # The stack's own `data` is not the `data` that it has from outside.
+        short = self._keys.setdefault((section, name), free_name(short, self.sections[section]))
         if scoped(self._stack, short) != name or said.get("external"):
             said = {"name": name, **said}
         self.sections[section][short] = said or None

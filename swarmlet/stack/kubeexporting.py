@@ -37,14 +37,15 @@ def write_manifests(
 ) -> list[Document]:
     """*services* are specs; *present* has networks, secrets and configs by kind and name."""
     files = Files(stack, present, earlier)
-    writer = Writer(stack, files)
+    services = list(services)
+    writer = Writer(stack, files, services)
     workloads: list[Document] = []
     noted: list[tuple[Document, Document, Document]] = []
     for spec in services:
         documents = list(writer.workload(spec))
         remainder: Document = {
             "stack": stack,
-            "service": scoped(stack, writer.name_of(spec["Name"])),
+            "service": scoped(stack, writer.names[spec["Name"]]),
             "files": files.take_placed(),
             "networks": _networks(stack, spec, present.get("network", {})),
         }

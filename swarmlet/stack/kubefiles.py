@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import base64
-import itertools
 from collections.abc import Mapping
 from typing import Any
 
 from swarmlet.model import NAMESPACE
 from swarmlet.stack.container import encode
-from swarmlet.stack.naming import FIRST_NAME, dns_label, first_name, latest
+from swarmlet.stack.naming import FIRST_NAME, dns_label, first_name, free_name, latest
 from swarmlet.stack.payloads import FILE, Earlier
 from swarmlet.stack.podvariables import FIELDS
 
@@ -97,10 +96,7 @@ class Files:
             wanted = dns_label(short[:NAME_MAX])
             taken = {name for (one, _), name in self._names.items() if one == kind}
             taken |= {*self.maps} if kind == "ConfigMap" else {n for _, n in self._earlier.secrets}
-            numbered = (f"{wanted}-{number}" for number in itertools.count(2))
-            self._names[key] = next(
-                n for n in itertools.chain([wanted], numbered) if n not in taken
-            )
+            self._names[key] = free_name(wanted, taken)
         self._placed[f"{kind}/{self._names[key]}"] = file
         return self._names[key]
 

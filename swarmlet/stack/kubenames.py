@@ -50,7 +50,9 @@ def write_services(stack: str, name: str, spec: Document) -> Iterator[Document]:
     aliases = _aliases(spec)
     # Only a Service gives a name together with its namespace.
     of_services = [one for one in aliases if f"{one}.{stack}" in aliases]
-    names = of_services or ([name] if listed else [])
+    # Unlike that of a workload, the name of a Service must begin with a letter.
+    own = name if SERVICE_NAME.match(name) else dns_label(f"svc-{name}")
+    names = of_services or ([own] if listed else [])
     selector = {SELECTED: name}
     for alias in names:
         body: Document = {"type": kind, "selector": selector, "ports": listed}
@@ -67,7 +69,7 @@ def write_services(stack: str, name: str, spec: Document) -> Iterator[Document]:
         yield manifest(stack, "v1", "Service", alias, spec=given(body))
     if apart:
         body = {"type": "LoadBalancer", "selector": selector, "ports": apart}
-        yield manifest(stack, "v1", "Service", f"{name[:53]}-published", spec=body)
+        yield manifest(stack, "v1", "Service", f"{own[:53]}-published", spec=body)
     if not of_services and not any(mode.endswith("Job") for mode in spec["Mode"]):
         for alias in dict.fromkeys((name, *aliases) if aliases else ()):
             if alias not in names and SERVICE_NAME.match(alias):

@@ -20,7 +20,16 @@ from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given
 from swarmlet.stack.kubefiles import Files
 from swarmlet.stack.kubenames import manifest, write_names_outside, write_services
-from swarmlet.stack.naming import IMAGE, NO_IMAGE, SELECTED, asked_image, dns_label
+from swarmlet.stack.naming import (
+    IMAGE,
+    LABEL_MAX,
+    NO_IMAGE,
+    SELECTED,
+    asked_image,
+    distinct_labels,
+    dns_label,
+    free_name,
+)
 from swarmlet.stack.nodeaffinity import kubernetes_label, write_constraints
 from swarmlet.stack.pods import PROPAGATION, PULLS, RESTARTS
 from swarmlet.stack.podvariables import FIELDS, JOB_INDEX, JOB_VARIABLE, stateful_fields
@@ -33,6 +42,10 @@ VALUE = re.compile(r"([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?\Z")
 KEY = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?(?=.)" + VALUE.pattern)
 #: The end of the name of a volume that each task has for itself.
 SLOT = "-{{.Task.Slot}}"
+#: The start of the name of a volume that ends with its task.
+PASSING = "{{.Task.ID}}-"
+#: Kubernetes adds 11 characters to name each run.
+CRON_NAME_MAX = 52
 NAME_SERVERS_MAX = 3
 HOSTNAME = "kubernetes.io/hostname"
 #: For how long an update watches a new task, if nothing else is said.
@@ -42,21 +55,17 @@ CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage":
 
 
 class Writer:
-    def __init__(self, stack: str, files: Files) -> None:
+    def __init__(self, stack: str, files: Files, services: Sequence[Document]) -> None:
         self._stack = stack
         self._files = files
         self.claims: set[str] = set()
-
-    def short(self, name: str) -> str:
-        return name.removeprefix(f"{self._stack}_")
-
-    def name_of(self, name: str) -> str:
-        """What Kubernetes takes as the name of a service or volume."""
-        return dns_label(self.short(name))
+        #: of the workloads, by the names of their services
+        self.names = distinct_labels(stack, {spec["Name"]: _name_max(spec) for spec in services})
+        self._claimed = distinct_labels(stack, dict.fromkeys(_volumes_of(services), LABEL_MAX))
 
     def workload(self, spec: Document) -> Iterator[Document]:
         """The workload, and what makes it known to others."""
-        name = self.name_of(spec["Name"])
+        name = self.names[spec["Name"]]
         first = spec["TaskTemplate"]["ContainerSpec"]
         if first["Image"] == NO_IMAGE:
             yield from write_names_outside(self._stack, spec)
@@ -289,25 +298,47 @@ class Writer:
         elif mount["Type"] == "tmpfs":
             empty = {"medium": "Memory", **({"sizeLimit": str(size)} if size else {})}
             kind = {"emptyDir": empty}
-        elif not source or source.startswith("{{.Task.ID}}-"):
+        elif not source or source.startswith(PASSING):
             memory = given({"medium": "Memory", "sizeLimit": words.get("size")})
             kind = {"emptyDir": memory if driver.get("type") == "tmpfs" else {}}
         elif driver.get("type") == "nfs" and words.get("addr"):
             kind = {"nfs": {"server": words["addr"], "path": driver.get("device", "").lstrip(":")}}
         else:
             claim, slot, _ = source.partition(SLOT)
-            claim = self.name_of(claim) + slot
+            claim = self._claimed[claim] + slot
             self.claims.add(claim)
             kind = {"persistentVolumeClaim": {"claimName": claim}}
-        name = self.name_of(source.removeprefix("{{.Task.ID}}-") or mount["Target"])
+        short = source.removeprefix(PASSING).removeprefix(f"{self._stack}_")
+        name = dns_label(short or mount["Target"])
         if not source:  # it is neither the volume of that name, nor another container's folder
             name = dns_label(f"own-{len(volumes)}-{name}")
-        volumes[name] = {"name": name, **kind}
+        name = _add_volume(volumes, name, kind)
         written = {"name": name, "mountPath": mount["Target"], "readOnly": mount.get("ReadOnly")}
         ways = {theirs: ours for ours, theirs in PROPAGATION.items()}
         way = (mount.get("BindOptions") or {}).get("Propagation", "")
         written["mountPropagation"] = ways.get(way)
         return given({**written, "subPath": options.get("Subpath")})
+
+
+def _name_max(spec: Document) -> int:
+    return CRON_NAME_MAX if (spec.get("Swarmlet") or {}).get("Schedule") else LABEL_MAX
+
+
+def _volumes_of(services: Sequence[Document]) -> Iterator[str]:
+    """The names of the volumes that outlast a task, without the number of its slot."""
+    for container in (one for spec in services for one in all_containers(spec)):
+        for mount in container.get("Mounts") or ():
+            source = mount.get("Source", "")
+            if mount["Type"] not in ("bind", "tmpfs") and source and not source.startswith(PASSING):
+                yield source.partition(SLOT)[0]
+
+
+def _add_volume(volumes: dict[str, Document], wanted: str, kind: Document) -> str:
+    """Put one of *kind* into a pod's *volumes*, and return its name. Long paths begin alike."""
+    others = {name for name, one in volumes.items() if one != {"name": name, **kind}}
+    name = free_name(wanted, others)
+    volumes[name] = {"name": name, **kind}
+    return name
 
 
 def _stateful(name: str, pod: Document, services: Sequence[Document]) -> Document:
@@ -431,8 +462,7 @@ def _amounts(amounts: Document) -> Document:
 def _node(device: str, volumes: dict[str, Document]) -> Document:
     """The volumeMount of `/dev/ttyUSB0:/dev/modem:rwm`; its volume is put into *volumes*."""
     path, *more = device.split(":")
-    name = dns_label(path)
-    volumes[name] = {"name": name, "hostPath": {"path": path, "type": "CharDevice"}}
+    name = _add_volume(volumes, dns_label(path), {"hostPath": {"path": path, "type": "CharDevice"}})
     return {"name": name, "mountPath": more[0] if more and more[0][:1] == "/" else path}
 
 

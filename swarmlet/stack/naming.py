@@ -6,6 +6,7 @@ Pure.
 from __future__ import annotations
 
 import hashlib
+import itertools
 import re
 from collections.abc import Container, Mapping
 from typing import Any
@@ -30,6 +31,8 @@ NAME_ONLY = "swarmlet.name-only"
 NO_IMAGE = "scratch:latest"
 #: The network of services that name none.
 DEFAULT = "default"
+#: The length of a label of DNS, and so of most names in Kubernetes.
+LABEL_MAX = 63
 
 
 def scoped(stack: str, name: str) -> str:
@@ -41,9 +44,33 @@ def share_name(server: str, path: str) -> str:
     return "nfs-" + hashlib.sha256(f"{server}:{path}".encode()).hexdigest()[:12]
 
 
-def dns_label(text: str) -> str:
+def dns_label(text: str, most: int = LABEL_MAX) -> str:
     """What Kubernetes takes as a name."""
-    return re.sub("[^a-z0-9]+", "-", text.lower())[:63].strip("-") or "root"
+    return re.sub("[^a-z0-9]+", "-", text.lower())[:most].strip("-") or "root"
+
+
+def free_name(wanted: str, taken: Container[str], most: int = LABEL_MAX) -> str:
+    """*wanted*, or if that is taken `wanted-2` and so on, cut to *most* characters."""
+    ends = (f"-{number}" for number in itertools.count(2))
+    numbered = (wanted[: most - len(end)].rstrip("-") + end for end in ends)
+    return next(name for name in itertools.chain([wanted], numbered) if name not in taken)
+
+
+def distinct_labels(stack: str, names: Mapping[str, int]) -> dict[str, str]:
+    """Return a name in Kubernetes for each of *names*, which come with the longest it may be.
+
+    Where two would get the same, the one that the stack's file has called so keeps it.
+    """
+    wanted = {one: dns_label(one.removeprefix(f"{stack}_"), most) for one, most in names.items()}
+    given: dict[str, str] = {}  # by label
+    taken = set(wanted.values())
+    for name in sorted(names, key=lambda one: (one != scoped(stack, wanted[one]), one)):
+        label = wanted[name]
+        if label in given:
+            label = free_name(label, taken, names[name])
+        given[label] = name
+        taken.add(label)
+    return {name: label for label, name in given.items()}
 
 
 def tagged(image: str) -> str:
