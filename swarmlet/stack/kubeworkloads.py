@@ -24,6 +24,7 @@ from swarmlet.stack.naming import (
     IMAGE,
     LABEL_MAX,
     NO_IMAGE,
+    PASSING,
     SELECTED,
     asked_image,
     distinct_labels,
@@ -42,8 +43,6 @@ VALUE = re.compile(r"([A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?)?\Z")
 KEY = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?(?=.)" + VALUE.pattern)
 #: The end of the name of a volume that each task has for itself.
 SLOT = "-{{.Task.Slot}}"
-#: The start of the name of a volume that ends with its task.
-PASSING = "{{.Task.ID}}-"
 #: Kubernetes adds 11 characters to name each run.
 CRON_NAME_MAX = 52
 NAME_SERVERS_MAX = 3

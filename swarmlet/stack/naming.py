@@ -31,6 +31,8 @@ NAME_ONLY = "swarmlet.name-only"
 NO_IMAGE = "scratch:latest"
 #: The network of services that name none.
 DEFAULT = "default"
+#: The start of the name of a volume that ends with its task.
+PASSING = "{{.Task.ID}}-"
 #: The length of a label of DNS, and so of most names in Kubernetes.
 LABEL_MAX = 63
 

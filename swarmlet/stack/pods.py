@@ -12,7 +12,7 @@ from swarmlet.model import ACCESS, ALL, CONTAINER_NAME, TEMPLATED
 from swarmlet.model.specs import IMAGE_USER
 from swarmlet.stack.claims import check_places, mount_path, volumes_of
 from swarmlet.stack.companions import as_companion
-from swarmlet.stack.naming import labelled, scoped, share_name
+from swarmlet.stack.naming import PASSING, labelled, scoped, share_name
 from swarmlet.stack.nodeaffinity import node_label, read_constraints
 from swarmlet.stack.payloads import Known
 from swarmlet.stack.podvariables import (
@@ -501,7 +501,7 @@ def _mount(namespace: str, mount: Spot, volume: Spot, pod: Spot, name: str) -> D
         size = int(empty.at("sizeLimit").read(quantity, Decimal(0))) if in_memory else 0
         if _is_shared(pod, volume.at("name").text()) or not in_memory:
             # With the id of the task in front it is the task's alone, and goes with it.
-            written["Source"] = f"{{{{.Task.ID}}}}-{volume.at('name').text()}"
+            written["Source"] = PASSING + volume.at("name").text()
             written["VolumeOptions"] = {"NoCopy": True, "Labels": {ACCESS: ALL}}
             written["VolumeOptions"] |= {"Subpath": part} if part else {}
             if in_memory:
