@@ -116,7 +116,7 @@ class _Writer:
         self._present = present
         #: what the file calls the configs whose content it has, by their names in the swarm
         self.first_names: dict[str, str] = {}
-        self._keys: dict[tuple[str, str], str] = {}  # section and name in the swarm -> in the file
+        self._keys: dict[str, dict[str, str]] = {}  # by section: name in the swarm -> in the file
         self.sections: dict[str, Document] = {
             "networks": {},
             "volumes": {},
@@ -137,7 +137,8 @@ class _Writer:
         """List what is called *name* in the swarm, and return what the file calls it."""
         short = re.sub("[^a-zA-Z0-9._-]+", "-", self.short(name)).strip("-")  # of a template
         # The stack's own `data` is not the `data` that it has from outside.
-        short = self._keys.setdefault((section, name), free_name(short, self.sections[section]))
+        keys = self._keys.setdefault(section, {})
+        short = keys.setdefault(name, free_name(short, keys.values()))
         if scoped(self._stack, short) != name or said.get("external"):
             said = {"name": name, **said}
         self.sections[section][short] = said or None

@@ -14,7 +14,7 @@ from swarmlet.model.podnames import tasks_name
 from swarmlet.model.specs import ORDINAL, OUTSIDE
 from swarmlet.stack.exporting import given
 from swarmlet.stack.ingresses import REDIRECT
-from swarmlet.stack.naming import NAME_ONLY, SELECTED, dns_label
+from swarmlet.stack.naming import NAME_ONLY, SELECTED, dns_label, free_name
 
 Document = dict[str, Any]
 #: What Kubernetes takes as a `nodePort`, unless it is set up otherwise; 0 leaves it the choice.
@@ -43,15 +43,27 @@ def write_names_outside(stack: str, spec: Document) -> Iterator[Document]:
                 yield manifest(stack, "v1", "Service", name, spec=body)
 
 
-def write_services(stack: str, name: str, spec: Document) -> Iterator[Document]:
-    """Those of the workload *name*, and its Ingresses."""
+def aliases_in_use(services: Sequence[Document]) -> set[str]:
+    networks = (one for spec in services for one in spec["TaskTemplate"].get("Networks") or ())
+    return {alias.partition(OUTSIDE)[0] for one in networks for alias in one.get("Aliases") or ()}
+
+
+def _made_up(wanted: str, taken: set[str]) -> str:
+    """A name that nothing has here. Services of one name are joined, so it must be a new one."""
+    name = free_name(wanted, taken)
+    taken.add(name)
+    return name
+
+
+def write_services(stack: str, name: str, spec: Document, taken: set[str]) -> Iterator[Document]:
+    """Those of the workload *name*, and its Ingresses. Names that it makes up go into *taken*."""
     routes = read_routes(name, spec["Labels"].get(LABEL, ""))
     kind, listed, apart = _ports(spec, routes)
     aliases = _aliases(spec)
     # Only a Service gives a name together with its namespace.
     of_services = [one for one in aliases if f"{one}.{stack}" in aliases]
     # Unlike that of a workload, the name of a Service must begin with a letter.
-    own = name if SERVICE_NAME.match(name) else dns_label(f"svc-{name}")
+    own = name if SERVICE_NAME.match(name) else _made_up(dns_label(f"svc-{name}"), taken)
     names = of_services or ([own] if listed else [])
     selector = {SELECTED: name}
     for alias in names:
@@ -69,7 +81,8 @@ def write_services(stack: str, name: str, spec: Document) -> Iterator[Document]:
         yield manifest(stack, "v1", "Service", alias, spec=given(body))
     if apart:
         body = {"type": "LoadBalancer", "selector": selector, "ports": apart}
-        yield manifest(stack, "v1", "Service", f"{own[:53]}-published", spec=body)
+        known_as = _made_up(f"{own[:53]}-published", taken)
+        yield manifest(stack, "v1", "Service", known_as, spec=body)
     if not of_services and not any(mode.endswith("Job") for mode in spec["Mode"]):
         for alias in dict.fromkeys((name, *aliases) if aliases else ()):
             if alias not in names and SERVICE_NAME.match(alias):
@@ -78,7 +91,7 @@ def write_services(stack: str, name: str, spec: Document) -> Iterator[Document]:
                 made["metadata"]["annotations"] = {NAME_ONLY: ""}
                 yield made
     if routes:
-        yield from _ingresses(stack, name, names[0], routes, listed)
+        yield from _ingresses(stack, name, names[0], routes, listed, taken)
 
 
 def join_shared(documents: Sequence[Document]) -> list[Document]:
@@ -144,14 +157,19 @@ def _ports(spec: Document, routes: Sequence[Route]) -> tuple[str, list[Document]
 
 
 def _ingresses(
-    stack: str, name: str, service: str, routes: Sequence[Route], ports: Sequence[Document]
+    stack: str,
+    name: str,
+    service: str,
+    routes: Sequence[Route],
+    ports: Sequence[Document],
+    taken: set[str],
 ) -> Iterator[Document]:
     numbers = {one["targetPort"]: one["port"] for one in ports}
     for is_plain in sorted({one.is_plain for one in routes}):
         rules = [
             _rule(one, service, numbers[one.port]) for one in routes if one.is_plain == is_plain
         ]
-        known_as = f"{name}-http" if is_plain else name
+        known_as = _made_up(f"{name}-http", taken) if is_plain else name
         made = manifest(stack, "networking.k8s.io/v1", "Ingress", known_as, spec={"rules": rules})
         made["metadata"] |= {"annotations": {REDIRECT: "false"}} if is_plain else {}
         yield made

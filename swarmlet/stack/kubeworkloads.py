@@ -19,7 +19,7 @@ from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given
 from swarmlet.stack.kubefiles import Files
-from swarmlet.stack.kubenames import manifest, write_names_outside, write_services
+from swarmlet.stack.kubenames import aliases_in_use, manifest, write_names_outside, write_services
 from swarmlet.stack.naming import (
     IMAGE,
     LABEL_MAX,
@@ -60,6 +60,7 @@ class Writer:
         self.claims: set[str] = set()
         #: of the workloads, by the names of their services
         self.names = distinct_labels(stack, {spec["Name"]: _name_max(spec) for spec in services})
+        self._taken = {*self.names.values(), *aliases_in_use(services)}
         self._claimed = distinct_labels(stack, dict.fromkeys(_volumes_of(services), LABEL_MAX))
 
     def workload(self, spec: Document) -> Iterator[Document]:
@@ -70,7 +71,7 @@ class Writer:
             yield from write_names_outside(self._stack, spec)
             return
         template = self._template(name, spec)
-        services = list(write_services(self._stack, name, spec))
+        services = list(write_services(self._stack, name, spec, self._taken))
         ((mode, counts),) = spec["Mode"].items()
         ours = NAMESPACE, IMAGE, LABEL, RECREATE
         labels = {k: v for k, v in spec["Labels"].items() if k not in ours}

@@ -104,3 +104,46 @@ def test_the_names_of_scheduled_jobs_leave_room_for_those_of_their_runs():
     documents = exported(stack_of(yaml.safe_dump({"services": services})))
     names = [one["metadata"]["name"] for one in documents if one["kind"] == "CronJob"]
     assert names == ["x" * 52, "x" * 50 + "-2"]
+
+
+def test_a_name_that_the_export_makes_up_is_not_that_of_another_service():
+    text = """
+        services:
+          3d: {image: a, ports: ["30080:80"]}
+          svc-3d: {image: a}
+          web: {image: a, ports: ["8080:80"]}
+          old: {image: a, networks: {default: {aliases: [web-published]}}}
+        """
+    assert who_is_found(exported(stack_of(text))) == {
+        "svc-3d-2": ["3d"],
+        "svc-3d": ["svc-3d"],
+        "web": ["web"],
+        "web-published-2": ["web"],
+        "old": ["old"],
+        "web-published": ["old"],
+    }
+
+
+def test_long_names_that_begin_alike_have_a_load_balancer_each():
+    services = {"x" * 54 + end: {"image": "a", "ports": [f"808{end}:80"]} for end in "12"}
+    found = who_is_found(exported(stack_of(yaml.safe_dump({"services": services}))))
+    assert sorted(found.values()) == [[name] for name in services for _ in range(2)]
+
+
+def test_the_ingress_for_plain_http_is_not_that_of_another_service():
+    text = """
+        services:
+          web: {image: a, deploy: {labels: {swarmlet.routes: a.test/ 80 http}}}
+          web-http: {image: a, deploy: {labels: {swarmlet.routes: b.test/ 80}}}
+        """
+    ingresses = [one for one in exported(stack_of(text)) if one["kind"] == "Ingress"]
+    hosts = {one["metadata"]["name"]: one["spec"]["rules"][0]["host"] for one in ingresses}
+    assert hosts == {"web-http-2": "a.test", "web-http": "b.test"}
+
+
+@pytest.mark.parametrize(("first", "second"), ["ab", "ba"])
+def test_a_compose_file_keeps_an_external_network_named_default_apart(first, second):
+    services = {first: {"image": "a"}, second: {"image": "a", "networks": ["outer"]}}
+    networks = {"outer": {"name": "default"}}
+    stack = stack_of(yaml.safe_dump({"services": services, "networks": networks}))
+    comes_back(stack, "compose", is_plain=True)
