@@ -306,7 +306,9 @@ def redirect_rules(redirects: Sequence[Redirect]) -> tuple[tuple[str, ...], tupl
             match = f"{port} {_set_of(targets)} {local}"
             # A packet that finds the map empty, as a port comes or goes, is sent again.
             rules += [f"{match} redirect to :{port} map {{ {pairs} }}", f"{match} drop"]
-        guards.append(f"{port} {_set_of(one.to for one in own)} ct status ! dnat drop")
+        # Not answers: while no daemon runs, the kernel may draw these ports for the host's clients.
+        doors = _set_of(one.to for one in own)
+        guards.append(f"{port} {doors} ct direction original ct status ! dnat drop")
     return tuple(rules), tuple(guards)
 
 

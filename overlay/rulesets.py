@@ -97,6 +97,8 @@ def host_ruleset(
     open_ports = [(port, f"goto {port.chain}") for port in ports if port.backends]
     closed = [port for port in ports if not port.backends]
     local, hidden = "fib daddr type local", _inside(topology, 4, hidden=True)
+    # Not answers: the kernel may draw a published port's number for a connection that it makes.
+    asked = f"ct state new {local}"
     kept = tuple(f"{match} return" for match in kept_by_programs(topology, 4))
     # route_localnet lets loopback addresses in on our interfaces, for answers that are
     # translated back to 127.0.0.1. Nothing on the wire may have one (CVE-2020-8558).
@@ -156,11 +158,11 @@ def host_ruleset(
                 f"iifname {gateway} ct state new jump {senders.CHAIN}",
                 *kept,
                 *(
-                    f"{local} {port.match} goto refuse"
+                    f"{asked} {port.match} goto refuse"
                     for port in ports
                     if port.match and not port.backends
                 ),
-                *(f"{local} {rule}" for rule in _port_maps((p, "goto refuse") for p in closed)),
+                *(f"{asked} {rule}" for rule in _port_maps((p, "goto refuse") for p in closed)),
             ),
             "type filter hook input priority filter",
         ),

@@ -116,7 +116,7 @@ def test_a_port_without_backends_is_refused_not_left_to_the_host() -> None:
     chains = rules(topology)
     assert "tcp-8080" not in chains
     assert chains["published"] == ()
-    assert chains["input"][-1] == ("fib daddr type local tcp dport vmap { 8080 : goto refuse }")
+    assert chains["input"][-1].endswith("type local tcp dport vmap { 8080 : goto refuse }")
 
 
 def test_restricted_ports_have_rules_of_their_own_before_the_map() -> None:

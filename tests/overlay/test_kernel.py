@@ -249,6 +249,26 @@ async def test_without_backends_clients_are_refused_at_once(cluster: Lab) -> Non
             await ask(place(cluster, WEB[0]), VIP, 80)
 
 
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["tcp", "udp"])
+@pytest.mark.parametrize("within", [None, IPv4Network("0.0.0.0/0")], ids=["map", "rule"])
+async def test_a_port_without_backends_lets_answers_to_the_host_itself_pass(cluster, kind, within):
+    """The kernel may draw the number of a published port for a connection that the host makes."""
+    host = cluster.hosts[2]
+    ports = wanted(cluster, host).published_ports
+    empty = tuple(replace(port, backends=(), within=within) for port in ports)
+    await host.reconciler.converge(wanted(cluster, host, published_ports=empty))
+    async with answering(host.namespace, "near", 81), answering(cluster.client, "far", 81):
+        for name, address in ("near", "127.0.0.1"), ("far", str(OUTSIDE[100])):
+            sock = trio.socket.from_stdlib_socket(socket_in(host.namespace, kind))
+            with sock, trio.fail_after(PATIENCE):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                await sock.bind(("0.0.0.0", 8080))
+                await sock.connect((address, 81))
+                if kind == socket.SOCK_DGRAM:
+                    await sock.send(b"?")
+                assert (await sock.recv(1000)).decode().split()[0] == name
+
+
 async def test_a_closed_port_of_a_task_is_refused_through_the_mesh(cluster: Lab) -> None:
     """The refusal, too, comes back by the host that was asked."""
     host = cluster.hosts[2]

@@ -259,6 +259,24 @@ def socket_6(namespace: Path) -> socket.socket:
 
 
 @pytest.mark.level4
+async def test_a_client_of_the_host_may_draw_the_port_of_a_stopped_proxy(tmp_path: Path) -> None:
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        redirect = Redirect(protocol=UDP, port=8080, to=40_000)
+        async with reconciling(host):
+            await host.reconciler.converge(replace(at_home(lab, "a"), redirects=(redirect,)))
+        with socket_6(host.namespace) as client, socket_6(host.namespace) as server:
+            client.bind(("::1", redirect.to))
+            server.bind(("::1", 53))
+            client.settimeout(PATIENCE)
+            with socket_6(host.namespace) as stranger:
+                stranger.sendto(b"unasked", client.getsockname())
+            client.sendto(b"?", server.getsockname())
+            server.sendto(b"answer", client.getsockname())
+            assert client.recv(9) == b"answer"
+
+
+@pytest.mark.level4
 async def test_a_steady_sender_of_ipv6_follows_its_port_to_another_socket(tmp_path: Path) -> None:
     """As when the daemon that answers there has been restarted."""
     with laboratory(tmp_path, hosts=1) as lab:
