@@ -13,6 +13,11 @@ from overlay import nftables
 from overlay.desired import FORWARDING_6
 
 PROC_SYS_NET = Path("/proc/sys/net")
+#: What the kernel sets along with a setting, and would not give back with it.
+SET_ALONG = {
+    "ipv4/ip_forward": ("ipv4/conf/*/forwarding", "ipv4/conf/all/accept_redirects"),
+    FORWARDING_6: ("ipv6/conf/*/forwarding",),
+}
 
 
 class SavedSettings:
@@ -25,7 +30,10 @@ class SavedSettings:
         """Remember what *name* is, which is about to be changed."""
         saved = self._read()
         if name not in saved:
-            saved[name] = _value_of(PROC_SYS_NET / name)
+            along = (path for one in SET_ALONG.get(name, ()) for path in PROC_SYS_NET.glob(one))
+            for path in PROC_SYS_NET / name, *along:  # in the order in which they are given back
+                with suppress(FileNotFoundError):  # a card's that is gone
+                    saved.setdefault(str(path.relative_to(PROC_SYS_NET)), _value_of(path))
             self._write(saved)
         if name == FORWARDING_6:
             self._keep_advertised_routes(saved)

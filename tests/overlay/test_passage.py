@@ -148,6 +148,18 @@ async def test_forwarding_stays_for_who_masquerades(
         assert int(run_in(host.namespace, "sysctl", "-n", "net.ipv4.ip_forward")) == stays
 
 
+async def test_what_the_kernel_sets_along_with_forwarding_is_given_back(tmp_path: Path) -> None:
+    own = {"ip_forward": 0, "conf.eth0.forwarding": 1, "conf.all.accept_redirects": 0}
+    with laboratory(tmp_path, hosts=1) as lab:
+        (host,) = lab.hosts
+        run_in(host.namespace, "sysctl", "-qw", *(f"net.ipv4.{k}={v}" for k, v in own.items()))
+        async with reconciling(host):
+            await host.reconciler.converge(topology_of(lab, host, []))
+        await host.reconciler.remove_all()
+        found = run_in(host.namespace, "sysctl", "-n", *(f"net.ipv4.{name}" for name in own))
+        assert list(map(int, found.split())) == list(own.values())
+
+
 async def test_the_way_is_opened_when_the_kernel_tells_that_it_was_shut(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=1) as lab:
         (host,) = lab.hosts
