@@ -11,7 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_network
 from itertools import chain, groupby
-from typing import TypeAlias
+from operator import attrgetter
+from typing import TypeAlias, TypeVar
 
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translations
 from overlay.drafts import Drafts
@@ -39,6 +40,7 @@ RELAY_OF_ALL = "127.0.0.7"
 #: So many ports of a protocol have a rule each for clients of IPv6; more share a map.
 REDIRECT_RULES_MAX = 32
 
+_Port = TypeVar("_Port", PublishedPort, HostPort)
 _Where: TypeAlias = tuple[Protocol, int, IPNetwork | None, str | None]
 #: Where a port leads: backends that have no port yet, and that port. One pair for each version.
 _Targets: TypeAlias = list[tuple[list[Backend], int]]
@@ -117,9 +119,25 @@ def port_ranges(topology: Topology, drafts: Drafts | None = None) -> list[PortRa
     The tables are IPv4's: a host's own port at an IPv6 address is left out, the mesh's is at RELAY.
     """
     mesh = [(mesh_backends(topology, pool), some) for pool, some in topology.ports_by_pool.items()]
-    basis = mesh, topology.host_ports, topology.port_addresses
-    # Most changes leave the ports alone.
-    return list((drafts or Drafts()).each("port ranges", _ranges, *basis))
+    found: list[PortRange] = []
+    drafts = drafts or Drafts()
+    # Most changes leave the ports alone, and one of TCP leaves a telephone exchange's of UDP.
+    for protocol in sorted(Protocol, key=attrgetter("value")):
+        pools = [(some, own) for some, ports in mesh if (own := of_protocol(ports, protocol))]
+        host_ports = of_protocol(topology.host_ports, protocol)
+        places = places_of(topology, host_ports)
+        found += drafts.each(("port ranges", protocol), _ranges, pools, host_ports, places)
+    return found
+
+
+def of_protocol(ports: Iterable[_Port], protocol: Protocol) -> list[_Port]:
+    return [port for port in ports if port.protocol is protocol]
+
+
+def places_of(topology: Topology, ports: Iterable[HostPort]) -> dict[SandboxId, IPAddress]:
+    """Return those of the topology's port_addresses that *ports* lead to."""
+    known = topology.port_addresses
+    return {id_: known[id_] for id_ in known.keys() & {port.sandbox for port in ports}}
 
 
 def _ranges(

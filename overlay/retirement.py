@@ -8,20 +8,22 @@ keeps a MAC for half a minute after its owner is another.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from operator import attrgetter
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from overlay.resources import HOST
 from overlay.rulesets import NOBODY, NOBODY_6, RESOLVER_PORT
 from overlay.topology import (
+    HostPort,
     IPAddress,
     IPNetwork,
     NetworkId,
     Protocol,
     PublishedPort,
+    Redirect,
     Sandbox,
     Topology,
 )
@@ -223,7 +225,7 @@ def survivors(
         changed -= bystanding - served  # only the host can have translated to those
         if _opens_ports(old, new):
             concerned |= {new.gateway}  # the host's own clients were refused until now
-    opened, has_closed = _opened(old, new), old is None or _has_closed(old, new)
+    opened, has_closed = _opened_and_closed(old, new)
     switches = frozenset(_switches(old, new) if old else ())
     for earlier in owed:
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
@@ -295,31 +297,63 @@ def _joined(old: Topology, new: Topology) -> set[NetworkId]:
     }
 
 
-def _opened(old: Topology | None, new: Topology) -> frozenset[int]:
-    if old is None:
-        return frozenset(port for port, _ in _ways_in(new))
-    parts = attrgetter("published_ports", "host_ports", "redirects", "listeners")
-    if parts(old) == parts(new):  # as at most changes, and there may be ten thousand
-        return frozenset()
-    given_back = (one for one in old.listeners - new.listeners if one.protocol is Protocol.UDP)
-    # A flow that the program answers can go on when the kernel takes new ones onward. One that was
-    # taken onward has to end when that does.
-    ways = (_ways_in(new) - _ways_in(old)) | (_ways_onward(old) - _ways_onward(new))
-    return frozenset({port for port, _ in ways} | {one.port for one in given_back})
+class _Ports(NamedTuple):
+    """Ports of UDP."""
 
+    mesh: list[PublishedPort]
+    own: list[HostPort]
+    redirects: list[Redirect]
 
-def _has_closed(old: Topology, new: Topology) -> bool:
-    """Whether a port of UDP is gone, or is that of another service, sandbox or target now."""
+    @classmethod
+    def of(cls, topology: Topology, numbers: Container[int] = range(1 << 16)) -> _Ports:
+        udp = Protocol.UDP
+        return cls(
+            [p for p in topology.published_ports if p.port in numbers and p.protocol is udp],
+            [p for p in topology.host_ports if p.port in numbers and p.protocol is udp],
+            [p for p in topology.redirects if p.port in numbers and p.protocol is udp],
+        )
 
-    def uses(topology: Topology) -> set[object]:
-        mesh, own, udp = topology.published_ports, topology.host_ports, Protocol.UDP
+    def ways_in(self) -> set[tuple[int, object]]:
+        """Each with what tells one use of it from another."""
         return {
-            *((p.port, p.service, p.target_port) for p in mesh if p.protocol is udp),
-            *((p.port, p.sandbox, p.target_port) for p in own if p.protocol is udp),
+            *((p.port, (p.within, p.interface)) for p in self.mesh),
+            *((p.port, p) for p in self.own),
+            *((p.port, (p.to, p.within, p.is_closed)) for p in self.redirects),
         }
 
-    parts = attrgetter("published_ports", "host_ports")
-    return parts(old) != parts(new) and not uses(old) <= uses(new)
+    def ways_onward(self) -> set[tuple[int, object]]:
+        return {(p.port, p) for p in self.redirects if p.onward}
+
+    def uses(self) -> set[object]:
+        return {
+            *((p.port, p.service, p.target_port) for p in self.mesh),
+            *((p.port, p.sandbox, p.target_port) for p in self.own),
+        }
+
+
+def _opened_and_closed(old: Topology | None, new: Topology) -> tuple[frozenset[int], bool]:
+    """Return the ports of UDP that have opened, and whether one is gone or has another use now."""
+    if old is None:
+        return frozenset(port for port, _ in _Ports.of(new).ways_in()), True
+    opened = {one.port for one in old.listeners - new.listeners if one.protocol is Protocol.UDP}
+    if not (numbers := _differing_ports(old, new)):
+        return frozenset(opened), False
+    had, has = _Ports.of(old, numbers), _Ports.of(new, numbers)
+    # A flow that the program answers can go on when the kernel takes new ones onward. One that was
+    # taken onward has to end when that does.
+    ways = (has.ways_in() - had.ways_in()) | (had.ways_onward() - has.ways_onward())
+    return frozenset(opened | {port for port, _ in ways}), not had.uses() <= has.uses()
+
+
+def _differing_ports(old: Topology, new: Topology) -> set[int]:
+    """Return the numbers at which they may differ. Of ten thousand, most are the very same."""
+    numbers: set[int] = set()
+    parts = attrgetter("published_ports", "host_ports", "redirects")
+    for had, has in zip(parts(old), parts(new), strict=True):
+        if had != has:
+            shared = set(map(id, had)).intersection(map(id, has))
+            numbers.update(one.port for one in (*had, *has) if id(one) not in shared)
+    return numbers
 
 
 def _leads(topology: Topology) -> Leads:
@@ -332,20 +366,6 @@ def _leads(topology: Topology) -> Leads:
         if own.protocol is Protocol.UDP and (address := topology.port_addresses.get(own.sandbox)):
             leads.setdefault(own.port, []).append(((address,), own.target_port))
     return leads
-
-
-def _ways_in(topology: Topology) -> set[tuple[int, object]]:
-    """The published ports of UDP, each with what tells one use of it from another."""
-    udp = Protocol.UDP
-    return {
-        *((p.port, (p.within, p.interface)) for p in topology.published_ports if p.protocol is udp),
-        *((p.port, p) for p in topology.host_ports if p.protocol is udp),
-        *((p.port, (p.to, p.within, p.is_closed)) for p in topology.redirects if p.protocol is udp),
-    }
-
-
-def _ways_onward(topology: Topology) -> set[tuple[int, object]]:
-    return {(p.port, p) for p in topology.redirects if p.onward and p.protocol is Protocol.UDP}
 
 
 def _subnets(topology: Topology) -> frozenset[IPNetwork]:

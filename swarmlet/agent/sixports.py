@@ -21,21 +21,30 @@ import resource
 import socket
 import struct
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import field
 from functools import cache, partial
 from ipaddress import IPv6Address, ip_network
-from operator import itemgetter
+from itertools import groupby
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, TypeAlias
 
 import trio
 
 from overlay.conntrack import asked_port
 from overlay.drafts import Drafts
-from overlay.publishing import RELAY, RELAY_OF_ALL, mesh_backends
+from overlay.publishing import RELAY, RELAY_OF_ALL, mesh_backends, of_protocol, places_of
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
-from overlay.topology import HostPort, Protocol, PublishedPort, Redirect, Topology
+from overlay.topology import (
+    HostPort,
+    IPAddress,
+    Protocol,
+    PublishedPort,
+    Redirect,
+    SandboxId,
+    Topology,
+)
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.sixservers import Servers
 from swarmlet.boundary import Boundary
@@ -82,44 +91,66 @@ class Door(NamedTuple):
 _DoorOf: TypeAlias = Callable[[bytes, Any], Door | None]
 #: The protocol, the port and the address of a door.
 _Place: TypeAlias = tuple[str, int, str]
+#: All that a Redirect is made of.
+_Way: TypeAlias = tuple[_Place, int, bool, object]
 #: A client of UDP, the packed address that it sends to, and its door.
 _Flow: TypeAlias = tuple[Any, bytes, Door]
 
 
-def doors(topology: Topology) -> list[Door]:
+def doors(topology: Topology, drafts: Drafts | None = None) -> list[Door]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
-    places = {id_: str(address) for id_, address in topology.port_addresses.items()}
-    everywhere = (
-        one for one in topology.listeners if not one.address or one.address.is_unspecified
-    )
-    programs = {(one.protocol, one.port) for one in everywhere}
+    ranked: list[tuple[int, Door]] = []
+    drafts = drafts or Drafts()
+    for protocol in Protocol.TCP, Protocol.UDP:
+        own = of_protocol(topology.host_ports, protocol)
+        mesh = of_protocol(topology.published_ports, protocol)
+        programs = {
+            one.port
+            for one in topology.listeners
+            if one.protocol is protocol and (not one.address or one.address.is_unspecified)
+        }
+        basis = protocol.value, own, mesh, places_of(topology, own), programs
+        ranked += drafts.each(protocol, _ranked, *basis)
+    return [door for _, door in sorted(ranked)]
+
+
+def _ranked(
+    protocol: str,
+    own: Iterable[HostPort],
+    mesh: Iterable[PublishedPort],
+    places: Mapping[SandboxId, IPAddress],
+    programs: Container[int],
+) -> list[tuple[int, Door]]:
+    """Return the doors of one protocol, each with the number of its neighbours.
+
+    Those that stand alone come first, so that a range leaves the others their sockets.
+    """
+    targets = {id_: str(address) for id_, address in places.items()}
     found = {
-        (port.protocol, port.port, address): (places[port.sandbox], port.target_port)
-        for port in topology.host_ports
-        if port.sandbox in places
+        (port.port, address): (targets[port.sandbox], port.target_port)
+        for port in own
+        if port.sandbox in targets
         for address in _addresses(port)
     }
-    for port in topology.published_ports:
+    for port in mesh:
         for address in _addresses(port):
             # The host's own table finds the service's task, as for any client of this host.
             target = RELAY if port.within else RELAY_OF_ALL
-            found.setdefault((port.protocol, port.port, address), (target, port.port))
-    all_of_them = [
-        Door(port, protocol.value, address, *target)
-        for (protocol, port, address), target in found.items()
-        if (protocol, port) not in programs and protocol is not Protocol.SCTP
+            found.setdefault((port.port, address), (target, port.port))
+    free = [
+        Door(port, protocol, address, *target)
+        for (port, address), target in found.items()
+        if port not in programs
     ]
-    # Those that stand alone come first, so that a range leaves the others their sockets.
-    crowds = Counter((door.protocol, door.port // CROWD) for door in all_of_them)
-    return sorted(all_of_them, key=lambda door: (crowds[door.protocol, door.port // CROWD], door))
+    crowds = Counter(door.port // CROWD for door in free)
+    return sorted((crowds[door.port // CROWD], door) for door in free)
 
 
 def _by_sockets(ranked: list[Door]) -> dict[Door, dict[int, Door]]:
     """Return the doors that have a socket, each with those that it answers by their ports."""
-    found: dict[Door, dict[int, Door]] = {}
-    for place, door in enumerate(ranked):
-        own = door if place < PORTS_MAX else Door(SHARED, door.protocol, door.address, "", 0)
-        found.setdefault(own, {})[door.port] = door
+    found = {door: {door.port: door} for door in ranked[:PORTS_MAX]}
+    for place, some in groupby(ranked[PORTS_MAX:], attrgetter("protocol", "address")):
+        found.setdefault(Door(SHARED, *place, "", 0), {}).update((d.port, d) for d in some)
     return found
 
 
@@ -170,6 +201,9 @@ class SixPorts:
         self._boundary = boundary
         self._open: dict[Door, _Open] = {}
         self._drafts = Drafts()
+        # These two are turned only when they are asked: most passes change no port.
+        self._door_drafts = Drafts()
+        self._made: dict[_Way, Redirect] = {}
         self._bell = Bell()
 
     def inodes(self) -> frozenset[int]:
@@ -186,7 +220,7 @@ class SixPorts:
         if topology is not None:
             ports = topology.host_ports, topology.published_ports
             basis = ports, topology.port_addresses, topology.listeners
-            wanted = self._drafts.make("doors", basis, lambda: _by_sockets(doors(topology)))
+            wanted = self._drafts.make("doors", basis, partial(self._wanted, topology))
             live = {pool for pool in topology.ports_by_pool if mesh_backends(topology, pool)}
             served = self._drafts.make("served", (ports, live), partial(_served, topology, live))
         for door in self._open.keys() - wanted.keys():
@@ -201,21 +235,29 @@ class SixPorts:
         make = partial(self._redirects, served, servers or {})
         return self._drafts.make("redirects", (wanted, sockets, served, servers), make)
 
+    def _wanted(self, topology: Topology) -> dict[Door, dict[int, Door]]:
+        self._door_drafts.turn()
+        return _by_sockets(doors(topology, self._door_drafts))
+
     def _redirects(self, served: Collection[_Place], servers: Servers) -> tuple[Redirect, ...]:
         """A port of the mesh that is not *served* keeps its socket: a task may be draining."""
-        return tuple(
-            Redirect(
-                protocol=Protocol(door.protocol),
-                port=port,
-                to=one.port,
-                within=None if door.address == EVERYWHERE else ip_network(door.address),
-                is_closed=behind.target in (RELAY, RELAY_OF_ALL)
-                and (door.protocol, port, door.address) not in served,
-                onward=_onward(door, servers),
-            )
-            for door, one in sorted(self._open.items(), key=itemgetter(0))
-            for port, behind in one.doors.items()
-        )
+        before, self._made = self._made, {}
+        for door, one in sorted(self._open.items(), key=itemgetter(0)):
+            protocol, onward = Protocol(door.protocol), _onward(door, servers)
+            within = None if door.address == EVERYWHERE else ip_network(door.address)
+            for port, behind in one.doors.items():
+                place = door.protocol, port, door.address
+                is_closed = behind.target in (RELAY, RELAY_OF_ALL) and place not in served
+                way = place, one.port, is_closed, onward
+                self._made[way] = before.get(way) or Redirect(
+                    protocol=protocol,
+                    port=port,
+                    to=one.port,
+                    within=within,
+                    is_closed=is_closed,
+                    onward=onward,
+                )
+        return tuple(self._made.values())
 
     def _open_missing(self, wanted: Mapping[Door, object]) -> None:
         for door in sorted(wanted.keys() - self._open.keys()):

@@ -17,7 +17,9 @@ import pytest
 import trio
 import trio.testing
 
-from overlay.publishing import RELAY
+from overlay.drafts import Drafts
+from overlay.publishing import RELAY, port_ranges
+from overlay.retirement import survivors
 from overlay.topology import (
     GatewayPort,
     HostPort,
@@ -34,6 +36,7 @@ from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
 from swarmlet.boundary import Boundary
 from tests.lab import eventually
 from tests.lab.connections import is_probed
+from tests.manager.test_shapes import calls_of
 
 GATEWAY = GatewayPort(address=ip_address("127.0.0.1"), mac="02:00:00:00:00:01")
 PORT = HostPort(protocol=Protocol.TCP, port=80, sandbox=SandboxId("web"), target_port=8080)
@@ -324,3 +327,25 @@ async def test_a_port_may_close_while_a_datagram_arrives() -> None:
             ports.update(None)
             await trio.testing.wait_all_tasks_blocked()
             assert not ports.inodes()
+
+
+async def test_one_more_port_of_tcp_leaves_a_range_of_udp_as_it_was_worked_out() -> None:
+    numbers = range(10_000, 20_000)
+    calls = [replace(PORT, protocol=Protocol.UDP, port=n, target_port=n) for n in numbers]
+    ports, drafts = SixPorts(STRICT), Drafts()
+    try:
+        old = replace(topology(*calls), redirects=ports.update(topology(*calls)))
+        new = topology(*calls, PORT)
+        assert calls_of(port_ranges, old, drafts) > len(numbers)
+        drafts.turn()
+        assert calls_of(port_ranges, new, drafts) < 1000
+        new = replace(new, redirects=ports.update(new))
+    finally:
+        ports.update(None)
+    assert [one.numbers for one in port_ranges(new, drafts)] == ["80", "10000-19999"]
+    # One of them has given its socket to the new port.
+    kept = set(map(id, old.redirects))
+    (moved,) = {one.port for one in new.redirects if id(one) not in kept} - {PORT.port}
+    keep = survivors(old, new)
+    assert keep is not None
+    assert keep.opened == {moved}
