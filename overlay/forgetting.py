@@ -76,7 +76,8 @@ def end_flows(
         if survivors.changed is not None:
             versions = {version for version in versions if is_concerned(namespace, version)}
         if versions or hosts:
-            conntrack.forget(survivors, versions, hosts, namespace != HOST)
+            keep = survivors.of_host() if namespace == HOST else survivors
+            conntrack.forget(keep, versions, hosts, namespace != HOST)
 
 
 def _contacts(visits: Visits, tables: Tables, namespace: str, version: int) -> set[bytes] | None:

@@ -141,6 +141,7 @@ def entry_chains(
     # No router cuts a datagram of IPv6 into fragments, so the route that answers really take has to
     # learn of a narrow path. The kernel finds it by the error's mark (fwmark_reflect).
     narrow = ("icmpv6 type packet-too-big meta mark set ct mark",) if version == 6 else ()
+    answer = f"ct direction reply {marked} == {MARK_BASE:#x}"
     chains = [
         *apart.chains,
         # TCP takes the segment size from the route to the client, which is the gateway's: that only
@@ -149,11 +150,12 @@ def entry_chains(
         Chain("entry", (f"{arrived} jump arrived",), "type filter hook prerouting priority mangle"),
         Chain("answered", (clamp, "meta mark set ct mark", *apart.answered)),
         Chain(
-            "return_path",
-            (f"ct direction reply {marked} == {MARK_BASE:#x} jump answered",),
-            "type route hook output priority mangle",
+            "return_path", (f"{answer} jump answered",), "type route hook output priority mangle"
         ),
     ]
+    if sandbox.manages_itself:  # its own rules may pass a client on to a peer, which answers
+        rules = f"{answer} {clamp}", f"{answer} meta mark set ct mark"
+        chains.append(Chain("passed_back", rules, "type filter hook prerouting priority mangle"))
     if outer := topology.outer_address(sandbox, version):
         # A server of UDP or SCTP that is bound to no address answers from the address of its route
         # to the client, which is its way out (only the mark leads back here, and that comes

@@ -112,6 +112,15 @@ class Survivors:
     switches: frozenset[Switch] = frozenset()
     #: All of them if one has closed: the address behind it may be another sandbox's already.
     leads: Leads | None = None
+    #: Those of *subnets* that the host's own rules lead to. None: all may be.
+    host_subnets: frozenset[IPNetwork] | None = None
+
+    def of_host(self) -> Survivors:
+        """Return these for the host's namespace, which may translate to a LAN by rules of its own.
+
+        That may be a macvlan's, or have the addresses of an overlay.
+        """
+        return self if self.host_subnets is None else replace(self, subnets=self.host_subnets)
 
     def is_astray(self, flow: Datagrams) -> bool:
         """Whether *flow* began before a port was opened or closed, and goes where it led then."""
@@ -153,6 +162,8 @@ class Survivors:
         """
         asked, backend = flow.asked, flow.backend
         if backend in _NOBODIES:
+            if backend.version == 6 and flow.is_answered:
+                return False  # every `redirect` of a local client leads to ::1, too
             # What is not the resolver's was refused, and there may be a backend now.
             return asked != backend and flow.backend_port != RESOLVER_PORT
         if not self._is_ours(backend):
@@ -206,6 +217,7 @@ def survivors(
     for network, address in differing - arrived:
         moved.setdefault(network, set()).add(address)
     subnets = _subnets(new) | (_subnets(old) if old else frozenset())
+    of_host = _host_subnets(new) | (_host_subnets(old) if old else set())
     known, live, concerned = new.addresses, _live(new), subnets
     left: frozenset[IPAddress] = frozenset()
     served, silent, changed = _open_virtual_ips(new), _silent(new) - live, None
@@ -233,6 +245,7 @@ def survivors(
         changed = None if changed is None or earlier.changed is None else changed | earlier.changed
         arrived, switches = arrived | earlier.arrived, switches | earlier.switches
         has_closed |= earlier.leads is not None
+        of_host |= earlier.of_host().subnets
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
     if not (moved or arrived or concerned or opened or switches or has_closed):
@@ -255,6 +268,7 @@ def survivors(
         ),
         switches=switches,
         leads=_leads(new) if has_closed else None,
+        host_subnets=frozenset(of_host),
     )
 
 
@@ -464,10 +478,10 @@ def reached(topology: Topology, where: Collection[str]) -> dict[str, set[IPNetwo
         for sandbox in topology.sandboxes
         if sandbox.id in where
     }
-    if HOST not in where:
-        return reached
-    reached[HOST] = _gateway_subnets(topology)
-    reached[HOST].update(*(n.subnets for n in topology.networks if n.host_address))
-    if topology.ingress:
-        reached[HOST].update(subnets[topology.ingress.network])
-    return reached
+    return {**reached, HOST: _host_subnets(topology)} if HOST in where else reached
+
+
+def _host_subnets(topology: Topology) -> set[IPNetwork]:
+    ingress = topology.ingress and topology.ingress.network
+    networks = (n for n in topology.networks if n.host_address or n.id == ingress)
+    return _gateway_subnets(topology).union(*(network.subnets for network in networks))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any
 
 import pytest
@@ -131,6 +131,14 @@ def test_who_was_refused_is_let_in_when_somebody_is_there() -> None:
     assert keep is not None
     assert keep.ends(datagrams(NOBODY))
     assert not keep.ends(datagrams(NOBODY, asked=NOBODY)), "the resolver's own"
+
+
+def test_what_is_redirected_to_the_loopback_of_ipv6_was_not_refused() -> None:
+    keep = survivors(with_backends(), with_backends(HERE))
+    assert keep is not None
+    flow = Flow(asked=IPv6Address("fd00::5"), backend=IPv6Address("::1"), is_datagram=False)
+    assert not keep.ends(flow)
+    assert keep.ends(replace(flow, is_answered=False))
 
 
 def test_a_port_that_opens_concerns_the_host_s_own_clients() -> None:
