@@ -92,6 +92,7 @@ class Surroundings:
     devices: tuple[runtime.Device, ...] = ()
     io: tuple[runtime.IoLimit, ...] = ()
     annotations: Mapping[str, str] = field(default_factory=dict)  # by which its owner knows it
+    container_id: str = ""  # of a task, whose record has the task's id
     runtime: str = ""  # the program of the runtime that is asked for
     published: tuple[PortConfig, ...] = ()  # of a task, whose configuration has no ports
 
@@ -218,7 +219,7 @@ def build(record: ContainerRecord, around: Surroundings) -> runtime.ContainerSpe
         shm_of=around.shm_of,
         stop_signal=config.stop_signal or "SIGTERM",
         stop_grace=STOP_GRACE if config.stop_grace is None else config.stop_grace,
-        log=log_of(record, around.host_name),
+        log=log_of(replace(record, id=around.container_id or record.id), around.host_name),
         annotations={**around.annotations, **config.annotations},
         runtime=around.runtime,
         cgroup_parent=config.cgroup_parent,

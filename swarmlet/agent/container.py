@@ -152,9 +152,17 @@ def config_in(spec: runtime.ContainerSpec) -> ContainerConfig:
 
 
 def build(
-    task: TaskAssignment, config: ContainerConfig, layers: tuple[str, ...], host: Host
+    task: TaskAssignment,
+    config: ContainerConfig,
+    layers: tuple[str, ...],
+    host: Host,
+    *,
+    id_: str = "",
+    image_id: str = "",
 ) -> runtime.ContainerSpec:
     """Return the container of *task*, configured as *config*; *layers* are its image's, base first.
+
+    Its log names it by *id_*, and its image by *image_id*.
 
     Raises:
         UnusableTemplate: a setting has no meaning here.
@@ -167,7 +175,12 @@ def build(
         # On its own networks it asks the swarm's resolver, and that asks these servers.
         config = replace(config, dns=())
     record = ContainerRecord(
-        id=task.id, name=task.name, created_at=0.0, config=config, image=digest, image_id=digest
+        id=task.id,
+        name=task.name,
+        created_at=0.0,
+        config=config,
+        image=digest,
+        image_id=image_id or digest,
     )
     return building.build(
         record,
@@ -185,6 +198,7 @@ def build(
             ),
             files=tuple(_files(template.container, host)),
             annotations=_labels(task) | _devices(host.handed),
+            container_id=id_,
             runtime=host.runtime,
             published=host.published,
             devices=host.handed.devices,

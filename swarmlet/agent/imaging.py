@@ -73,6 +73,7 @@ class UnpackedImage:
     digest: str
     config: ImageConfig
     layers: tuple[str, ...]  # base first
+    id: str = ""  # as Docker counts: the digest of its configuration
 
 
 class PeerSource:
@@ -304,7 +305,8 @@ class Images:
             await self._have(name, digest, auth, tell)
             layers = await self.store.unpack(Digest(digest))
         paths = tuple(str(path) for path in reversed(layers))
-        return UnpackedImage(digest, self.store.config(Digest(digest)), paths)
+        record = self.store.find(Digest(digest))
+        return UnpackedImage(digest, record.config, paths, record.id)
 
     async def _have(
         self, name: str, digest: str, registry_auth: str | None, tell: Callable[[str], None]

@@ -188,7 +188,8 @@ class Making:
                 raise UnusableTemplate(f"{exc}; {advice}") from None
             host = replace(host, handed=handed)
         try:
-            spec = containers.build(task, host.handed.added_to(config), image.layers, host)
+            whole = host.handed.added_to(config)
+            spec = containers.build(task, whole, image.layers, host, id_=id_, image_id=image.id)
             if asked:
                 await filling.fill_volumes(asked, spec, self._volumes, id_)
             await self._supervisor.create(id_, spec)

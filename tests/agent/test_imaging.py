@@ -153,7 +153,7 @@ class Site:
         self.pull_seconds = 100
         patch.setattr(self.store, "fetch", self._fetch)
         patch.setattr(self.store, "unpack", AsyncMock(return_value=()))
-        patch.setattr(self.store, "config", Mock())
+        patch.setattr(self.store, "find", Mock())
         patch.setattr(registry, "open_sources", lambda *_, **__: nullcontext(["registry"]))
 
     async def _fetch(self, digest: Digest, *sources: object, reference: str, **_: object) -> None:

@@ -157,9 +157,8 @@ async def check_log_servers(s: Swarm, folder: Path) -> None:
     await host.run("docker", "run", "--name", "gelf", *options["gelf"], "busybox", "echo", "up")
     assert (await host.run("docker", "logs", "gelf")).stdout == "up\n"
     await check_without_copy(host, "syslog", options["syslog"])
-    await s.create(
-        "far", "-d", "--constraint", "node.hostname==h1", *options["fluentd"], command=UP
-    )
+    of_task = *options["fluentd"], "--log-opt", "tag={{.ImageFullID}}"
+    await s.create("far", "-d", "--constraint", "node.hostname==h1", *of_task, command=UP)
 
     async def heard(driver: str, end: bytes) -> bytes:
         return await eventually((folder / driver).read_bytes, until=lambda data: data.endswith(end))
@@ -174,8 +173,12 @@ async def check_log_servers(s: Swarm, folder: Path) -> None:
     assert (entry["_command"], entry["_created"]) == ("echo up", created.stdout.strip())
     assert re.fullmatch(rb"<30>.* shop\[\d+\]: up\n", await heard("syslog", b"\n"))
     tag, _, record = msgpack.unpackb(await heard("fluentd", b"up"))
-    assert (tag, record["log"], record["source"]) == ("shop", "up", "stdout")
+    assert (record["log"], record["source"]) == ("up", "stdout")
     assert record["container_name"].startswith("/far.1.")
+    shown = await host.run(
+        "docker", "inspect", "-f", "{{.Id}} {{.Image}}", record["container_name"]
+    )
+    assert shown.stdout.split() == [record["container_id"], tag]
 
 
 async def test_logs_have_the_details_and_reach_the_servers_that_their_options_name(
