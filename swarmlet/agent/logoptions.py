@@ -222,12 +222,12 @@ def _server(
             if form not in SYSLOG_FORMATS:
                 known = ", ".join(filter(None, SYSLOG_FORMATS))
                 raise UnusableTemplate(f"log option syslog-format: {form[:40]!r} is not {known}")
-            address = given.get("syslog-address", SYSLOG_SOCKET)
+            address = given.get("syslog-address") or SYSLOG_SOCKET
             return runtime.LogServer(
                 address=_address(address, "syslog-address", 514),
                 tls=_tls(given, address),
                 form=SYSLOG_FORMATS[form],
-                facility=_facility(given.get("syslog-facility", "daemon")),
+                facility=_facility(given.get("syslog-facility") or "daemon"),
                 host=host,
                 tag=tag,
             )
@@ -241,7 +241,7 @@ def _server(
         case "fluentd":
             precise = _is_true(given, "fluentd-sub-second-precision", False)
             own = {"container_id": words["FullID"], "container_name": f"/{words['Name']}"}
-            address = given.get("fluentd-address", "localhost")
+            address = given.get("fluentd-address") or "localhost"
             return runtime.LogServer(
                 address=_address(address, "fluentd-address", 24224),
                 tls=_tls(given, address),
@@ -256,7 +256,7 @@ def _server(
 def _tls(given: Mapping[str, str], address: str) -> dict[str, str]:
     """How the connection to *address* is secured; {} if it is not. Raises UnusableTemplate."""
     scheme, _, rest = address.partition("://")
-    place = _HOST_PORT.fullmatch(rest)
+    place = _place(rest)
     if scheme not in SECURE or place is None:
         return {}
     found = {name: given[option] for option, name in SYSLOG_TLS.items() if given.get(option)}
@@ -275,13 +275,18 @@ def _address(text: str, option: str, usual: int) -> str:
     schemes = SCHEMES[option]
     if not separator and option == "fluentd-address":
         scheme = "tcp"
-    found = _HOST_PORT.fullmatch(rest)
+    found = _place(rest)
     if scheme not in schemes or found is None or int(found[2] or 1) not in range(1, 65536):
         forms = " or ".join(f"{scheme}://HOST:{usual}" for scheme in schemes)
         raise UnusableTemplate(
             f"log option {option}: {text[:60]!r} is not supported; write {forms}"
         )
     return f"{'tcp' if scheme in SECURE else scheme}://{found[1]}:{found[2] or usual}"
+
+
+def _place(text: str) -> re.Match[str] | None:
+    """The host and the port of `HOST[:PORT]`. A port alone is of this host, as in Go."""
+    return _HOST_PORT.fullmatch(f"localhost{text}" if text.startswith(":") else text)
 
 
 def _facility(text: str) -> int:

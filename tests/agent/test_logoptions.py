@@ -51,6 +51,22 @@ def test_options_of_syslog_and_fluentd_reach_the_server() -> None:
 
 
 @pytest.mark.parametrize(
+    ("driver", "address"), [("syslog", "udp://"), ("gelf", "udp://"), ("fluentd", "")]
+)
+def test_a_port_alone_is_of_this_host(driver: str, address: str) -> None:
+    option = f"{driver}-address"
+    whole = made(driver, {option: f"{address}localhost:99"})
+    assert made(driver, {option: f"{address}:99"}) == whole
+
+
+@pytest.mark.parametrize("option", ["syslog-address", "syslog-facility", "fluentd-address"])
+def test_an_empty_option_of_a_server_says_nothing(option: str) -> None:
+    """Compose sends "" for a variable that is not set."""
+    driver = option.partition("-")[0]
+    assert made(driver, {option: ""}) == made(driver, {})
+
+
+@pytest.mark.parametrize(
     ("option", "text"),
     [
         ("syslog-facility", "local8"),
