@@ -217,8 +217,8 @@ class LogStream:
                 self._poller.forget(self._socket.fileno())
                 self._socket = self._secured = self._security.wrap(self._socket)
             self._greeting = self._secured.greet()
-        except OSError:
-            self._poller.report()
+        except OSError as failure:
+            self._poller.tell(f"no TLS with the log's server {self._address}: {failure}")
             self._disconnect()
         else:
             self._watch()

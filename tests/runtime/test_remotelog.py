@@ -450,6 +450,32 @@ def test_it_is_told_that_a_server_wants_a_certificate(
     assert "refuses the connection: certificate required" in str(tell.call_args_list)
 
 
+def test_it_is_told_which_server_is_not_trusted(tmp_path, monkeypatch) -> None:
+    made = make_certificate(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(made.certificate, made.key)
+    file, poller = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1), Poller()
+    monkeypatch.setattr(poller, "tell", tell := Mock())
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = server.getsockname()
+        options: Any = {"connects": True, "poller": poller, "tls": {"name": "127.0.0.1"}}
+        log = RemoteLog(file, address, "unix", 3, "box", "web", {}, **options)
+        log.append("stdout", [b"x\n"], SECOND)
+        accepted, _ = server.accept()
+    accepted.setblocking(False)
+    with context.wrap_socket(accepted, True, False) as client, suppress(OSError):
+        while True:
+            poller.turn(0.01)
+            with suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+    (stream,) = poller.minded
+    log.close()
+    stream.tend(float("inf"))
+    told = tell.call_args_list[0].args[0]
+    assert f"server {address}" in told
+    assert "certificate verify failed" in told
+
+
 def test_a_server_with_tls_may_come_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
     file, poller = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1), Poller()
