@@ -28,7 +28,7 @@ from swarmlet.model import detour_port, tunnel_port
 from swarmlet.quickclass import dataclass
 from swarmlet.session import ClusterView, Kind, NodeView, ServiceView, TaskAssignment
 
-EVERY_ADDRESS = "*"
+EVERY_ADDRESS, EVERY_IPV4_ADDRESS = "*", "0.0.0.0"
 #: By protocol and port: the addresses, and which program.
 _Programs: TypeAlias = Mapping[tuple[str, int], tuple[set[str], str]]
 #: Whether the host has an address (or one in a network) and an interface; "" is any.
@@ -58,6 +58,7 @@ class _Published:
     answers: str
     protocol: str
     address: str
+    place: tuple[str, ...]  # a service's `ip=` and `iface=`
     is_of_task: bool
     shift: int
     port: int
@@ -105,7 +106,7 @@ def _beside_programs(
     for one in published:
         at.setdefault((one.protocol, one.port), set()).add(one.address)
         held, _ = programs.get((one.protocol, one.port), (set(), ""))
-        if held.isdisjoint((EVERY_ADDRESS, one.address)):
+        if held.isdisjoint((EVERY_ADDRESS, EVERY_IPV4_ADDRESS, one.address)):
             free.append(one)
     yield from _as_ranges(free)
     for (protocol, port), (addresses, program) in programs.items():
@@ -119,6 +120,8 @@ def _beside_programs(
 
 
 def _meet(listened: str, published: str) -> bool:
+    if listened == EVERY_IPV4_ADDRESS:
+        return True  # the port is not taken by IPv6 either (sixports.py)
     try:
         address, network = ip_address(listened), ip_network(published, strict=False)
     except ValueError:  # every address, or those of an interface
@@ -131,9 +134,20 @@ def _as_ranges(ports: Iterable[_Published]) -> Iterator[Exposed]:
     for one, alike in groupby(sorted(ports), lambda port: replace(port, port=0)):
         for first, last in runs(port.port for port in alike):
             outer, inner = span(first, last), span(first + one.shift, last + one.shift)
-            flag = f"mode=host,target={inner}" if one.is_of_task else f"{outer}:{inner}"
-            target, rule = f"{one.answers}, port {inner}", f"{one.owner}: --publish {flag}"
+            target = f"{one.answers}, port {inner}"
+            rule = f"{one.owner}: --publish {_flag(one, outer, inner)}"
             yield Exposed(first, one.protocol, one.address, target, rule, last * (last != first))
+
+
+def _flag(port: _Published, outer: str, inner: str) -> str:
+    """The ports *outer*, which lead to *inner*, in the words of `--publish`."""
+    is_tcp, at = port.protocol == Protocol.TCP.value, port.address
+    if port.is_of_task or port.place:
+        words = ["mode=host"] if port.is_of_task else []
+        words += [*port.place, f"published={outer}", f"target={inner}"]
+        return ",".join(words if is_tcp else [*words, f"protocol={port.protocol}"])
+    before = "" if at == EVERY_ADDRESS else f"[{at}]:" if ":" in at else f"{at}:"
+    return f"{before}{outer}:{inner}" + ("" if is_tcp else f"/{port.protocol}")
 
 
 def _of_services(host: HostNetwork, reached: Container[str], has: _Has) -> Iterator[_Published]:
@@ -150,8 +164,11 @@ def _of_services(host: HostNetwork, reached: Container[str], has: _Has) -> Itera
     for owner, answers, ports, is_of_task in owners:
         for port in (one for one in ports if has(one.ip, one.iface)):
             address, shift = port.ip or port.iface or EVERY_ADDRESS, port.target - port.published
-            protocol = port.protocol.value
-            yield _Published(owner, answers, protocol, address, is_of_task, shift, port.published)
+            protocol, named = port.protocol.value, (("ip", port.ip), ("iface", port.iface))
+            place = tuple(f"{word}={value}" for word, value in named if value)
+            yield _Published(
+                owner, answers, protocol, address, place, is_of_task, shift, port.published
+            )
 
 
 def _of_containers(records: Iterable[ContainerRecord], has: _Has) -> Iterator[_Published]:
@@ -159,7 +176,9 @@ def _of_containers(records: Iterable[ContainerRecord], has: _Has) -> Iterator[_P
         owner = f"container {record.name}"
         for port in (one for one in record.ports if has(one.address, "")):
             address, shift = port.address or EVERY_ADDRESS, port.target - port.port
-            yield _Published(owner, record.name, port.protocol, address, False, shift, port.port)
+            yield _Published(
+                owner, record.name, port.protocol, address, (), False, shift, port.port
+            )
 
 
 def _on_lans(host: HostNetwork, records: Iterable[ContainerRecord]) -> Iterator[Exposed]:
@@ -227,7 +246,8 @@ def _programs(own: Set[int], lasting: Set[Listener]) -> _Programs:
         listener = one.listener
         key = listener.protocol.value, listener.port
         addresses, _ = found.setdefault(key, (set(), names.get(one.inode, "")))
-        addresses.add(str(listener.address or EVERY_ADDRESS))
+        every = EVERY_ADDRESS if one.takes_ipv6 else EVERY_IPV4_ADDRESS
+        addresses.add(str(listener.address or every))
     return found
 
 

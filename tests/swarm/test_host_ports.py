@@ -98,12 +98,22 @@ async def test_ports_that_lead_nowhere_or_are_on_the_loopback_are_not_exposed() 
         assert "127.0.0.1:8082->80/tcp" in (await h1.run("swarmlet", "service", "ls")).stdout
         (row,) = await eventually(lambda: exposed_at(h1, "80/tcp"), until=bool)
         assert row.endswith("the program listens there")
-        assert "--publish 809" not in (await h1.run("swarmlet", "net", "exposed")).stdout
+        assert "published=809" not in (await h1.run("swarmlet", "net", "exposed")).stdout
         card = "ip link add lan1 type bridge; sysctl -qw net.ipv6.conf.lan1.disable_ipv6=0; "
         card += "ip address add 10.99.0.5 dev lan1; ip address add fd00:99::5 dev lan1"
         await h1.run("sh", "-ec", card)
         listed = (await h1.run("swarmlet", "net", "exposed")).stdout
-        assert listed.count("--publish 809") == len(places)
+        assert listed.count("published=809") == len(places)
+        for flag in (*later, "--publish=mode=host,published=8080,target=80"):
+            assert flag.replace("=", " ", 1) in listed
+        await h1.run("docker", "run", "-d", "-p10.99.0.5:85:80/udp", "busybox", *SERVE_NAME)
+        (row,) = await exposed_at(h1, "85/udp")
+        assert row.endswith("--publish 10.99.0.5:85:80/udp")
+        await h1.popen("busybox", "httpd", "-f", "-p", "0.0.0.0:8091")  # published by IPv6 alone
+        (row,) = await eventually(
+            lambda: exposed_at(h1, "8091/tcp"), until=lambda rows: "busybox" in str(rows)
+        )
+        assert re.fullmatch(r"h1 0\.0\.0\.0: busybox .* in the way .*", row)
 
 
 async def test_a_card_with_the_addresses_of_a_network_is_told() -> None:
