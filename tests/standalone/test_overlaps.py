@@ -134,3 +134,17 @@ async def test_updates_that_overlap_all_count(engine):
             nursery.start_soon(update_container, call_about(engine, container, body))
     limits = container.record.config.limits
     assert (limits.pids, limits.cpu_shares) == (50, 300)
+
+
+async def test_a_paused_container_gets_its_stop_signal_and_then_goes_on(engine, monkeypatch):
+    container, actions, signal = await run(engine), [], engine.supervisor.kill
+
+    async def kill(id_, name):
+        assert engine.supervisor.driver.is_frozen(id_)
+        await signal(id_, name)
+
+    await engine.pause(container)
+    monkeypatch.setattr(engine.supervisor, "kill", kill)
+    monkeypatch.setattr(engine, "tell", lambda _, action, **more: actions.append(action))
+    await engine.stop(container, grace=0)
+    assert actions == ["kill", "unpause", "kill", "die", "stop"]  # the second: no grace is left

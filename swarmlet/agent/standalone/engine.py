@@ -217,6 +217,8 @@ class Engine(Holdings):
             self.tell(container, "kill", signal=str(by))
             grace = state.spec.stop_grace if grace is None else _endless(grace)
             container.kill_at = min(container.kill_at, trio.current_time() + grace)
+            if container.phase is Phase.PAUSED and by != signals.SIGKILL:
+                self.tell(container, "unpause")  # the supervisor does that, after the signal
             with suppress(NoSuchContainer):
                 await self.supervisor.stop(container.id, signal or None, grace)
         await container.wait_until(lambda: container.rests or container.exits > exits)
