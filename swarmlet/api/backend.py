@@ -100,6 +100,7 @@ class LocalStatus:
     index: int = 0  # of the managers' log: the newest that this node knows to be committed
     managers: tuple[ManagerAddress, ...] = ()
     address: str = ""  # where other nodes reach this one
+    domain: str = ""  # which leads to that address, if this node was given one
     error: str = ""
     state_dir: str = ""
     cgroup_version: int = 2

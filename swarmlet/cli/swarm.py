@@ -193,8 +193,11 @@ def join_command(app: App, role: str, token: str = "") -> str:
     managers = sorted(
         swarm.get("RemoteManagers") or (), key=lambda manager: manager["NodeID"] != swarm["NodeID"]
     )
-    addresses = " ".join(manager["Addr"] for manager in managers)
-    return f"swarmlet join --token {token} {addresses}"
+    addresses = [manager["Addr"] for manager in managers]
+    if addresses and (domain := swarm.get("NodeDomain")):
+        # Last, since not every host can look it up. It is kept, for when the address has changed.
+        addresses.append(f"{domain}:{addresses[0].rpartition(':')[2]}")
+    return f"swarmlet join --token {token} {' '.join(addresses)}"
 
 
 @command()

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from overlay.tunnel import is_there
 from swarmlet.agent.assignment import ADVICE_FOR_AHEAD
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
@@ -274,6 +275,7 @@ class Belonging:
             or ("" if in_touch else node.agent.link.why_no_session)
         )
         warning = node.manager.warning if node.manager is not None else ""
+        name = node.membership.interface
         return replace(
             of_host,
             state=LocalState.LOCKED if node.lock else state,
@@ -291,6 +293,7 @@ class Belonging:
                 for m in node.managers()
             ),
             address=node.address,
+            domain=name if "." in name and not is_there(name) else "",  # else a VLAN's interface
             error=error or warning or (ADVICE_FOR_AHEAD if node.agent.keeps_newer else ""),
         )
 

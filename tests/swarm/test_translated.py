@@ -163,3 +163,17 @@ async def test_networks_follow_a_node_that_is_advertised_by_a_domain() -> None:
         )
         await h2.run("ip", "address", "del", f"{before}/24", "dev", "eth0")
         assert await s.ask(h1) == answer
+
+
+async def test_the_join_command_has_the_managers_domain_for_the_host_to_keep() -> None:
+    async with Lab(2) as lab:
+        h1, h2 = lab.hosts
+        for host in lab.hosts:
+            await host.start_daemon()
+            await host.wait_ready()
+        await h1.run("tee", "/etc/hosts", stdin=f"{h1.address} plant.example\n")
+        said = (await h1.run("swarmlet", "init", "--advertise-addr", "plant.example")).stdout
+        (join,) = (line.split() for line in said.splitlines() if "--token" in line)
+        assert join[-2:] == [f"{h1.address}:7947", "plant.example:7947"]
+        await h2.run(*join)  # which cannot look the domain up just now
+        assert "plant.example:7947" in (await h2.run("cat", f"{h2.state_dir}/node.json")).stdout

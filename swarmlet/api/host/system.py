@@ -288,6 +288,8 @@ async def _swarm_info(node: LocalNode) -> dict[str, Any]:
         ]
         or None,
     }
+    if here.domain:
+        document["NodeDomain"] = here.domain
     if document["ControlAvailable"]:
         document |= await _summary(node)
     elif here.role is Role.WORKER and here.cluster_id:
