@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from swarmlet.model.validation import COMPANION
+from swarmlet.stack.naming import dns_label, free_name
 from swarmlet.stack.tree import Spot
 
 SERVICE, CONTAINER = "service:", "container:"
@@ -41,6 +43,14 @@ def references(spec: Document) -> Iterator[tuple[str, Document]]:
         for kind in ("Secret", "Config"):
             for reference in container.get(f"{kind}s") or ():
                 yield kind, reference
+
+
+def container_names(services: Sequence[str]) -> dict[str, str]:
+    """What the *services* of one task are called as its containers, whose names are narrower."""
+    names = {name: name for name in services if COMPANION.match(name)}
+    for name in sorted(set(services) - names.keys()):
+        names[name] = free_name(dns_label(name), names.values())
+    return names
 
 
 def as_companion(name: str, task: Document, own: Document) -> Document:

@@ -14,7 +14,13 @@ from swarmlet.cli.parsing import parse_env_file
 from swarmlet.files.textfiles import decode
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.quickclass import dataclass
-from swarmlet.stack.companions import all_containers, join, partner_of, tell_left_out
+from swarmlet.stack.companions import (
+    all_containers,
+    container_names,
+    join,
+    partner_of,
+    tell_left_out,
+)
 from swarmlet.stack.container import encode
 from swarmlet.stack.loading import Project, Sources, load
 from swarmlet.stack.merging import merge
@@ -103,7 +109,8 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
             used |= dict.fromkeys(spot.at("networks").value or [DEFAULT])
     for short, partner in partners.items():
         full, other = f"{name}_{short}", f"{name}_{partner}"
-        join(services[other], short, services.pop(full), root.at("services", short))
+        known_as = container_names([one for one in partners if partners[one] == partner])[short]
+        join(services[other], known_as, services.pop(full), root.at("services", short))
         _add_waits(waits[other], waits.pop(full))
         for known in waits.values():
             if full in known:

@@ -70,7 +70,7 @@ def write_compose(
         for companion in (spec.get("Swarmlet") or {}).get("Containers") or ():
             own = companion["Name"]
             # Two pods may have containers of one name, of which a file has one.
-            own = f"{name}-{own}" if own in written else own
+            own = free_name(f"{name}-{own}", written) if own in written else own
             written[own] = writer.companion(companion, spec, name)
     document: Document = {"name": stack, "services": written, **writer.sections}
     document = {key: value for key, value in document.items() if value}

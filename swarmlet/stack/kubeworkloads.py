@@ -123,12 +123,14 @@ class Writer:
         task, own = spec["TaskTemplate"], spec.get("Swarmlet") or {}
         first, *others = all_containers(spec)
         volumes: dict[str, Document] = {}
-        known_as = (first.get("Labels") or {}).get(CONTAINER_NAME, name)
+        known_as = dns_label((first.get("Labels") or {}).get(CONTAINER_NAME, name))
+        taken = {known_as}
         containers = [self._container(known_as, first, task.get("Resources") or {}, own, volumes)]
         containers[0]["image"] = asked_image(spec)
         before = []
         for companion, container in zip(own.get("Containers") or (), others, strict=True):
-            made = self._container(companion["Name"], container, companion, companion, volumes)
+            taken.add(label := free_name(dns_label(companion["Name"]), taken))
+            made = self._container(label, container, companion, companion, volumes)
             if not companion.get("Init"):
                 containers.append(made)
                 continue
@@ -246,7 +248,7 @@ class Writer:
         env, variables = _variables(container)
         known = variables if TEMPLATED in (container.get("Labels") or {}) else None
         written = {
-            "name": dns_label(name),
+            "name": name,
             "image": container["Image"].partition("@")[0],
             "imagePullPolicy": {v: k for k, v in PULLS.items()}.get(own.get("PullPolicy", "")),
             "command": [_argument(text, known) for text in container.get("Command") or ()],

@@ -8,6 +8,7 @@ import pytest
 
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.model import OfflinePolicy
+from swarmlet.model.validation import check_service
 from swarmlet.stack.payloads import Earlier
 from tests.stack import reading
 from tests.stack.test_manifests import one, read, workload
@@ -87,3 +88,13 @@ def test_a_job_with_a_schedule_is_not_said_to_be_waited_for() -> None:
         " web: {image: a, depends_on: {job: {condition: service_completed_successfully}}}}"
     )
     assert said.endswith("web does not wait for it")
+
+
+def test_a_side_car_may_have_any_name_that_a_service_may_have() -> None:
+    names = ("node_exporter", "Grafana.agent", "node-exporter", "a--b")
+    beside = ", ".join(f"{name}: {{{BESIDE}}}" for name in names)
+    stack, said = reading.read(f"services: {{web: {{image: a}}, {beside}}}")
+    assert said == []
+    check_service(spec := read_service_spec(stack.services["shop_web"]))
+    known_as = [companion.name for companion in spec.task.companions]
+    assert known_as == ["node-exporter-2", "grafana-agent", "node-exporter", "a--b"]

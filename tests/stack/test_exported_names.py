@@ -7,7 +7,7 @@ import yaml
 
 from swarmlet.stack.kubenames import SERVICE_NAME
 from tests.stack import reading
-from tests.stack.test_exports import comes_back, exported, who_is_found
+from tests.stack.test_exports import applied, comes_back, exported, who_is_found
 
 LONG = "/srv/plants/north/lines/packaging/stations/labelling/camera/recordings"
 SERIAL = "/dev/serial/by-id/usb-Silicon_Labs_CP2105_Dual_USB_to_UART_Bridge_Controller_0123"
@@ -147,3 +147,27 @@ def test_a_compose_file_keeps_an_external_network_named_default_apart(first, sec
     networks = {"outer": {"name": "default"}}
     stack = stack_of(yaml.safe_dump({"services": services, "networks": networks}))
     comes_back(stack, "compose", is_plain=True)
+
+
+def test_each_container_of_a_pod_has_a_name_of_its_own():
+    text = """
+        services:
+          a_b: {image: first}
+          a-b: {image: second, network_mode: "service:a_b"}
+          a.b: {image: third, network_mode: "service:a_b"}
+        """
+    (workload,) = (one for one in exported(stack_of(text)) if one["kind"] == "Deployment")
+    containers = workload["spec"]["template"]["spec"]["containers"]
+    images = {one["name"]: one["image"].partition(":")[0] for one in containers}
+    assert images == {"a-b": "first", "a-b-2": "second", "a-b-2-2": "third"}
+
+
+def test_a_side_car_does_not_take_the_place_of_a_service_in_a_compose_file():
+    def pod(name, *containers):
+        spec = {"containers": [{"name": one, "image": f"{name}/{one}"} for one in containers]}
+        return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+
+    pods = pod("web", "main", "log"), pod("log", "main"), pod("web-log", "main")
+    stack, findings = applied(yaml.safe_dump_all(pods))
+    assert not findings.found
+    comes_back(stack, "compose")
