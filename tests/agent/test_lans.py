@@ -201,3 +201,9 @@ def test_a_subnet_of_ipv6_turns_ipv6_on_for_a_lan_and_not_for_a_bridge() -> None
         warning_for(bridge, lambda _: True)
         == "fd00::/64 has no effect: it is of IPv6, which needs --ipv6"
     )
+
+
+def test_a_network_of_one_host_does_not_pass_for_encrypted() -> None:
+    bridge = read_local_network({"Name": "yard", "Options": {"encrypted": ""}})
+    assert bridge
+    assert warning_for(bridge, lambda _: True).startswith("encrypted has no effect on a bridge")

@@ -42,6 +42,7 @@ SPECIAL = {
     ip_network("fe80::/10"): "link-local addresses",
     ip_network("127.0.0.0/8"): "loopback addresses",
     ip_network("::1/128"): "the loopback address",
+    ip_network("::ffff:0:0/96"): "addresses that stand for those of IPv4",
 }
 
 #: What `GET /networks?asked=true` adds: IPAM without what the swarm has chosen.

@@ -223,6 +223,8 @@ def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
     warnings = []
     if asked.ipam.ipv6 and not asked.ipv6:
         warnings.append(f"{asked.ipam.ipv6.subnet} {NEEDS_IPV6}")
+    if "encrypted" in asked.options:  # most likely `-d overlay` is missing
+        warnings.append(f"encrypted has no effect on a {asked.driver}: it needs --driver overlay")
     sources, goes_by_host = sources_of(asked.options), asked.driver not in LAN_MODES
     if not (goes_by_host or asked.internal or asked.options.get(PARENT_OPTION)):
         warnings.append(
