@@ -497,6 +497,8 @@ async def inspect_distribution(call: Call) -> Answer:
     images, reference = call.node.images, parse_reference(call.params["name"])
     if reference.digest is not None:
         with suppress(ImageNotFound):  # a digest means the same everywhere
+            # No platforms: Terraform's client would put them in the place of those that its file
+            # names, also for an image that no registry has, and find a change at each run.
             return _write_distribution(images.resolve(reference.digest).target)
     auth = call.request.headers.get("x-registry-auth", "")
     target = await images.tags.resolve(reference, auth, insists=False)
