@@ -29,3 +29,11 @@ async def test_pings_are_answered_and_a_close_ends_it(
         await carry(socket, session, Wanted(stdin=stdin, ends_input=False))
     await socket.send_eof()
     assert await client.receive_some() == PONG + CLOSED
+
+
+async def test_a_message_of_text_has_whole_characters() -> None:
+    ours, client = trio.testing.memory_stream_pair()
+    socket = WebSocketStream(RawStream(ours), as_text=True)
+    await socket.send_all(b"a\xc3")
+    await socket.send_all(b"\xa4\xff")
+    assert await client.receive_some() == b"\x81\x01a\x81\x05" + "\xe4\ufffd".encode()

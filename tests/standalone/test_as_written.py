@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -300,3 +301,37 @@ async def test_fields_that_old_clients_always_send_are_taken() -> None:
         post += ["--unix-socket", str(b.host.run_dir / "swarmlet.sock")]
         await b.host.run(*post, "http://d/containers/create?name=old")
         assert await b.out("start", "--attach", "old") == "own"
+
+
+async def test_fields_that_few_clients_send_are_given_back() -> None:
+    async with box() as b:
+        body = {"Image": "busybox", "Cmd": ["true"], "NetworkDisabled": True}
+        await b.host.api("POST", "/containers/create?name=shut", json.dumps(body).encode())
+        shown = await b.inspect("shut")
+        assert shown["Config"]["NetworkDisabled"] is True
+        assert "NetworkDisabled" not in shown["HostConfig"]
+        given = {"OnBuild": ["RUN true"], "Shell": ["/bin/ash", "-c"]}
+        await b.host.api("POST", "/commit?container=shut&repo=saved", json.dumps(given).encode())
+        saved = (await b.inspect("saved"))["Config"]
+        assert {name: saved[name] for name in given} == given
+
+
+async def test_an_old_client_is_answered_as_its_version_of_the_api_has_it() -> None:
+    async with box() as b:
+
+        async def ask(method: str, path: str, body: object = None) -> Any:
+            sent = b"" if body is None else json.dumps(body).encode()
+            return json.loads((await b.host.api(method, path, sent)).body)
+
+        await b.docker("run", "-d", "--name", "web", "busybox", "sleep", "1000")
+        await b.docker("commit", "web")
+        for version, names in ("42", ["<none>:<none>"]), ("43", []):
+            (row,) = await ask("GET", f'/v1.{version}/images/json?filters={{"dangling":["true"]}}')
+            assert row["RepoTags"] == names
+        for version, names in ("27", ["web"]), ("28", []):
+            (row,) = await ask("GET", f'/v1.{version}/networks?filters={{"name":["bridge"]}}')
+            assert [one["Name"] for one in row["Containers"].values()] == names
+        limits = {"KernelMemory": 50 << 20, "CpuShares": 512}
+        (warning,) = (await ask("POST", "/v1.41/containers/web/update", limits))["Warnings"]
+        assert warning.startswith("KernelMemory discarded")
+        assert (await b.inspect("web"))["HostConfig"]["CpuShares"] == 512

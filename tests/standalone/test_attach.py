@@ -148,3 +148,20 @@ async def read_chunks(client: trio.SocketStream) -> bytes:
         while not heard.endswith(LAST_CHUNK) and (more := await client.receive_some()):
             heard += more
     return heard
+
+
+async def test_a_websocket_of_an_old_client_gets_the_output_unasked() -> None:
+    async with box() as b:
+        await b.docker("run", "--name", "said", "busybox", "echo", "first")
+        for version, message in ("27", b"\x81\x06first\n"), ("41", b"\x82\x06first\n"), ("42", b""):
+            async with await trio.open_unix_socket(b.host.socket) as client:
+                await client.send_all(
+                    f"GET /v1.{version}/containers/said/attach/ws?logs=1 HTTP/1.1\r\nHost: d\r\n"
+                    "Connection: Upgrade\r\nUpgrade: websocket\r\n"
+                    "Sec-WebSocket-Key: a\r\n\r\n".encode()
+                )
+                heard, close = b"", b"\x88\x02\x03\xe8"
+                with trio.fail_after(60):
+                    while not heard.endswith(close):
+                        heard += await client.receive_some()
+            assert heard.partition(b"\r\n\r\n")[2] == message + close

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import codecs
 import hashlib
 
 import trio
@@ -10,7 +11,7 @@ import trio
 from swarmlet.api.calls.exchange import ApiError, Headers, RawStream, Request
 
 _MAGIC = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
-_BINARY, _CLOSE, _PING, _PONG = 2, 8, 9, 10  # smaller: text, and the rest of a message
+_TEXT, _BINARY, _CLOSE, _PING, _PONG = 1, 2, 8, 9, 10  # 0: the rest of a message
 #: The status of an end that was meant: 1000 (7.4.1). Some clients take one without it for a fault.
 _NORMAL = (1000).to_bytes(2, "big")
 #: The size of one message; clients send what is typed.
@@ -29,8 +30,10 @@ def accept(request: Request) -> Headers:
 class WebSocketStream(RawStream):
     """What the client sends, without its frames; each piece that is sent is a message."""
 
-    def __init__(self, raw: RawStream) -> None:
+    def __init__(self, raw: RawStream, *, as_text: bool = False) -> None:
         super().__init__(raw)
+        # A browser hangs up on text that is not UTF-8, such as half a character (8.1).
+        self._text = codecs.getincrementaldecoder("utf-8")("replace") if as_text else None
         self._buffer = bytearray()
         self._message = bytearray()  # of which a frame may have only a part (5.4)
         self._sending = trio.Lock()
@@ -62,7 +65,10 @@ class WebSocketStream(RawStream):
                 await self._send(_PONG, payload)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        await self._send(_BINARY, bytes(data))
+        if self._text is None:
+            await self._send(_BINARY, bytes(data))
+        else:
+            await self._send(_TEXT, self._text.decode(bytes(data)).encode())
 
     async def send_eof(self) -> None:
         if not self._is_closed:

@@ -30,21 +30,24 @@ from swarmlet.waiting import wait_any
 async def attach_websocket(call: Call) -> Answer:
     """The same for a browser: a message for each piece of output, without Docker's frames."""
     headers = accept(call.request)
-    attached = await attach_container(call, framed=False)
+    # Older clients do not choose: they get all three streams, and the oldest get them as text.
+    everything, as_text = call.request.is_before(1, 42), call.request.is_before(1, 28)
+    attached = await attach_container(call, framed=False, everything=everything)
     assert isinstance(attached, Upgraded)
 
     async def run(raw: RawStream) -> None:
-        socket = WebSocketStream(raw)
+        socket = WebSocketStream(raw, as_text=as_text)
         await attached.run(socket)
         await socket.send_eof()
 
     return Upgraded(run, "", attached.close, protocol="websocket", headers=headers)
 
 
-async def attach_container(call: Call, *, framed: bool = True) -> Answer:
+async def attach_container(call: Call, *, framed: bool = True, everything: bool = False) -> Answer:
     """Attach; if the container was not started yet, to its next run, from the first byte.
 
     *framed*: without a terminal the outputs come in frames, which tell them apart.
+    *everything*: input and both outputs, whatever the query says.
     """
     found = find_container(call.node, call.params["id"])
     query = call.request.query
@@ -53,12 +56,13 @@ async def attach_container(call: Call, *, framed: bool = True) -> Answer:
         raise ApiError(409, f"Container {found.id} is paused. Unpause the container before attach")
     wants_logs, wants_stream = query.flag("logs"), query.flag("stream")
     open_stdin, once = _input_of(found)
+    stdin, stdout, stderr = (everything or query.flag(n) for n in ("stdin", "stdout", "stderr"))
     wanted = Wanted(
-        stdin=query.flag("stdin") and open_stdin and wants_stream,
-        stdout=query.flag("stdout"),
-        stderr=query.flag("stderr"),
+        stdin=stdin and open_stdin and wants_stream,
+        stdout=stdout,
+        stderr=stderr,
         # Others may go on typing, unless it was said that one input is all there is.
-        ends_input=once and query.flag("stdin"),
+        ends_input=once and stdin,
         detaches_at_end=query.flag("detachAtEnd"),  # our own, for swarmlet/cri
         keys=keys if found.config.tty else b"",
         framed=framed and not found.config.tty,

@@ -35,7 +35,12 @@ from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import write_host_config
-from swarmlet.api.convert.create import discarded_of_host, read_create, read_restart
+from swarmlet.api.convert.create import (
+    discarded_of_host,
+    discarded_of_kernel,
+    read_create,
+    read_restart,
+)
 from swarmlet.api.convert.hostwording import with_empty_as_sent
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.machines import discarded_in_machine
@@ -353,7 +358,7 @@ async def _update(call: Call, found: Found, body: object) -> Answer:
     # Clients of an older API send a PidsLimit of 0 with every update.
     asked = read_limits(fields, zero_lifts_pids=not call.request.is_before(1, 40))
     changed = merge_limits(found.config.limits, asked)
-    shown = write_host_config(found.record)
+    shown, unkept = write_host_config(found.record), discarded_of_kernel(fields)
     for name in (
         "CgroupParent",
         "CpuCount",
@@ -364,8 +369,6 @@ async def _update(call: Call, found: Found, body: object) -> Answer:
         "IOMaximumBandwidth",
         "IOMaximumIOps",
         "Init",
-        "KernelMemory",
-        "KernelMemoryTCP",
         "OomKillDisable",
         "Ulimits",
     ):
@@ -379,7 +382,7 @@ async def _update(call: Call, found: Found, body: object) -> Answer:
             found.standalone, limits=changed, restart=restart if says else None
         )
     warnings = discarded(changed, call.node.supervisor.host.controls)
-    return json_response({"Warnings": warnings or None})
+    return json_response({"Warnings": [*warnings, *unkept] or None})
 
 
 async def _update_task(call: Call, found: Found, limits: Limits, *, restarts: bool) -> None:

@@ -36,6 +36,8 @@ def with_given(image: ImageConfig, body: Any) -> ImageConfig:
         exposed_ports=tuple(dict.fromkeys((*image.exposed_ports, *read_exposed(fields)))),
         volumes=tuple(dict.fromkeys((*image.volumes, *read_volumes(fields)))),
         stop_signal=fields.text("StopSignal") or image.stop_signal,
+        on_build=fields.texts("OnBuild") or image.on_build,
+        shell=read_command(fields, "Shell") or image.shell,
         healthcheck=_healthcheck(fields, image.healthcheck),
     )
 

@@ -27,7 +27,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.api.containers.found import Found
 from swarmlet.api.convert.devices import write_devices
-from swarmlet.api.convert.hostwording import as_of_task, write_bindings
+from swarmlet.api.convert.hostwording import DISABLED, as_of_task, write_bindings
 from swarmlet.api.convert.layers import write_graph_driver
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
@@ -43,7 +43,8 @@ from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES
 #: The order of Docker's fields.
 _CONFIG = (
     "Hostname Domainname User AttachStdin AttachStdout AttachStderr ExposedPorts Tty OpenStdin "
-    "StdinOnce Env Cmd Healthcheck Image Volumes WorkingDir Entrypoint OnBuild Labels"
+    "StdinOnce Env Cmd Healthcheck Image Volumes WorkingDir Entrypoint NetworkDisabled OnBuild "
+    "Labels"
 )
 CONFIG_ORDER = tuple(_CONFIG.split())
 _HOST = (
@@ -242,6 +243,8 @@ def _write_config(container: Found) -> dict[str, Any]:
         "Entrypoint": list(config.entrypoint) if config.entrypoint is not None else None,
         "OnBuild": None,
     }
+    if DISABLED in config.as_written:
+        document[DISABLED] = True
     if not config.stop_signal:
         del document["StopSignal"]
     if config.stop_grace is not None:
@@ -353,6 +356,7 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
         # What was empty may have entries by now: an update gives limits to block devices.
         if (value := json.loads(text)) or not document.get(name):
             document[name] = value
+    document.pop(DISABLED, None)
     return _in_order(document, HOST_ORDER)
 
 

@@ -36,7 +36,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.api.convert.containerspec import read_healthcheck
 from swarmlet.api.convert.devices import read_devices
-from swarmlet.api.convert.hostwording import host_wording
+from swarmlet.api.convert.hostwording import DISABLED, host_wording
 from swarmlet.api.convert.limits import read_first_limits, read_storage
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
 from swarmlet.api.convert.network import read_driver_options
@@ -97,8 +97,9 @@ def read_create(body: Any, identify: Callable[[str], str] = str) -> ContainerCon
     config = _read_host_config(config, host)
     written = host_wording(Fields(body).child("HostConfig") or Fields({}), config)
     config = replace(config, as_written={**config.as_written, **written})
-    if fields.flag("NetworkDisabled"):
-        config = replace(config, network=NO_NETWORK)
+    if fields.flag(DISABLED):
+        as_written = {**config.as_written, DISABLED: "true"}
+        config = replace(config, network=NO_NETWORK, as_written=as_written)
     if runtime := fields.text("Runtime"):  # docker-py's older calls write it here
         config = replace(config, runtime=config.runtime or runtime)
     config = _read_networks(config, networking, mac, identify)
@@ -261,14 +262,18 @@ def _read_rest(host: Fields) -> dict[str, str | int]:
 
 def discarded_of_host(host: Fields) -> list[str]:
     """Warn of what a container is made without. Raises SpecError."""
-    warnings = [
+    asked = filter(host.integer, WINDOWS_CPUS)
+    of_windows = [f"{name} discarded: it exists on Windows only; use --cpus" for name in asked]
+    return discarded_of_kernel(host) + of_windows
+
+
+def discarded_of_kernel(limits: Fields) -> list[str]:
+    """Warn of limits of the kernel's own memory. Raises SpecError."""
+    return [
         f"{name} discarded: kernels have no such limit any more; use --memory"
         for name in ("KernelMemory", "KernelMemoryTCP")
-        if host.integer(name) > 0
+        if limits.integer(name) > 0
     ]
-    asked = filter(host.integer, WINDOWS_CPUS)
-    warnings += [f"{name} discarded: it exists on Windows only; use --cpus" for name in asked]
-    return warnings
 
 
 def read_restart(fields: Fields | None) -> RestartPolicy:

@@ -17,6 +17,8 @@ from swarmlet.fields.reader import Fields
 
 Bindings = dict[str, list[dict[str, str]]]
 
+#: The one field of as_written that is not of HostConfig, but of Config.
+DISABLED = "NetworkDisabled"
 #: Options of a mount that we tidy, or leave out where they say what holds anyway.
 MOUNT_OPTIONS = {
     "bind": "ReadOnlyForceRecursive",

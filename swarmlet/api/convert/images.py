@@ -21,6 +21,8 @@ CONTAINER_FIELDS = {
     **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr"), False),
     **dict.fromkeys(("Tty", "OpenStdin", "StdinOnce"), False),
 }
+#: Before API 1.43 a list said so of an image without a name. Those clients show no row without it.
+NAMELESS = {"RepoTags": ["<none>:<none>"], "RepoDigests": ["<none>@<none>"]}
 
 
 def write_image_row(image: ImageSummary, containers: int = -1) -> dict[str, Any]:

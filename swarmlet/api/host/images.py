@@ -28,6 +28,7 @@ from swarmlet.api.containers.found import Found, users_of_images
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.images import (
     CONTAINER_FIELDS,
+    NAMELESS,
     disk_usage_of,
     write_descriptor,
     write_image,
@@ -98,6 +99,8 @@ async def list_images(call: Call) -> Answer:
         }
         record = catalog.images[image.digest]
         row = write_image_row(image, len(names)) | {"Descriptor": write_descriptor(record.target)}
+        if call.request.is_before(1, 43) and not (row["RepoTags"] or row["RepoDigests"]):
+            row |= NAMELESS
         if shares:
             row["SharedSize"] = sum(size for id_, size in image.layers.items() if having[id_] > 1)
         if manifests:

@@ -97,6 +97,8 @@ async def list_networks(call: Call) -> Answer:
     check_values(filters, VALUES)
     await _look_around(call.node)
     rows = [row for row in _local_rows(call.node) if _row_matches(row, filters, call.node)]
+    if call.request.is_before(1, 28):  # such clients take a network without Containers for unused
+        rows = [await _inspect_local(call.node, row["Name"]) or row for row in rows]
     of_cluster = await _ask_cluster(call)
     rows += _known_rows(call) if of_cluster is None else of_cluster
     # Matched here for both halves: no worker's pattern may keep the leader busy.
