@@ -16,7 +16,7 @@ from swarmlet.runtime import syscalls
 from swarmlet.runtime.journal import JournalLog
 from swarmlet.runtime.logfile import JsonFileLog
 from swarmlet.runtime.pids import start_ticks
-from swarmlet.runtime.pump import Poller, Pump
+from swarmlet.runtime.pump import READ_BYTES, Poller, Pump
 from swarmlet.runtime.remotelog import RemoteLog
 from swarmlet.runtime.terminals import keep_open
 
@@ -53,6 +53,7 @@ class Container:
         self.console = -1  # the terminal's other end, until the exit
         self.stdin = -1
         self.log: JsonFileLog | JournalLog | RemoteLog | None = None
+        self.chunk_bytes = READ_BYTES  # of output that its log is given at once
         self.pumps: dict[str, Pump] = {}
         self.folder = ""  # where starts and exits are noted; "" for nowhere
         self.wait_status: int | None = None
@@ -93,6 +94,7 @@ class Container:
                 compressed, server = parameters.pop("compress"), parameters.pop("server", None)
                 file = JsonFileLog(**parameters, compress=compress if compressed else None)
                 self.log = file  # first, so that `close` finds it
+                self.chunk_bytes = file.chunk_bytes
                 try:
                     if server:
                         self.log = RemoteLog(file, **server, poller=poller, container=self.id)
@@ -103,7 +105,7 @@ class Container:
         if not request["terminal"]:
             for stream in ("stdout", "stderr"):
                 fd = os.open(request[stream], os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
-                self.pumps[stream] = Pump(poller, fd, stream, self.log)
+                self.pumps[stream] = Pump(poller, fd, stream, self.log, self.chunk_bytes)
 
     def make_input(self) -> int:
         """Make the pipe of its standard input, hold it open, and return the container's end.
@@ -147,7 +149,7 @@ class Container:
 
     def take_terminal(self, poller: Poller, master: int) -> None:
         self.master, self.console = master, keep_open(master)
-        self.pumps["stdout"] = Pump(poller, os.dup(master), "stdout", self.log)
+        self.pumps["stdout"] = Pump(poller, os.dup(master), "stdout", self.log, self.chunk_bytes)
 
     def discard(self, poller: Poller, stream: str, fd: int) -> None:
         """Read an exec's output *fd* for nobody."""
@@ -169,6 +171,15 @@ class Container:
         if self.folder:
             life = {"pid": self.pid, "start_ticks": self.start_ticks, "started_at": at}
             leave(f"{self.folder}/{LIFE_FILE}", life)
+
+    def take_last(self, seconds: float) -> bool:
+        """Log for *seconds* what its process has left in the pipes. Return whether that is all."""
+        until = time.thread_time() + seconds
+        for pump in self.pumps.values():
+            while pump.take_last():
+                if time.thread_time() > until:
+                    return False
+        return True
 
     def finish(self, wait_status: int | None, at: float) -> None:
         """Note the exit, take the last output, leave the exit on disk for a later daemon."""

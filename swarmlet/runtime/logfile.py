@@ -27,6 +27,10 @@ if TYPE_CHECKING:
 LINE_BYTES_MAX = 16 * 1024
 #: The most that is written at once.
 BATCH_BYTES = 64 * 1024
+#: What an empty line becomes.
+ENTRY_BYTES_MIN = 70
+#: A few milliseconds of work, for which all containers wait.
+RENAMES_AT_ONCE = 200
 #: The bytes that JSON escapes, but for the end of a line.
 _ESCAPES = {
     bytes([byte]): encode_basestring(chr(byte))[1:-1].encode()
@@ -82,6 +86,11 @@ class JsonFileLog:
                 end = data.find(b"\n", start + min(room, BATCH_BYTES) - 1) + 1 or len(data)
                 self._write(data[start:end])
                 start = end
+
+    @property
+    def chunk_bytes(self) -> int:
+        """How much output, in the shortest lines, makes it rename about RENAMES_AT_ONCE files."""
+        return RENAMES_AT_ONCE * self.file_bytes_max // (self.files_max * ENTRY_BYTES_MIN)
 
     def close(self) -> None:
         os.close(self._fd)

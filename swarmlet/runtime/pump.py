@@ -40,9 +40,9 @@ CHUNK_SECONDS, READ_BYTES_MIN = 0.004, 128
 OUTPUT_SECONDS = 0.001
 #: Seconds for which an attached reader may take nothing. A daemon that runs is never so slow.
 STALL_SECONDS = 15.0
-#: Chunks taken after the container's end, which is more than a pipe holds: a process that it left
-#: behind (PID namespace of the host) may write for ever.
-FINISH_READS_MAX = 80
+#: Taken after the container's end, which is more than a pipe holds: a process that it left behind
+#: (PID namespace of the host) may write for ever.
+LAST_BYTES_MAX = 80 * READ_BYTES
 #: Readers of one stream at a time.
 READERS_MAX = 128
 
@@ -174,10 +174,18 @@ class _Reader:
 
 
 class Pump:
-    """Read *fd*, log what comes as *stream*, copy it to the attached readers."""
+    """Read *fd*, log what comes as *stream*, copy it to the attached readers.
+
+    *chunk_bytes* is the most that the log can be given at once, where that is known to be little.
+    """
 
     def __init__(
-        self, poller: Poller, fd: int, stream: str, log: JsonFileLog | JournalLog | RemoteLog | None
+        self,
+        poller: Poller,
+        fd: int,
+        stream: str,
+        log: JsonFileLog | JournalLog | RemoteLog | None,
+        chunk_bytes: int = READ_BYTES,
     ) -> None:
         self.fd = fd
         self.stream = stream
@@ -186,7 +194,8 @@ class Pump:
         self._splitter = LineSplitter()
         self._readers: list[_Reader] = []
         self._ended = False
-        self._read_bytes = READ_BYTES
+        self._read_bytes = self._read_bytes_max = min(max(chunk_bytes, READ_BYTES_MIN), READ_BYTES)
+        self._last_bytes = 0
         os.set_blocking(fd, False)
         self._resume()
 
@@ -206,11 +215,16 @@ class Pump:
         if after_log and self._splitter.rest:
             self._send(reader, self._splitter.rest)
 
+    def take_last(self) -> bool:
+        """Take a chunk of what a process has left in the pipe; False when there is no more."""
+        taken = self._read() if self._last_bytes < LAST_BYTES_MAX else 0
+        self._last_bytes += taken
+        return bool(taken)
+
     def finish(self) -> None:
         """Take what is left in the pipe, end the log's last line, let the readers go."""
-        for _ in range(FINISH_READS_MAX):
-            if not self._read(READ_BYTES):
-                break
+        while self.take_last():
+            pass
         self._ended = True
         self._poller.forget(self.fd)
         self._note(self._splitter.finish())
@@ -248,31 +262,31 @@ class Pump:
             self._poller.watch_output(self.fd, self._on_readable)
 
     def _on_readable(self, events: int) -> None:
-        if not self._read(self._read_bytes) and events & (select.EPOLLHUP | select.EPOLLERR):
+        if not self._read() and events & (select.EPOLLHUP | select.EPOLLERR):
             # A terminal whose last user is gone: nothing will come, and HUP would not stop.
             self._poller.forget(self.fd)
 
-    def _read(self, size: int) -> bool:
-        """Move one chunk; False when there is none."""
+    def _read(self) -> int:
+        """Move one chunk, if there is one. Return its size."""
         try:
-            chunk = os.read(self.fd, size)
+            chunk = os.read(self.fd, self._read_bytes)
         except OSError:  # EAGAIN: empty; EIO: a terminal without a user
-            return False
+            return 0
         if not chunk:
-            return False
+            return 0
         began = time.thread_time()
         self._note(self._splitter.feed(chunk))
         seconds = time.thread_time() - began
         if seconds > CHUNK_SECONDS:
             self._read_bytes = max(int(len(chunk) * CHUNK_SECONDS / seconds), READ_BYTES_MIN)
         elif seconds < CHUNK_SECONDS / 2:
-            self._read_bytes = min(2 * size, READ_BYTES)
+            self._read_bytes = min(2 * self._read_bytes, self._read_bytes_max)
         for reader in list(self._readers):
             self._send(reader, chunk)
         if self.blocked:
             self._poller.forget(self.fd)
             self._poller.mind(self)
-        return True
+        return len(chunk)
 
     def _note(self, texts: list[bytes]) -> None:
         """Write *texts* to the log. One that fails is given up: the container must not hang."""

@@ -78,7 +78,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 22
+VERSION = 23
 #: An upgrade of the system removes the last Python, and with it what a zygote loads late.
 PYTHON = "{}.{}".format(*sys.version_info)
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
@@ -86,6 +86,8 @@ LIST_ITEMS_MAX = 100
 #: Seconds between two looks at an adopted process that its parent has not reaped yet.
 ADOPTED_RETRY = 0.02
 ADOPTED_RETRIES_MAX = 50
+#: Seconds at a time for the last output of a process. Few logs need more for a full pipe.
+LAST_OUTPUT_SECONDS = 0.012
 #: Seconds after a fault of the loop itself, which may come again at once.
 FAULT_PAUSE = 0.1
 
@@ -100,6 +102,8 @@ class Zygote:
         self._compressions = Compressions()
         self._exits = Exits(self.poller)
         self._retries: dict[tuple[str, str], int] = {}
+        # Dead, with output that is not in the log yet: how and when they ended.
+        self._ending: list[tuple[Container, int | None, float]] = []
         self._clients = Clients(listener, self.poller, lambda name: getattr(self, f"_do_{name}"))
         self._wake, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         # Wakes the loop: a handler in Python would run at any line of it.
@@ -114,6 +118,8 @@ class Zygote:
                 time.sleep(FAULT_PAUSE)  # noqa: TID251 (this is the zygote, not the daemon)
         while self._reap_one():
             pass  # the next zygote could not learn how they ended
+        while self._ending:
+            self._end_next()
         for container in self.containers.values():
             for pump in container.pumps.values():
                 # An unfinished line is logged now: the next zygote does not have it.
@@ -123,9 +129,13 @@ class Zygote:
         self.poller.turn(self._timeout())
         if self._retries:
             self._look_at_adopted()
+        if self._ending:
+            self._end_next()
         self.poller.drop_stalled()
 
     def _timeout(self) -> float | None:
+        if self._ending:
+            return 0
         if self._retries:
             return ADOPTED_RETRY
         return 1.0 if self.poller.blocked else None
@@ -393,7 +403,7 @@ class Zygote:
             self._reap_next()  # the signal is used up, and no other may come
 
     def _reap_next(self) -> None:
-        # The last output of one takes up to 12 ms: requests are answered before the next.
+        # The last output of one takes LAST_OUTPUT_SECONDS: requests are answered before the next.
         if self._reap_one():
             os.write(self._waker, b"\0")
 
@@ -435,8 +445,21 @@ class Zygote:
             number = os.WTERMSIG(wait_status) if wait_status is not None else 0
             self._clients.fail(container.reply, 0, f"the child was killed by signal {number}")
             container.reply = None
-        # The exit is reported even if this fails.
-        self.poller.contain(container.finish, wait_status, time.time())
+        self._end_after_output(container, wait_status, time.time())
+
+    def _end_next(self) -> None:
+        if not (ending := self._ending.pop(0))[0].forgotten:
+            self._end_after_output(*ending)
+
+    def _end_after_output(self, container: Container, wait_status: int | None, at: float) -> None:
+        # The exit is reported even if one of these fails.
+        try:
+            if not container.take_last(LAST_OUTPUT_SECONDS):
+                self._ending.append((container, wait_status, at))
+                return
+        except Exception:
+            self.poller.report()
+        self.poller.contain(container.finish, wait_status, at)
         self._clients.tell({"event": "exited", **container.facts()})
         if container.exec_id:
             del self.containers[container.key]

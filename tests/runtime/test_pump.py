@@ -14,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from swarmlet.runtime import pump
+from swarmlet.runtime.birth import Container
 from swarmlet.runtime.logfile import JsonFileLog
 from swarmlet.runtime.pump import Poller, Pump
 from swarmlet.runtime.sessions import Pipes, TerminalStream, close_all
@@ -155,6 +156,23 @@ def flood(poller: Poller, writer: int, limit: int = 1 << 20) -> int:
             idle += 1
         poller.turn(0)
     return written
+
+
+def test_a_sudden_flood_rotates_few_of_many_small_files_in_one_turn(tmp_path, poller, monkeypatch):
+    monkeypatch.setattr(pump, "OUTPUT_SECONDS", 0)
+    monkeypatch.setattr(time, "thread_time", lambda: 0)  # until now it has cost nothing
+    container = Container("loud")
+    log = {"driver": "json-file", "path": f"{tmp_path}/log", "compress": False}
+    log |= {"file_bytes_max": 4096, "files_max": 1000}
+    container.open_streams(poller, {"folder": "", "log": log, "terminal": True})
+    master, terminal = os.openpty()
+    container.take_terminal(poller, master)
+    os.write(terminal, b"\n" * 2000)
+    for _ in range(2):
+        poller.turn(1)
+    container.close(poller)
+    os.close(terminal)
+    assert 1 < len(list(tmp_path.iterdir())) < 6
 
 
 def test_a_costly_log_gets_smaller_chunks(poller: Poller, monkeypatch: pytest.MonkeyPatch) -> None:
