@@ -125,7 +125,7 @@ def port_ranges(topology: Topology, drafts: Drafts | None = None) -> list[PortRa
     for protocol in sorted(Protocol, key=attrgetter("value")):
         pools = [(some, own) for some, ports in mesh if (own := of_protocol(ports, protocol))]
         host_ports = of_protocol(topology.host_ports, protocol)
-        places = places_of(topology, host_ports)
+        places = addresses_behind(topology, host_ports)
         found += drafts.each(("port ranges", protocol), _ranges, pools, host_ports, places)
     return found
 
@@ -134,7 +134,7 @@ def of_protocol(ports: Iterable[_Port], protocol: Protocol) -> list[_Port]:
     return [port for port in ports if port.protocol is protocol]
 
 
-def places_of(topology: Topology, ports: Iterable[HostPort]) -> dict[SandboxId, IPAddress]:
+def addresses_behind(topology: Topology, ports: Iterable[HostPort]) -> dict[SandboxId, IPAddress]:
     """Return those of the topology's port_addresses that *ports* lead to."""
     known = topology.port_addresses
     return {id_: known[id_] for id_ in known.keys() & {port.sandbox for port in ports}}

@@ -34,7 +34,7 @@ import trio
 
 from overlay.conntrack import asked_port
 from overlay.drafts import Drafts
-from overlay.publishing import RELAY, RELAY_OF_ALL, mesh_backends, of_protocol, places_of
+from overlay.publishing import RELAY, RELAY_OF_ALL, addresses_behind, mesh_backends, of_protocol
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import (
     HostPort,
@@ -91,8 +91,6 @@ class Door(NamedTuple):
 _DoorOf: TypeAlias = Callable[[bytes, Any], Door | None]
 #: The protocol, the port and the address of a door.
 _Place: TypeAlias = tuple[str, int, str]
-#: All that a Redirect is made of.
-_Way: TypeAlias = tuple[_Place, int, bool, object]
 #: A client of UDP, the packed address that it sends to, and its door.
 _Flow: TypeAlias = tuple[Any, bytes, Door]
 
@@ -109,7 +107,7 @@ def doors(topology: Topology, drafts: Drafts | None = None) -> list[Door]:
             for one in topology.listeners
             if one.protocol is protocol and (not one.address or one.address.is_unspecified)
         }
-        basis = protocol.value, own, mesh, places_of(topology, own), programs
+        basis = protocol.value, own, mesh, addresses_behind(topology, own), programs
         ranked += drafts.each(protocol, _ranked, *basis)
     return [door for _, door in sorted(ranked)]
 
@@ -202,8 +200,7 @@ class SixPorts:
         self._open: dict[Door, _Open] = {}
         self._drafts = Drafts()
         # These two are turned only when they are asked: most passes change no port.
-        self._door_drafts = Drafts()
-        self._made: dict[_Way, Redirect] = {}
+        self._door_drafts, self._redirect_drafts = Drafts(), Drafts()
         self._bell = Bell()
 
     def inodes(self) -> frozenset[int]:
@@ -241,23 +238,18 @@ class SixPorts:
 
     def _redirects(self, served: Collection[_Place], servers: Servers) -> tuple[Redirect, ...]:
         """A port of the mesh that is not *served* keeps its socket: a task may be draining."""
-        before, self._made = self._made, {}
+        self._redirect_drafts.turn()
+        found = []
         for door, one in sorted(self._open.items(), key=itemgetter(0)):
             protocol, onward = Protocol(door.protocol), _onward(door, servers)
             within = None if door.address == EVERYWHERE else ip_network(door.address)
+            to_socket = partial(Redirect, protocol=protocol, to=one.port, within=within)
             for port, behind in one.doors.items():
                 place = door.protocol, port, door.address
                 is_closed = behind.target in (RELAY, RELAY_OF_ALL) and place not in served
-                way = place, one.port, is_closed, onward
-                self._made[way] = before.get(way) or Redirect(
-                    protocol=protocol,
-                    port=port,
-                    to=one.port,
-                    within=within,
-                    is_closed=is_closed,
-                    onward=onward,
-                )
-        return tuple(self._made.values())
+                make = partial(to_socket, port=port, is_closed=is_closed, onward=onward)
+                found.append(self._redirect_drafts.make(place, (one.port, is_closed, onward), make))
+        return tuple(found)
 
     def _open_missing(self, wanted: Mapping[Door, object]) -> None:
         for door in sorted(wanted.keys() - self._open.keys()):
