@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from overlay.tunnel import is_there
 from swarmlet.agent.assignment import ADVICE_FOR_AHEAD
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.amendments import Amendments
@@ -275,7 +274,6 @@ class Belonging:
             or ("" if in_touch else node.agent.link.why_no_session)
         )
         warning = node.manager.warning if node.manager is not None else ""
-        name = node.membership.interface
         return replace(
             of_host,
             state=LocalState.LOCKED if node.lock else state,
@@ -293,7 +291,7 @@ class Belonging:
                 for m in node.managers()
             ),
             address=node.address,
-            domain=name if "." in name and not is_there(name) else "",  # else a VLAN's interface
+            domain=node.membership.domain,
             error=error or warning or (ADVICE_FOR_AHEAD if node.agent.keeps_newer else ""),
         )
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from overlay.hostbridges import named_links
 from overlay.naming import Naming
+from overlay.tunnel import is_there
 from swarmlet.agent.cards import is_own
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.trees import remove_all
@@ -153,6 +154,11 @@ class Membership:
     settings: list[str] = field(default_factory=list)  # Settings.where when the above was found
     data_address: str = ""  # as in NodeFacts
     card: str = ""
+
+    @property
+    def domain(self) -> str:
+        """That by which it is advertised, if any. The interface for a VLAN has a dot, too."""
+        return self.interface if "." in self.interface and not is_there(self.interface) else ""
 
     def with_managers(self, places: Iterable[tuple[str, int]]) -> Membership:
         """With these in place of the addresses of before. Domains that it joined by stay.

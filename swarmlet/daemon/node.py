@@ -329,10 +329,9 @@ class Node:
         """Notice another address from the DHCP server, and tell the other nodes."""
         while True:
             name, toward = self._membership.interface, elsewhere(self.agent.nodes(), self.id)
-            is_domain = "." in name  # or an interface for a VLAN
-            await trio.sleep(DOMAIN_LOOK if is_domain else ADDRESS_LOOK)
+            await trio.sleep(DOMAIN_LOOK if self._membership.domain else ADDRESS_LOOK)
             try:
-                if is_domain:
+                if self._membership.domain:
                     look = partial(present_address, is_forwarded=bool(self._membership.card))
                     before = self._membership.advertise
                     address = await trio.to_thread.run_sync(

@@ -21,7 +21,7 @@ from swarmlet.manager.errors import Conflicting
 
 def node_without_session(**given: Any) -> Mock:
     node = Mock(manager=None, lock="", credentials=given["credentials"], managers=tuple)
-    node.session, node.membership.interface = trio.Event(), ""
+    node.session = trio.Event()
     node.agent.link = Mock(connected=False, why_no_session="away", wait_connected=node.session.wait)
     node.agent.link.lost_at, node.agent.keeps_newer = float("-inf"), False
 
