@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,7 +21,7 @@ from overlay.sockets import read_listeners
 from overlay.topology import HostPort, IPAddress, Network, Topology
 from swarmlet.agent.cards import source_toward
 from swarmlet.agent.localways import Member, Segment, addresses_of_host, entrance, why_untried
-from swarmlet.agent.netprobes import Fault, answers_arp, connect, in_short, ping
+from swarmlet.agent.netprobes import Fault, answers_arp, connect, in_short, misrouted, ping
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.numerals import SHORT_ID
@@ -84,8 +84,9 @@ class LocalCheck:
         if source_toward(address) in self._of_host:
             return True
         if address not in self._topology.gateway:  # netcheck.py names that subnet as a whole
-            advice = f"another route, as of a VPN, comes before ours (`ip route get {address}`)"
-            self.faults.append(Fault("", str(address), "route", advice))
+            subnets = (subnet for network in self._topology.networks for subnet in network.subnets)
+            subnet = next((one for one in subnets if address in one), ip_network(address))
+            self.faults.append(Fault("", str(address), "route", misrouted(address, subnet)))
         return False
 
     async def check_segment(self, segment: Segment) -> None:

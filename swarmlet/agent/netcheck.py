@@ -47,6 +47,7 @@ from swarmlet.agent.netprobes import (
     connect,
     in_short,
     loses_checksums,
+    misrouted,
     ping,
     resolves,
 )
@@ -229,11 +230,7 @@ class NetCheck:
             other = next(address for address in subnet.hosts() if address != own)
             if source_toward(other) != own:
                 self._misrouted.add(own)
-                ip = "ip" if own.version == 4 else "ip -6"
-                advice = (
-                    f"another route, as of a VPN, comes before ours (`ip route get {other}`): "
-                    f"leave the subnet out of it, or `{ip} rule add to {subnet} lookup main`"
-                )
+                advice = misrouted(other, subnet)
                 for bridge in (n for n in topology.networks if not (n.vni or n.parent)):
                     if any(map(subnet.overlaps, bridge.subnets)):
                         advice = f"network {bridge.name} overlaps it: give that another subnet"

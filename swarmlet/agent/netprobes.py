@@ -15,7 +15,7 @@ import trio
 from overlay import arp
 from overlay.dns import Kind as Question
 from overlay.netns import run_in_netns
-from overlay.topology import Attachment, IPAddress
+from overlay.topology import Attachment, IPAddress, IPNetwork
 from swarmlet.agent.echo import open_echo
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import leaf_of
@@ -79,6 +79,15 @@ def write_checked(checked: Checked) -> Mapping[str, object]:
         "Unheard": list(checked.unheard),
         "Attached": list(checked.attached),
     }
+
+
+def misrouted(address: IPAddress, subnet: IPNetwork) -> str:
+    """Return the advice for a *subnet* of ours, if the host sends to *address* in it elsewhere."""
+    ip = "ip" if subnet.version == 4 else "ip -6"
+    return (
+        f"another route, as of a VPN, comes before ours (`ip route get {address}`): "
+        f"leave the subnet out of it, or `{ip} rule add to {subnet} lookup main`"
+    )
 
 
 def in_short(names: Set[str]) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.lab import eventually
@@ -66,3 +68,15 @@ async def test_only_what_ought_to_work_is_a_fault() -> None:
             " web:8080: published port",
         ]
         assert "vpn does not answer on shop" in done.stderr
+
+
+async def test_the_rules_that_it_names_give_a_bridge_back_from_a_vpn() -> None:
+    async with box() as b:
+        await b.docker("network", "create", "shop")
+        await b.docker("run", "-d", "--network", "shop", "busybox", *SERVE)
+        vpn = "ip route add default dev eth0 table 52; ip rule add pref 5270 lookup 52"
+        await b.host.run("sh", "-ec", vpn)
+        said = (await b.swarmlet("net", "check", "--format", "{{.Advice}}", check=False)).stdout
+        for rule in re.findall(r"`(ip rule add [^`]+)`", said):
+            await b.host.run(*rule.split())
+        assert "all work" in (await b.swarmlet(*CHECK)).stderr
