@@ -94,7 +94,7 @@ def choose_subnet(
         return spec.subnet, gateway_of(spec.subnets[0], spec)
     pools = cluster.spec.pools
     if pools == ClusterSpec().pools:
-        pools += SPARE_POOLS  # a VPN may lead to all of the usual one
+        pools += _spare_pools(used)  # a VPN may lead to all of the usual one
     bits, more = cluster.spec.subnet_bits, INGRESS_BITS if spec.ingress else 0
     taken = [parse_subnet(one.subnet) for row in state.networks.values() for one in row.subnets]
     # Clear of the nodes' bridges too, while there is room: a container may be on both.
@@ -106,6 +106,13 @@ def choose_subnet(
         f"the address pools ({', '.join(pools)}) have no free subnet; give the network one "
         "with --subnet that no node's host uses itself"
     )
+
+
+def _spare_pools(used: Iterable[Used]) -> tuple[str, ...]:
+    """Tailscale shows single addresses of the first one, but its firewall drops all the others."""
+    first, *others = SPARE_POOLS
+    is_used = any(one.subnet.overlaps(ipaddress.ip_network(first)) for one in used)
+    return (*others, first) if is_used else SPARE_POOLS
 
 
 def _refuse_used(subnet: str, used: Iterable[Used], path: str) -> None:

@@ -151,6 +151,14 @@ def test_a_vpn_to_all_of_the_pool_leaves_others() -> None:
     assert world.add_network("net").subnet == SPARE_POOLS[0].replace("/10", "/24")
 
 
+def test_the_range_of_tailscale_comes_last_where_a_host_has_an_address_in_it() -> None:
+    world = World(1)
+    vpn = Surrounding(subnet="10.0.0.0/8", interface="tun0", is_link=False)
+    own = Surrounding(subnet="100.101.1.1/32", interface="tailscale0")
+    world.hosts = {N1: HostView(surroundings=(vpn, own))}
+    assert world.add_network("net").subnet == "172.16.0.0/24"
+
+
 def test_a_card_that_comes_later_is_told() -> None:
     world = World(2)
     net = world.add_network("net")
