@@ -76,6 +76,8 @@ RESOLVER_PORT = 61053
 #: Where connections without a backend are sent. Local everywhere, and no backend's address.
 NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
+#: Just after dstnat, where the host's own port forwards are: of equal ones the last loaded wins.
+_PUBLISHES = {hook: f"type nat hook {hook} priority -99" for hook in ("prerouting", "output")}
 
 
 def host_ruleset(
@@ -129,7 +131,7 @@ def host_ruleset(
         Chain(
             "prerouting",
             (*kept, _NOT_LOOPBACK, f"{local} jump published"),
-            "type nat hook prerouting priority dstnat",
+            _PUBLISHES["prerouting"],
         ),
         # A local client's flow is remembered before the port refuses it, so it needs a translation
         # that can be recognised and forgotten when there is a backend again.
@@ -146,7 +148,7 @@ def host_ruleset(
                 ),
                 *(f"{local} {rule}" for rule in _port_maps((p, "goto nobody") for p in closed)),
             ),
-            "type nat hook output priority -100",
+            _PUBLISHES["output"],
         ),
         Chain("arrived", arrived, "type filter hook prerouting priority raw"),
         Chain(
@@ -234,7 +236,6 @@ def host_ruleset_6(
     ports = mesh_ports_6(topology)
     gateway = naming.gateway_links(topology.named_links)
     onward = onward_rules(topology.redirects, gateway, ports)
-    nat = "type nat hook {} priority {}"
     vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
     if topology.gateway_ipv6:
         checked = f"iifname {gateway} ct state new jump {senders.CHAIN}"
@@ -247,8 +248,8 @@ def host_ruleset_6(
         *naming.link_sets(topology.named_links),
         *way_in,
         *(Chain(port.chain, port.rules) for port in ports),
-        Chain("prerouting", (*kept, *onward, *rules), hook=nat.format("prerouting", "dstnat")),
-        Chain("output", (*kept, *rules), hook=nat.format("output", "-100")),
+        Chain("prerouting", (*kept, *onward, *rules), hook=_PUBLISHES["prerouting"]),
+        Chain("output", (*kept, *rules), hook=_PUBLISHES["output"]),
         Chain(
             "input",
             (*answering, *vxlan["input"]),

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, ask_tcp, run_in, socket_in
+from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, answering, ask_tcp, run_in, socket_in
 from tests.overlay.shop import OFFICE, SHOP, WEB, place, wanted
 
 pytestmark = pytest.mark.level4
@@ -51,6 +51,15 @@ async def test_the_rule_that_the_manual_names_keeps_answers_out_of_a_vpn(cluster
         await ask_tcp(cluster.client, OUTSIDE[3], 8080, seconds=0.5)
     run_in(place(cluster, WEB[0]), "sh", "-c", "ip rule add fwmark 0x53000000/0xff000000 goto 83")
     assert (await ask_tcp(cluster.client, OUTSIDE[3], 8080)).startswith("web1 ")
+
+
+async def test_a_hosts_own_port_forward_comes_first_whoever_was_loaded_last(cluster: Lab) -> None:
+    host = cluster.hosts[0]
+    forward = "chain c { type nat hook prerouting priority dstnat; tcp dport 8080 redirect to 81; }"
+    run_in(host.namespace, "nft", f"flush ruleset; add table ip own {{ {forward}; }}")
+    assert await host.reconciler.heal()
+    async with answering(host.namespace, "own", 81):
+        assert (await ask_tcp(cluster.client, OUTSIDE[1], 8080)).startswith("own ")
 
 
 async def test_a_hosts_flow_to_a_machine_with_an_overlays_address_goes_on(cluster: Lab) -> None:
