@@ -29,6 +29,7 @@ mount -t overlay -o lowerdir={PACKAGES}/etc:/etc,upperdir=/run/upper,workdir=/ru
 BUS = """<busconfig><listen>unix:path=/run/bus</listen>
 <policy context="default"><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/>
 </policy></busconfig>"""
+IN_ZONE = "firewall-cmd --permanent --zone=work --add-interface=eth0 && firewall-cmd --reload"
 VARIABLES = "export PATH=/usr/sbin:/usr/bin DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/bus; "
 
 
@@ -62,6 +63,17 @@ async def test_a_swarm_behind_ufw_and_firewalld() -> None:
             assert found["detail"].startswith(f"{name} has no rule for {lacking}")
             await typed(host, found["fix"])
             assert (await finding(host))["detail"] == f"{name} lets the swarm pass"
+
+        for host, line, lacking in (
+            (with_ufw, "ufw deny 4789/udp", "port 4789"),
+            (with_ufw, "ufw default deny outgoing", "what goes out to other nodes"),
+            (with_firewalld, IN_ZONE, "port 7947 in zone work or port 4789 in zone work"),
+        ):
+            await typed(host, line)
+            found = await finding(host)
+            assert found["detail"].endswith(f"has no rule for {lacking}")
+            await typed(host, found["fix"])
+            assert (await finding(host))["detail"].endswith("lets the swarm pass")
 
         await s.wait_nodes_ready()  # one that was shut out for long is down, and gets no task
         await s.first.run("swarmlet", "network", "create", "shop")

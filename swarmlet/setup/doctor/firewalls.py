@@ -7,51 +7,94 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 from collections.abc import Sequence
+from contextlib import suppress
+from ipaddress import ip_address
 
+from overlay import netlink
 from overlay.hostbridges import named_links
 from overlay.naming import Naming
-from overlay.nftables import Nft, open_nft
+from overlay.nftables import LEGACY_TABLES, Nft, open_nft
 from overlay.passage import dropping
+from overlay.rtnetlink import NetlinkSocket
+from swarmlet.agent.cards import source_toward
+from swarmlet.quickclass import dataclass
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
 
 WHY = "nodes must reach each other, containers the outside, and clients the published ports"
 #: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
 WIREGUARD_PORTS = 3
+ELSEWHERE = ip_address("192.0.2.1")  # RFC 5737
 #: Clients of IPv6 are redirected to ports that the kernel chooses (agent/sixports.py), which no
 #: command of ufw can name. firewalld has such a rule by itself.
 UFW_REDIRECTED = "-A ufw6-before-input -m conntrack --ctstate DNAT -j ACCEPT"
 
 
-def firewall(group: str, port: int, data_path_port: int) -> Finding:
-    """Find chains that drop what no rule allows; of ufw and firewalld, read the rules, too."""
-    error: str | None = NOT_TRIED
-    name, detail, optional = "", "drops nothing by default", False
+@dataclass(frozen=True, slots=True)
+class _Seen:
+    name: str = ""  # of the firewall; "" for an unknown one
+    error: str | None = None  # how it is in the way
+    zone: str = ""  # of firewalld, where the card has another than the default one
+    outgoing: bool = False  # ufw drops that by default, too
+
+
+def firewall(group: str, port: int, data_path_port: int, address: str = "") -> Finding:
+    """Find chains that drop what no rule allows; of ufw and firewalld, read the rules, too.
+
+    *address* is that by which other nodes reach this one, if it is known.
+    """
+    seen, detail, optional = _Seen(error=NOT_TRIED), "drops nothing by default", False
     named: list[str] = []
     if os.geteuid() == 0:
         try:
             named = named_links(Naming())
-            name, error = _look(open_nft(), port, data_path_port, named=named)
-            detail, optional = f"{name} lets the swarm pass" if name else detail, True
+            seen = _look(open_nft(), port, data_path_port, named=named, card=_card_of(address))
+            detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
+            if any(path.exists() and "filter" in path.read_text() for path in LEGACY_TABLES):
+                detail += "; the rules of iptables-legacy were not read"
         except OSError as failure:
-            error = f"cannot be read: {failure}"
-    fix = opening(name, port, data_path_port, named)
+            seen = _Seen(error=f"cannot be read: {failure}")
+    fix = opening(seen.name, port, data_path_port, named, zone=seen.zone, outgoing=seen.outgoing)
+    error = seen.error
     return feature(group, "firewall", error, why=WHY, fix=fix, optional=optional, detail=detail)
 
 
-def _look(nft: Nft, *ports: int, named: Sequence[str] = ()) -> tuple[str, str | None]:
-    """Return the firewall's name, "" for an unknown one, and how it is in the way."""
+def _card_of(address: str) -> str:
+    """The interface that has *address*, else that of the way out, else the first; or ""."""
+    with suppress(OSError), NetlinkSocket() as sock:
+        cards = {
+            own: socket.if_indextoname(index)
+            for family in (socket.AF_INET, socket.AF_INET6)
+            for index, _, own, _ in netlink.read_addresses(sock, family)
+            if not own.is_loopback
+        }
+        likely = ip_address(address) if address else None, source_toward(ELSEWHERE), *cards
+        return next((cards[own] for own in likely if own in cards), "")
+    return ""
+
+
+def _look(nft: Nft, *ports: int, named: Sequence[str], card: str) -> _Seen:
     listing = nft("list chains\n")
-    chains = dropping(listing)
+    chains, zone, outgoing = dropping(listing), "", False
     if "table inet firewalld " in listing:  # its chains accept by default, and end with a reject
-        name, table = "firewalld", "inet firewalld"
+        name, rules = "firewalld", nft("list table inet firewalld\n")
+        zone, incoming = _zone_of(rules, card)
     elif "chain ufw-user-input " in listing and chains:
-        name, table = "ufw", "ip filter"
+        name, table = "ufw", nft("list table ip filter\n")
+        incoming, sent, rules = (
+            _chains(table, f"{hook.upper()}|ufw-.*-{hook}")
+            for hook in ("input", "output", "forward")
+        )
+        outgoing = "ip filter OUTPUT" in dropping(listing, ("output",))
     else:
         chains = dropping(listing, nft=nft)  # rules by hand often end with one that stops the rest
-        return "", f"drops by default in {', '.join(chains)}" if chains else None
-    rules = nft(f"list table {table}\n")
-    lacking = [f"port {port}" for port in ports if not names_port(rules, port)]
+        return _Seen(error=f"drops by default in {', '.join(chains)}" if chains else None)
+    is_trusted = re.search(r"^\s*accept$", incoming, re.MULTILINE)
+    where = f" in zone {zone}" if zone else ""
+    lacking = [f"port {n}{where}" for n in ports if not (is_trusted or names_port(incoming, n))]
+    if outgoing and not all(names_port(sent, port) for port in ports):
+        lacking.append("what goes out to other nodes")
     links = {"swl-": "the interfaces of containers", **{f'{one}"': one for one in named}}
     for link, words in links.items():
         if not all(re.search(f'{way}ifname .*"{re.escape(link)}', rules) for way in "io"):
@@ -61,33 +104,66 @@ def _look(nft: Nft, *ports: int, named: Sequence[str] = ()) -> tuple[str, str | 
         accepted = r'(\bdnat\b|xt match "?conntrack).* accept'
         if not re.search(accepted, nft("list table ip6 filter\n"), re.IGNORECASE):
             lacking.append("IPv6 clients of published ports")
-    return name, f"{name} has no rule for {' or '.join(lacking)}" if lacking else None
+    error = f"{name} has no rule for {' or '.join(lacking)}" if lacking else None
+    return _Seen(name, error, zone, outgoing)
+
+
+def _chains(table: str, names: str) -> str:
+    """The rules of those chains in the listing of a *table* that the pattern *names* matches."""
+    return "".join(re.findall(rf"^\tchain (?:{names}) {{$([\s\S]*?)^\t}}", table, re.MULTILINE))
+
+
+def _zone_of(table: str, card: str) -> tuple[str, str]:
+    """Return the zone of firewalld that *card* has, "" for the default one, and the rules that
+    other nodes may meet: those of that zone, of policies, and of zones that go by the sender."""
+    choices = _chains(table, r"filter_INPUT_ZONES\w*")
+    ways = re.findall(r"^\s*(.*?) ?goto filter_IN_(\S+)$", choices, re.MULTILINE)
+    if not ways:
+        return "", table  # of a version that words it otherwise
+    own = next((zone for match, zone in ways if f'"{card}"' in match), "")
+    zone = re.escape(own or ways[-1][1])
+    others = "".join(f"|{re.escape(other)}" for match, other in ways if "saddr" in match)
+    return own, _chains(table, rf"filter_IN_(?:{zone}|(?:{zone}|policy_\S+{others})_[a-z]+)")
 
 
 def names_port(rules: str, port: int) -> bool:
-    """Whether one of *rules* is for *port*, alone or in a list or range. Pure."""
-    named = " ".join(re.findall(r"dports? ([-\d:,{ ]+)", rules))
+    """Whether one of *rules* lets *port* pass, alone or in a list or range. Pure."""
+    passing = re.sub(r"^.*\b(drop|reject)\b.*$", "", rules, flags=re.MULTILINE | re.IGNORECASE)
+    named = " ".join(re.findall(r"dports? ([-\d:,{ ]+)", passing))
     spans = re.findall(r"(\d+)(?:[-:](\d+))?", named)
     return any(int(first) <= port <= int(last or first) for first, last in spans)
 
 
-def opening(name: str, port: int, data_path_port: int, named: Sequence[str] = ()) -> str:
+def opening(
+    name: str,
+    port: int,
+    data_path_port: int,
+    named: Sequence[str] = (),
+    *,
+    zone: str = "",
+    outgoing: bool = False,
+) -> str:
     """Return what opens the firewall *name* for the swarm: its commands, or else words. Pure.
 
-    *named* are the interfaces of networks that have a bridge name.
+    *named* are the interfaces of networks that have a bridge name. Other nodes are in that *zone*
+    of firewalld. With *outgoing*, ufw has to allow that, too.
     """
     links = "swl-+", *named
     first, last = port + 1, port + WIREGUARD_PORTS
     if name == "ufw":
-        rules = [f"allow {port}", f"allow {data_path_port}/udp", f"allow {first}:{last}/udp"]
+        between = f"{port}", f"{data_path_port}/udp", f"{first}:{last}/udp"
+        rules = [f"allow {one}" for one in between]
+        if outgoing:
+            rules += [f"allow out {one}" for one in (*between, *(f"on {link}" for link in links))]
         rules += [f"route allow {way} on {link}" for link in links for way in ("in", "out")]
-        edit = f"sed -i '/^# End required lines/a {UFW_REDIRECTED}' /etc/ufw/before6.rules"
+        once = f"/^{UFW_REDIRECTED}$/d; /^# End required lines/a {UFW_REDIRECTED}"
+        edit = f"sed -i '{once}' /etc/ufw/before6.rules"
         return " && ".join((*(f"ufw {rule}" for rule in rules), edit, "ufw reload"))
     if name == "firewalld":
         ports = f"{port}/tcp", f"{port}-{last}/udp", f"{data_path_port}/udp"
         added = " ".join(f"--add-port={one}" for one in ports)
         steps = (
-            f"--permanent {added}",
+            f"--permanent --zone={zone} {added}" if zone else f"--permanent {added}",
             "--permanent --zone=trusted" + "".join(f" --add-interface={link}" for link in links),
             "--reload",
         )

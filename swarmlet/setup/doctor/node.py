@@ -23,6 +23,7 @@ class Daemon:
 
     silence: str | None = None  # why it has said nothing, although it is there
     in_swarm: bool = False
+    address: str = ""  # by which other nodes reach it
     data_path_port: int | None = None  # of its swarm: only a manager tells
     warnings: tuple[str, ...] = ()  # about the addresses of its networks
 
@@ -49,6 +50,7 @@ def ask(run_dir: Path) -> Daemon:
             networks = client.get("/networks")
     return Daemon(
         in_swarm=swarm["LocalNodeState"] != "inactive",
+        address=swarm.get("NodeAddr") or "",
         data_path_port=(swarm.get("Cluster") or {}).get("DataPathPort"),
         warnings=tuple(text for network in networks for text in network.get("Warnings") or ()),
     )
