@@ -30,7 +30,7 @@ of the host that asks on every interface would take its router and name server f
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 
@@ -63,6 +63,7 @@ from overlay.rulesets import (
     gateway_resolver_chains,
     host_ruleset,
     host_ruleset_6,
+    not_a_router,
 )
 from overlay.shortcuts import shortcuts_for
 from overlay.tables import Chain
@@ -91,6 +92,7 @@ MULTICAST, BROADCAST = ip_network("224.0.0.0/4"), ip_network("255.255.255.255/32
 MULTICAST_6 = ip_network("ff00::/9"), ip_network("ff80::/9")
 #: The host's switch for forwarding IPv6; kernel.py sees to what else it changes.
 FORWARDING_6 = "ipv6/conf/all/forwarding"
+FORWARDING = {4: "ipv4/ip_forward", 6: FORWARDING_6}
 
 
 def desired(topology: Topology, names: Naming, underlay_mtu_bytes: int) -> frozenset[Resource]:
@@ -118,11 +120,13 @@ class Designer:
         self.tracks_vxlan = True
         #: Whether its kernel can copy packets (defaultbridge.py); None: not needed so far.
         self.can_copy: bool | None = None
+        #: By version of IP that the host forwards for us: the interfaces that did not before.
+        self.unrouted: Mapping[int, Sequence[str]] = {}
 
     def design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         """Return everything that must exist on this host."""
         kernel = self.care, self.undoes_early_demux, self.has_shortcuts, self.tracks_vxlan
-        basis = topology, underlay_mtu_bytes, kernel, self.can_copy
+        basis = topology, underlay_mtu_bytes, kernel, self.can_copy, self.unrouted
         if self._last is None or self._last[0] != basis:
             self._last = None  # if this fails, the drafts have gone on without it
             self._last = basis, self._design(topology, underlay_mtu_bytes)
@@ -140,6 +144,7 @@ class Designer:
             self.undoes_early_demux,
             self.tracks_vxlan,
             bool(self.can_copy),
+            self.unrouted,
         )
         finish = partial(_with_shortcuts, topology) if self.has_shortcuts else _resources
         return {
@@ -183,11 +188,13 @@ class _Builder:
         undoes_early_demux: bool,
         tracks_vxlan: bool,
         can_copy: bool,
+        unrouted: Mapping[int, Sequence[str]],
     ) -> None:
         self._topology = topology
         self._care = care
         self._undoes_early_demux = undoes_early_demux
         self._tracks_vxlan, self._can_copy = tracks_vxlan, can_copy
+        self._unrouted = unrouted
         self._names = names
         self._underlay_mtu_bytes = underlay_mtu_bytes
         least_bytes = IPV6_MTU_BYTES_MIN if topology.gateway_ipv6 else 0
@@ -239,7 +246,7 @@ class _Builder:
         topology, names = self._topology, self._names
         ingress = self._networks[topology.ingress.network] if topology.ingress else None
         mtu_bytes = self._ingress_mtu_bytes
-        yield Sysctl(HOST, "ipv4/ip_forward", "1")
+        yield Sysctl(HOST, FORWARDING[4], "1")
         yield from wiring.tracking(HOST)
         named = tuple(link for link in topology.named_links if not names.is_own(link))
         yield Passage(HOST, names.links, named)
@@ -252,15 +259,16 @@ class _Builder:
             drafts=self._drafts,
             can_copy=self._can_copy,
         )
-        yield Ruleset(HOST, names.table, chains)
+        apart, apart_6 = (not_a_router(topology, names, v, self._unrouted) for v in (4, 6))
+        yield Ruleset(HOST, names.table, (*chains, *apart))
         gateway_ipv6 = topology.gateway_ipv6
-        forwards_ipv6 = gateway_ipv6 or topology.enters_by_ipv6
-        if forwards_ipv6:
+        if topology.forwards_ipv6:
             yield Sysctl(HOST, FORWARDING_6, "1")
-        has_ipv6 = forwards_ipv6 or internal.has_ipv6(topology)
+        # The switch stays on when the last sandbox of IPv6 has gone.
+        has_ipv6 = topology.forwards_ipv6 or apart_6 or internal.has_ipv6(topology)
         if topology.redirects or has_ipv6 or topology.underlay.address.version == 6:
             chains = host_ruleset_6(topology, names, mtu_bytes, tracks_vxlan=tracks)
-            yield Ruleset(HOST, names.table_6, chains)
+            yield Ruleset(HOST, names.table_6, (*chains, *apart_6))
         yield from wiring.bridge_in(naming.GATEWAY_NAMESPACE, self._gateway_mtu_bytes)
         mac = naming.derived_mac(HOST, names.gateway_link)
         link = names.gateway_link

@@ -231,6 +231,14 @@ class Pass:
         except OSError:
             return Care.NONE  # whatever is missing, the tables themselves will say so
 
+    def mind_forwarding(self, topology: Topology) -> dict[int, list[str]]:
+        """See to what follows from it that the host forwards for us. Return Designer.unrouted."""
+        self._visits.enter(HOST)
+        self._saved.keep_advertised_routes()  # `ifup` sets accept_ra again
+        wanted = {4: True, 6: topology.forwards_ipv6}
+        found = {v: self._saved.unrouted(v, will_forward=on) for v, on in wanted.items()}
+        return {version: links for version, links in found.items() if links is not None}
+
     def can_copy(self) -> bool:
         """Whether this machine can copy packets, for the default bridge."""
         try:

@@ -466,8 +466,10 @@ class Reconciler:
             self._designer.can_copy = await self._in_kernel(Pass.can_copy)
         if self._unsure is None or topology.underlay != self._measured_for:
             await self._measure(topology)
-        if self._unsure is None or HOST in self._unsure:
+        if looks_at_host := self._unsure is None or HOST in self._unsure:
             self._designer.tracks_vxlan = await self._in_thread(self._has_firewall)
+        if looks_at_host or (topology.forwards_ipv6 and 6 not in self._designer.unrouted):
+            self._designer.unrouted = await self._in_kernel(lambda k: k.mind_forwarding(topology))
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
         # which the daemon must not miss its heartbeats.

@@ -38,7 +38,7 @@ In a sandbox (connections of the task, and those that come in through the mesh):
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import product
 
 from overlay import defaultbridge, internal, senders
@@ -214,6 +214,36 @@ def host_ruleset(
                 *detour["postrouting"],
             ),
             "type nat hook postrouting priority srcnat",
+        ),
+    )
+
+
+def not_a_router(
+    topology: Topology, naming: Naming, version: int, unrouted: Mapping[int, Sequence[str]]
+) -> tuple[Chain, ...]:
+    """Keep the *unrouted* interfaces of the host apart, as they were before it forwarded for us.
+
+    A host that translates addresses is meant to route, as for a hotspot that is started later. That
+    is known only after the hook for forwarding.
+    """
+    links = unrouted.get(version, ())
+    cards = [f'"{n}"' for n in links if not (naming.is_own(n) or n in topology.named_links)]
+    if len(cards) < 2:
+        return ()
+    among, same = ", ".join(cards), ", ".join(f"{card} . {card}" for card in cards)
+    # The host's own packets may name an input interface here: that of a tunnel which has wrapped
+    # them, or for neighbour discovery the one that they leave by.
+    across = f"iifname {{ {among} }} oifname {{ {among} }} iifname . oifname != {{ {same} }}"
+    rules = ["fib saddr type local accept", "ct status snat,dnat accept", "drop"]
+    if version == 4 or topology.gateway_ipv6:  # we translate those, whoever has sent under them
+        inside = _inside(topology, version, hidden=True)
+        rules.insert(0, f"ct original {FAMILY[version]} saddr {inside} drop")
+    return (
+        Chain("not_a_router", tuple(rules)),
+        Chain(
+            "across",
+            (f"{across} goto not_a_router",),
+            "type filter hook postrouting priority srcnat + 1",
         ),
     )
 

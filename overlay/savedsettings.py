@@ -5,19 +5,24 @@ Sync; works in the namespace of the calling thread.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from overlay import nftables
-from overlay.desired import FORWARDING_6
+from overlay.desired import FORWARDING, FORWARDING_6
 
 PROC_SYS_NET = Path("/proc/sys/net")
+ACCEPTS_RA = "ipv6/conf/*/accept_ra"
 #: What the kernel sets along with a setting, and would not give back with it.
 SET_ALONG = {
-    "ipv4/ip_forward": ("ipv4/conf/*/forwarding", "ipv4/conf/all/accept_redirects"),
+    FORWARDING[4]: ("ipv4/conf/*/forwarding", "ipv4/conf/all/accept_redirects"),
     FORWARDING_6: ("ipv6/conf/*/forwarding",),
 }
+
+#: That setting of one interface, if a rule can name it.
+_FORWARDS = r"ipv{}/conf/(?!(?:all|default|lo)/)([\w.@+-]+)/forwarding"
 
 
 class SavedSettings:
@@ -30,13 +35,25 @@ class SavedSettings:
         """Remember what *name* is, which is about to be changed."""
         saved = self._read()
         if name not in saved:
-            along = (path for one in SET_ALONG.get(name, ()) for path in PROC_SYS_NET.glob(one))
-            for path in PROC_SYS_NET / name, *along:  # in the order in which they are given back
-                with suppress(FileNotFoundError):  # a card's that is gone
-                    saved.setdefault(str(path.relative_to(PROC_SYS_NET)), _value_of(path))
-            self._write(saved)
+            self._write(saved | {k: v for k, v in _present(name).items() if k not in saved})
         if name == FORWARDING_6:
-            self._keep_advertised_routes(saved)
+            self.keep_advertised_routes()
+
+    def unrouted(self, version: int, *, will_forward: bool) -> list[str] | None:
+        """Return the interfaces that did not forward that *version* of IP until we switched it on.
+
+        None if we have not, and are not about to.
+        """
+        switch, before = FORWARDING[version], self._read()
+        if switch not in before:
+            if not will_forward:
+                return None
+            before = _present(switch)
+        if before.get(switch) != "0":
+            return []
+        off = (name for name, value in before.items() if value == "0")
+        found = (re.fullmatch(_FORWARDS.format(version), name, re.ASCII) for name in off)
+        return sorted(one[1] for one in found if one)
 
     def restore(self) -> bool:
         """Give the host its own back, once our tables are gone; False if nothing was changed.
@@ -53,25 +70,27 @@ class SavedSettings:
         self._path.unlink(missing_ok=True)
         return bool(saved)
 
-    def _keep_advertised_routes(self, saved: Mapping[str, str]) -> None:
-        """Let the host's cards go on listening to routers.
+    def keep_advertised_routes(self) -> None:
+        """Let the host's cards go on listening to routers, if it forwards IPv6 only for us.
 
         A host that forwards stops that, and drops its default route, unless accept_ra is 2.
         """
-        files = (PROC_SYS_NET / "ipv6/conf").glob("*/accept_ra")
-        listening = [path for path in files if _value_of(path) == "1"]
+        saved = self._read()
+        if saved.get(FORWARDING_6) != "0":
+            return
+        listening = {name: "1" for name, value in _values(ACCEPTS_RA).items() if value == "1"}
         if listening:
-            new = {str(path.relative_to(PROC_SYS_NET)): "1" for path in listening}
-            self._write({**saved, **new})
-        for path in listening:
-            path.write_text("2")
+            self._write(saved | listening)
+        for name in listening:
+            with suppress(FileNotFoundError):  # a card's that is gone
+                (PROC_SYS_NET / name).write_text("2")
 
     def _read(self) -> dict[str, str]:
         try:
             lines = self._path.read_text().splitlines()
         except FileNotFoundError:
             return {}
-        return dict(line.split("=", 1) for line in lines if "=" in line)
+        return dict(line.rsplit("=", 1) for line in lines if "=" in line)
 
     def _write(self, saved: Mapping[str, str]) -> None:
         temporary = self._path.with_suffix(".new")
@@ -92,5 +111,14 @@ def _masqueraded() -> set[str]:
     return {name for name, own in (("ipv4", "ip"), ("ipv6", "ip6")) if found & {own, "inet"}}
 
 
-def _value_of(path: Path) -> str:
-    return path.read_text().strip()
+def _present(name: str) -> dict[str, str]:
+    """That setting and what is set along with it, in the order in which they are given back."""
+    return _values(name, *SET_ALONG.get(name, ()))
+
+
+def _values(*patterns: str) -> dict[str, str]:
+    found = {}
+    for path in (path for pattern in patterns for path in PROC_SYS_NET.glob(pattern)):
+        with suppress(FileNotFoundError):  # a card's that is gone
+            found[str(path.relative_to(PROC_SYS_NET))] = path.read_text().strip()
+    return found

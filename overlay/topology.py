@@ -469,6 +469,10 @@ class Topology:
         """Whether this host can take clients of IPv6 into the ingress network."""
         return self.has_ipv6 and self.own_ingress is not None and 6 in self.ingress_subnets
 
+    @property
+    def forwards_ipv6(self) -> bool:
+        return self.gateway_ipv6 is not None or self.enters_by_ipv6
+
     @cached_property
     def vtep_of(self) -> Mapping[tuple[NetworkId, IPAddress], IPAddress]:
         """The host of every address that is known, by network and address.

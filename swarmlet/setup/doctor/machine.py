@@ -328,7 +328,8 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         data_port(data_path_port, daemon, run_dir),
         *addresses(daemon),
         host_name(socket.gethostname()),
-        firewall(NETWORK, port, data_path_port),
+        firewall(NETWORK, port, data_path_port, daemon.address),
+        *traffic.routing(NETWORK, run_dir),
         *traffic.examine(NETWORK),
         clock(time.time(), is_synchronised()),
         *disk(

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from overlay.naming import Naming
+from overlay.savedsettings import SavedSettings
 from swarmlet.setup import netmanagers
 from swarmlet.setup.doctor.findings import Finding, feature
 
@@ -23,6 +25,20 @@ IFREQ_BYTES = 40
 
 def examine(group: str) -> list[Finding]:
     return [*managers(group), *tables(group), *cards(group)]
+
+
+def routing(group: str, run_dir: Path) -> Iterator[Finding]:
+    """Nothing is amiss, but `sysctl` shows forwarding as on, and somebody may expect routing."""
+    with suppress(OSError):
+        saved = SavedSettings(run_dir)
+        unrouted = {link for v in (4, 6) for link in saved.unrouted(v, will_forward=False) or ()}
+        if len(links := sorted(link for link in unrouted if not Naming().is_own(link))) > 1:
+            detail = (
+                f"none between {', '.join(links)}, as before the daemon; "
+                "for a router, switch forwarding on in /etc/sysctl.d and reboot"
+            )
+            why = "forwarding for containers does not join the host's networks"
+            yield feature(group, "routing", None, why=why, fix="", detail=detail)
 
 
 def managers(group: str) -> Iterator[Finding]:
