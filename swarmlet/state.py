@@ -404,8 +404,9 @@ class Snapshot:
     newer: tuple[Newer, ...] = ()
 
 
-#: Rows that are packed at a time for a snapshot: a millisecond's work.
+#: Rows that are packed at a time for a snapshot, or their bytes: a millisecond's work.
 ROWS_AT_ONCE: Final = 64
+BYTES_AT_ONCE: Final = 256 << 10
 
 
 def encode_snapshot(state: ClusterState) -> Iterator[bytes]:
@@ -420,7 +421,7 @@ def encode_snapshot(state: ClusterState) -> Iterator[bytes]:
         packer.pack_array_header(len(rows))
         for number, row in enumerate(rows.values(), 1):
             packer.pack(pack(row))
-            if number % ROWS_AT_ONCE == 0:
+            if number % ROWS_AT_ONCE == 0 or len(packer.getbuffer()) >= BYTES_AT_ONCE:
                 yield packer.bytes()
                 packer.reset()
     packer.pack([encoder_of(Newer)(record) for record in state.newer.values()])

@@ -149,6 +149,13 @@ def test_a_snapshot_holds_the_whole_state() -> None:
     assert state.template_of(state.tasks[TaskId("t")]) == template
 
 
+def test_large_rows_come_one_to_a_piece_of_a_snapshot() -> None:
+    state = put(ClusterState(), *(node(name * 500_000) for name in "abcde"))
+    pieces = list(encode_snapshot(state))
+    assert max(map(len, pieces)) < 600_000
+    assert decode_snapshot_untrusted(b"".join(pieces)) == state
+
+
 def test_states_that_hold_the_same_have_the_same_digest_also_from_a_snapshot() -> None:
     empty = ClusterState()
     state = put(put(empty, node("a"), node("b")), node("c"))
