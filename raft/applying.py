@@ -126,6 +126,7 @@ class Applier:
         self._older_index = 0
         self._snapshot_bytes = 0
         self._bytes_since = 0
+        self._freed_before = 0  # what the machine had freed when the last snapshot was taken
         self._snapshot_due = trio.Event()
         self._taking = trio.Lock()
         self._replace = False
@@ -227,7 +228,13 @@ class Applier:
         if self.applied - self.snapshot_index >= self._snapshot_entries:
             return True
         limit = max(SNAPSHOT_FACTOR * self._snapshot_bytes, SNAPSHOT_BYTES_MIN)
-        return self._bytes_since > limit
+        # A start would hold all of that in memory, only to drop it again.
+        freed, read = self._freed - self._freed_before, self._snapshot_bytes + self._bytes_since
+        return self._bytes_since > limit or freed > max(read // 2, SNAPSHOT_BYTES_MIN)
+
+    @property
+    def _freed(self) -> int:
+        return getattr(self._machine, "freed_bytes", 0)
 
     async def _restore(self, snapshot: SnapshotMeta, stored: Stored) -> None:
         file = await self._offload(self.snapshots.open, snapshot_name(snapshot))
@@ -237,6 +244,7 @@ class Applier:
         self._proposals.forget_to(snapshot.index)
         self.applied, self._applied_term = snapshot.index, snapshot.term
         self._note_snapshot(snapshot, file.state_bytes)
+        self._freed_before = self._freed
         self._wake_waiting()
         self._restored(stored)
         logger.info("snapshot restored index=%d bytes=%d", snapshot.index, file.state_bytes)
@@ -318,7 +326,7 @@ class Applier:
         snapshot = SnapshotMeta(index, term, configuration)
         content = self.snapshots.content(snapshot, self._machine.snapshot())
         started = trio.current_time()
-        self._bytes_since = 0
+        self._bytes_since, self._freed_before = 0, self._freed
         try:
             made = self._offload.made_here(iter(content))
             await self._offload(self.snapshots.keep, snapshot, made)

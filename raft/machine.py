@@ -15,7 +15,11 @@ from raft.values import dataclass
 
 
 class StateMachine(Protocol):
-    """The replicated state. Called from the Trio thread, one call at a time, in log order."""
+    """The replicated state. Called from the Trio thread, one call at a time, in log order.
+
+    It may have an attribute `freed_bytes`: by about how much commands have made its snapshot
+    smaller, in all. A snapshot is then also taken when half of the state has gone.
+    """
 
     def apply(self, index: int, position: int, term: int, command: bytes) -> object:
         """Apply *command*, the *position*-th of entry *index*; return the proposer's result.

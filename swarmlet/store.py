@@ -17,6 +17,7 @@ import trio
 from raft.machine import Committed, Dropped, Unknown
 from raft.messages import ServerId
 from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.model import Table
 from swarmlet.state import (
     SCHEMA,
     STEP_BYTES_MAX,
@@ -76,6 +77,8 @@ class Store:
         self._changed = trio.Event()
         self._log: Log | None = None
         self._unsettled: int | None = None  # the term of a change that may yet be applied
+        #: Of the objects that were deleted, but for tasks: they are many, and small.
+        self.freed_bytes = 0
 
     # What Raft calls.
 
@@ -88,6 +91,11 @@ class Store:
             # Refused alike on every manager, for the bytes are the same everywhere.
             return Conflict(f"unreadable change: {exc}")
         state, verdict = apply(self._state, change, index=index, entry_term=term)
+        if isinstance(verdict, Applied):
+            gone = (
+                self._state.find(d.table, d.id) for d in change.deletes if d.table is not Table.TASK
+            )
+            self.freed_bytes += sum(len(pack(row)) for row in gone if row is not None)
         self._adopt(state)
         return verdict
 

@@ -28,7 +28,9 @@ from swarmlet.model import (
 )
 from swarmlet.session import RECORDS_BYTES_MAX, RECORDS_MAX, Kind, in_pieces
 from swarmlet.state import Draft
+from tests.manager.leading import lead
 from tests.manager.test_assignments import of_kind, told
+from tests.manager.test_control import control_of
 from tests.manager.world import World, service_spec, with_task
 
 
@@ -251,3 +253,11 @@ def test_every_piece_of_an_assignment_fits_into_a_frame() -> None:
         assert len(piece) <= RECORDS_MAX
         assert len(piece) == 1 or sum(piece) <= RECORDS_BYTES_MAX
     assert list(in_pieces([], len)) == [()]
+
+
+async def test_the_store_tells_raft_how_much_was_deleted() -> None:
+    control = control_of(leadership := lead(World(1)))
+    made = await control.create_payload(Config, name="large", data=bytes(100_000), labels={})
+    assert leadership.store.freed_bytes == 0
+    await control.remove_payload(Config, made.id)
+    assert 100_000 < leadership.store.freed_bytes < 101_000
