@@ -8,9 +8,9 @@ the swarm has, and the user is told so.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
@@ -27,7 +27,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.errors import NoSuchImage as NoSuchImage  # here in the first release
 from swarmlet.manager.pins import Pinned
-from swarmlet.model import ImageTag, NodeState, Role, Table
+from swarmlet.model import ImageTag, NodeState, Role, Service, Table
 
 if TYPE_CHECKING:
     from swarmlet.manager.leadership import Leadership
@@ -42,11 +42,15 @@ SHORT_DIGEST = 19
 #: Seconds for the only node with an image to open its next session, on a long line, too.
 RETURN_PATIENCE = 15.0
 
+#: By an image's name, and whether of previous versions: when a service last chose each digest.
+_Used: TypeAlias = dict[tuple[str, bool], dict[str, float]]
+
 
 class ImagePinner:
     def __init__(self, store: ImageStore, leadership: Callable[[], Leadership | None]) -> None:
         self._store = store
         self._leadership = leadership
+        self._used: tuple[object, _Used] = None, {}  # and the services that it is of
 
     async def choose(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
         """Return *image*, as it is written, with its digest; *registry_auth* is for its registry.
@@ -189,16 +193,34 @@ class ImagePinner:
         leadership = self._leadership()
         if leadership is None:
             return
-        holders = leadership.observations.holders
-        parse = cache(parse_reference)  # hundreds of services have a few images
-        for service in leadership.store.state.services.values():
+        services = leadership.store.state.services
+        if self._used[0] is not services:
+            self._used = services, _used_by(services.values())
+        for digest, at in self._used[1].get((name, before), {}).items():
+            if digest in leadership.observations.holders:
+                yield at, digest
+
+
+def _used_by(services: Iterable[Service]) -> _Used:
+    found: _Used = {}
+    familiar = cache(_familiar)  # hundreds of services have a few images
+    for service in services:
+        for before, spec in (False, service.spec), (True, service.previous_spec):
             at = service.image_at or service.spec_version_at or service.created_at
-            spec = service.previous_spec if before else service.spec
             for container in spec.task.containers if spec is not None else ():
                 tagged, _, digest = container.image.partition("@")
-                if digest in holders and parse(tagged).familiar == name:
-                    yield at, digest
+                if digest:
+                    times = found.setdefault((familiar(tagged), before), {})
+                    times[digest] = max(at, times.get(digest, at))
                 at = service.created_at  # when a companion got its image is not stored
+    return found
+
+
+def _familiar(name: str) -> str:
+    try:
+        return parse_reference(name).familiar
+    except BadReference:  # of one service, which must not hinder all others
+        return ""
 
 
 def _returns(leadership: Leadership, name: str) -> bool:

@@ -51,7 +51,7 @@ from swarmlet.manager.pins import hold_update, images_in, pin, with_images
 from swarmlet.manager.placement import address_faults
 from swarmlet.manager.rows import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
-from swarmlet.manager.writing import Writer
+from swarmlet.manager.writing import Unchanged, Writer
 from swarmlet.model import (
     Cluster,
     ClusterSpec,
@@ -225,6 +225,8 @@ class Control:
             # With a rollback, Docker's client sends the login for the image that is left.
             current = with_login(current, registry_auth, current.spec if rollback else wanted)
             if if_changed and wanted.task == current.spec.task:
+                if current == state.services[service]:
+                    raise Unchanged(current)  # stacks are deployed by the minute, onto SD cards
                 draft.put(current)
                 return current
             changed = put_spec(draft, current, wanted, allocator, now, update=update)

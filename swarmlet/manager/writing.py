@@ -36,6 +36,13 @@ REQUEST_LIFE: Final = 900.0
 FORGOTTEN_MAX: Final = 8
 
 
+class Unchanged(Exception):
+    """A write has found that *row* is as it should be. Nothing goes into the log then."""
+
+    def __init__(self, row: Any) -> None:
+        self.row = row
+
+
 class Writer:
     """Writes in one term of leadership; with a *request*, the one change that it asks for."""
 
@@ -86,6 +93,8 @@ class Writer:
                     if self._request:
                         self._remember(state, draft, result)
                     return result, await leadership.commit(draft, bytes_max=bytes_max)
+                except Unchanged as found:
+                    return found.row, found.row.version
                 except ChangeConflict:
                     continue
                 except ChangeTooLarge as exc:

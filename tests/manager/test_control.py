@@ -390,3 +390,14 @@ async def test_a_look_for_newer_images_that_finds_none_is_no_update() -> None:
             registry_auth=image,
         )
         assert (web.previous_spec is not None, web.registry_auth) == (is_update, image)
+
+
+async def test_such_a_look_with_the_same_login_writes_nothing() -> None:
+    control = control_of(leadership := lead(World(1)))
+    web = await control.create_service(service_spec(), registry_auth="login")
+    before = leadership.store.state
+    for login in "", "login":
+        asked = {"version": web.version, "if_changed": True, "registry_auth": login}
+        once = control.asked_by(f"request {login}")
+        assert await once.update_service(web.id, service_spec(), **asked) == web
+    assert leadership.store.state is before

@@ -126,7 +126,10 @@ async def test_a_file_of_a_laptop_runs_on_the_swarm(tmp_path: Path) -> None:
         assert job["Status"]["State"] == "complete"
 
         before = {task["ID"] for task in await s.running("shop_web")}
+        version = "docker", "service", "inspect", "--format={{.Version.Index}}", "shop_web"
+        stored = (await h1.run(*version)).stdout
         assert "Nothing has changed" in (await h1.run(*deploy, "shop")).stdout
+        assert (await h1.run(*version)).stdout == stored
         assert {task["ID"] for task in await s.running("shop_web")} == before
         assert len(await s.tasks("shop_migrate")) == 1, "the job has run once"
 

@@ -40,7 +40,7 @@ class Once:
     The answer is made from what is remembered of the change: *document* gets the id of what was
     created, and returns the body. What *change* returns is added to that as its Warnings; a later
     try of the same request has none. An *idempotent* change is made even if an earlier try may
-    have been forgotten.
+    have been forgotten. One that *may_skip* leaves no record where there is nothing to change.
     """
 
     def __init__(
@@ -50,11 +50,12 @@ class Once:
         document: Callable[[str], Any] | None = None,
         *,
         idempotent: bool = False,
+        may_skip: bool = False,
     ) -> None:
         self._change = change
         self._status = status
         self._document = document
-        self._idempotent = idempotent
+        self._idempotent, self._may_skip = idempotent, may_skip
 
     async def __call__(self, call: Call) -> Answer:
         control = call.control
@@ -70,10 +71,12 @@ class Once:
                 if control.find_made(repeated=False) is None:
                     raise
             made = control.find_made(repeated=False)
-            assert made is not None, "the change was not made through call.control"
+            assert made is not None or self._may_skip, (
+                "the change was not made through call.control"
+            )
         if self._document is None:
             return Response(self._status)
-        document = self._document(made)
+        document = self._document(made or "")
         if warnings and "Warning" in document:  # as Docker's answer for a network has it
             document["Warning"] = "; ".join(warnings)
         elif warnings:

@@ -328,7 +328,7 @@ ROUTES = (
     Route(
         "POST",
         "/services/{id}/update",
-        Once(update_service, 200, lambda _: {"Warnings": None}),
+        Once(update_service, 200, lambda _: {"Warnings": None}, may_skip=True),
         Right.MANAGE,
     ),
     Route("DELETE", "/services/{id}", Once(remove_service), Right.MANAGE),
