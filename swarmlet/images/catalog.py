@@ -7,6 +7,7 @@ was worked out for those.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field, replace
@@ -206,6 +207,23 @@ class Catalog:
     def _uses(self) -> _Uses:
         return _Uses().after((), self)
 
+    @cached_property
+    def _aliases(self) -> list[Digest]:
+        return sorted(self._uses.aliases)
+
+    @cached_property
+    def _by_repository(self) -> dict[str, list[Reference]]:
+        found: dict[str, list[Reference]] = {}
+        for name in (name for image in self for name in image.names if name.tag):
+            found.setdefault(name.name, []).append(name)
+        return found
+
+    def _beginning(self, start: str) -> list[Digest]:
+        """Return the manifests and ids that begin so."""
+        return self._aliases[
+            bisect_left(self._aliases, start) : bisect_left(self._aliases, f"{start}~")
+        ]
+
     def _having(self, alias: Digest) -> list[ImageRecord]:
         """Return the images with this manifest or id, in the order in which they came."""
         keys = self._uses.aliases.get(alias, ())
@@ -242,8 +260,8 @@ class Catalog:
             found = self.by_digest(reference.digest) if reference.digest else self._named(reference)
             if found := found or self._pushed_as(reference):
                 return found
-        start, aliases = f"sha256:{prefix}", self._uses.aliases if _is_prefix(prefix) else ()
-        candidates = [one for key in aliases if key.startswith(start) for one in self._having(key)]
+        aliases = self._beginning(f"sha256:{prefix}") if _is_prefix(prefix) else ()
+        candidates = [one for key in aliases for one in self._having(key)]
         matches = {image.id: image for image in candidates if image.has_id(prefix)}
         if len(matches) > 1:
             ids = ", ".join(sorted(digest[7 : 7 + SHORT_ID] for digest in matches))
@@ -282,7 +300,7 @@ class Catalog:
         return [(self.resolve(text), None)]
 
     def _tags(self, name: Reference) -> list[Reference]:
-        return [one for image in self for one in image.names if one.tag and one.name == name.name]
+        return self._by_repository.get(name.name, [])
 
     def _named(self, reference: Reference) -> ImageRecord | None:
         key = self._by_name.get(reference)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmlet.api.calls.exchange import ApiError
-from swarmlet.api.host.imagefilters import _is_meant, _read_pattern, choose
+from swarmlet.api.host.imagefilters import _is_meant, _read_pattern, chooser, newest_first
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest
@@ -41,7 +41,7 @@ def listed(**filters: list[str]) -> list[tuple[str, ...]]:
         raise ImageNotFound(text)
 
     given = {name: tuple(values) for name, values in filters.items()}
-    return [one.references for one in choose(ALL, given, created_at, NOW)]
+    return [one.references for one in newest_first(map(chooser(given, created_at, NOW), ALL))]
 
 
 EVERY = [(), (), ALL[2].references, ALL[1].references, ALL[0].references]
@@ -107,4 +107,4 @@ def test_no_pattern_takes_long() -> None:
 
 def test_of_images_with_one_time_the_last_to_come_is_first() -> None:
     came = [image(100, "base:1"), image(100, "built:1")]
-    assert choose(came, {}, float, NOW) == came[::-1]
+    assert newest_first(came) == came[::-1]

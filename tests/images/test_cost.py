@@ -194,3 +194,23 @@ async def test_images_keep_once_what_they_repeat(tmp_path):
     if sys.version_info[:2] != (3, 12):
         assert a.config.env[0] is c.config.env[0]
         assert a.config.labels["a"] is c.config.labels["a"]
+
+
+@pytest.mark.parametrize("by_id", [False, True])
+def test_a_name_is_looked_up_without_a_look_at_all_images(by_id: bool) -> None:
+    images = [record(str(number), f"app{number}:1") for number in range(500)]
+    whole = Catalog().with_images(images)
+    first, second = (images[n].id[7:19] if by_id else f"app{n}" for n in range(2))
+    assert whole.named(first)[0][0].digest == images[0].digest
+    lines = []
+
+    def trace(*_: object) -> Any:
+        lines.append(None)
+        return trace
+
+    sys.settrace(trace)
+    try:
+        whole.named(second)
+    finally:
+        sys.settrace(None)
+    assert len(lines) < len(images)

@@ -20,13 +20,10 @@ NOTHING: frozenset[str] = frozenset()
 IMAGE_FILTERS = ("before", "dangling", "label", "reference", "since", "until")
 
 
-def choose(
-    images: Iterable[ImageSummary],
-    filters: Filters,
-    created_at: Callable[[str], float],
-    now: float,
-) -> list[ImageSummary]:
-    """Return the images that *filters* leave, newest first, each with the names that are meant.
+def chooser(
+    filters: Filters, created_at: Callable[[str], float], now: float
+) -> Callable[[ImageSummary], ImageSummary | None]:
+    """Return what gives an image with the names that *filters* mean, or None if they leave it out.
 
     *created_at* tells when the image of a name or id was made, and raises for one that is not here.
     """
@@ -38,14 +35,14 @@ def choose(
     since = max((created_at(text) for text in filters.get("since", ())), default=None)
     patterns = [_read_pattern(text) for text in filters.get("reference", ())]
     dangling = wants_true(filters, "dangling") if "dangling" in filters else None
-    found = []
-    for image in images:
+
+    def choose(image: ImageSummary) -> ImageSummary | None:
         if before is not None and image.created_at >= before:
-            continue
+            return None
         if since is not None and image.created_at <= since:
-            continue
+            return None
         if not matches_labels(filters, "label", image.labels):
-            continue
+            return None
         if patterns:
             # Only these names: a user who pipes the list to `rmi` loses no other.
             image = replace(
@@ -58,12 +55,17 @@ def choose(
                 ),
             )
             if not (image.references or image.repositories):
-                continue
+                return None
         if dangling is not None and dangling is bool(image.references):
-            continue
-        found.append(image)
+            return None
+        return image
+
+    return choose
+
+
+def newest_first(chosen: Iterable[ImageSummary | None]) -> list[ImageSummary]:
     # A build that adds no layer keeps the time of its base: of those the last to come is first.
-    return sorted(found, key=lambda image: image.created_at)[::-1]
+    return sorted(filter(None, chosen), key=lambda image: image.created_at)[::-1]
 
 
 def _is_meant(name: str, patterns: Iterable[Pattern]) -> bool:

@@ -36,7 +36,7 @@ from swarmlet.api.convert.images import (
     write_manifests,
 )
 from swarmlet.api.host.departing import wait_departed
-from swarmlet.api.host.imagefilters import IMAGE_FILTERS, choose
+from swarmlet.api.host.imagefilters import IMAGE_FILTERS, chooser, newest_first
 from swarmlet.api.host.imageusers import in_words, users_in_the_way
 from swarmlet.api.host.progress import progress
 from swarmlet.api.host.turns import in_turns
@@ -109,7 +109,8 @@ async def list_images(call: Call) -> Answer:
             more |= {"ContentSize": record.size, "DiskUsage": disk_usage_of(record, store.summary)}
         return row | {"Swarmlet": more}
 
-    rows = await in_turns(write, choose(every, filters, created_at, time.time()))
+    chosen = await in_turns(chooser(filters, created_at, time.time()), every)
+    rows = await in_turns(write, newest_first(chosen))
     return await json_list_response(rows)
 
 
