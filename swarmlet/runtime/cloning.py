@@ -266,7 +266,7 @@ def map_trees(named: list[tuple[str, str]], trees: list[int], users: int) -> Non
             if failure.errno not in (errno.EINVAL, errno.EPERM):
                 raise
             if mapped == "must":
-                text = "the file system cannot map owners; use namespaces.user=host"
+                text = "the file system cannot map owners; use --userns host"
                 raise OSError(failure.errno, text, slot) from None
 
 

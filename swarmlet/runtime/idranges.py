@@ -95,7 +95,7 @@ class IdRanges:
         raise SpecError(
             "namespaces.user",
             f"all {ranges} ranges of ids are in use: give "
-            f"{OWNER} more in /etc/subuid and /etc/subgid, or use namespaces.user=host",
+            f"{OWNER} more in /etc/subuid and /etc/subgid, or use --userns host",
         )
 
 

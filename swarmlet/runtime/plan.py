@@ -235,7 +235,7 @@ def clone(spec: ContainerSpec, place: Place) -> Clone:
     trees = tuple((tree.slot, mapped) for tree, mapped in rootfs.held(spec, place))
     if len(trees) > TREES_MAX:
         text = f"{len(trees)} mounts and layers are more than a user namespace takes ({TREES_MAX})"
-        raise SpecError("mounts", f"{text}; use namespaces.user=host")
+        raise SpecError("mounts", f"{text}; use --userns host")
     sysctls = {}
     if namespaces.network.startswith("/"):
         sysctls = {n: v for n, v in sysctls_of(spec).items() if n.startswith("net.")}

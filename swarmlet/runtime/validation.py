@@ -295,7 +295,7 @@ def validate_namespaces(namespaces: Namespaces) -> None:
     require(
         namespaces.user not in ("private", "network") or not folder or is_owner,
         "namespaces.pid",
-        "is another container's: join its user namespace too, or use namespaces.user=host",
+        "is another container's: join its user namespace too, or use --userns host",
     )
 
 
