@@ -16,6 +16,9 @@ from swarmlet.files.heap import give_back_gaps
 
 #: The generation with which all others are looked at.
 OLDEST = 2
+#: Looks at the middle generation from one such look to the next. With Python's ten, a leader that
+#: a thousand nodes come to has 120 ms of new objects to go through at once.
+BETWEEN_WHOLE_LOOKS = 3
 #: Seconds from one look at everything to the next.
 LOOK_AT_ALL = 3600.0
 #: Seconds for which free memory in the middle of the heap stays with the process at most.
@@ -29,6 +32,8 @@ def look_at_what_is_new() -> None:
     """
     gc.collect()
     gc.freeze()
+    young, middle, _ = gc.get_threshold()
+    gc.set_threshold(young, middle, BETWEEN_WHOLE_LOOKS)
     gc.enable()
     gc.callbacks.append(_leave_out)
 

@@ -38,6 +38,22 @@ def test_what_was_in_use_is_looked_at_again_only_with_everything() -> None:
     assert done.stdout.splitlines() == ["left out", "found at last"], done.stderr
 
 
+GROWTH = """
+import gc
+from swarmlet.daemon import garbage
+
+garbage.look_at_what_is_new()
+sizes = []
+gc.callbacks.append(lambda phase, _: phase == "start" and sizes.append(len(gc.get_objects())))
+kept = [[] for _ in range(200_000)]
+print(max(sizes) / gc.get_threshold()[0])
+"""
+
+
+def test_a_look_is_at_few_objects_while_many_are_made() -> None:
+    assert float(subprocess.check_output([sys.executable, "-c", GROWTH])) < 70  # else about 130
+
+
 BURST = """
 import mmap, trio, trio.testing
 from swarmlet.daemon import garbage
