@@ -76,8 +76,8 @@ RESOLVER_PORT = 61053
 #: Where connections without a backend are sent. Local everywhere, and no backend's address.
 NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
-#: Just after dstnat, where the host's own port forwards are: of equal ones the last loaded wins.
-_PUBLISHES = {hook: f"type nat hook {hook} priority -99" for hook in ("prerouting", "output")}
+#: After the host's own port forwards, which have -100, or -90 with firewalld.
+_PUBLISHES = {hook: f"type nat hook {hook} priority -80" for hook in ("prerouting", "output")}
 
 
 def host_ruleset(

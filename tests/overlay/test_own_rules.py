@@ -53,9 +53,11 @@ async def test_the_rule_that_the_manual_names_keeps_answers_out_of_a_vpn(cluster
     assert (await ask_tcp(cluster.client, OUTSIDE[3], 8080)).startswith("web1 ")
 
 
-async def test_a_hosts_own_port_forward_comes_first_whoever_was_loaded_last(cluster: Lab) -> None:
+@pytest.mark.parametrize("priority", [-100, -90], ids=["usual", "firewalld"])
+async def test_a_hosts_own_port_forward_comes_first_whoever_was_loaded_last(cluster, priority):
     host = cluster.hosts[0]
-    forward = "chain c { type nat hook prerouting priority dstnat; tcp dport 8080 redirect to 81; }"
+    hook = f"type nat hook prerouting priority {priority}"
+    forward = f"chain c {{ {hook}; tcp dport 8080 redirect to 81; }}"
     run_in(host.namespace, "nft", f"flush ruleset; add table ip own {{ {forward}; }}")
     assert await host.reconciler.heal()
     async with answering(host.namespace, "own", 81):
