@@ -29,6 +29,7 @@ from overlay import (
 from overlay.clashes import Care, example
 from overlay.faults import Faults
 from overlay.handshakes import finish_zones, step_to_zones
+from overlay.hostbridges import named_links
 from overlay.indexes import index_in_order, new_index
 from overlay.linklocal import follow_mac
 from overlay.localroutes import mark_lost
@@ -467,7 +468,7 @@ class Pass:
         self._visits.enter(sysctl.namespace)
         path = PROC_SYS_NET / sysctl.name
         if sysctl.namespace == HOST and not sysctl.link:
-            self._saved.keep(sysctl.name)
+            self._saved.keep(sysctl.name, ours=named_links(self._naming))
         path.write_text(sysctl.value)
 
     def restore(self) -> None:

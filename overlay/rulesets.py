@@ -234,10 +234,15 @@ def not_a_router(
     # The host's own packets may name an input interface here: that of a tunnel which has wrapped
     # them, or for neighbour discovery the one that they leave by.
     across = f"iifname {{ {among} }} oifname {{ {among} }} iifname . oifname != {{ {same} }}"
-    rules = ["fib saddr type local accept", "ct status snat,dnat accept", "drop"]
+    family, rules = FAMILY[version], []
+    # Containers on a bridge or a card of the host's own may have the host as their router.
+    lans = {network.id for network in topology.networks if network.parent}
+    members = (one for box in topology.sandboxes for one in box.attachments if one.network in lans)
+    if own := sorted({str(address) for one in members if (address := one.addresses.get(version))}):
+        rules += [f"{family} {end} {{ {', '.join(own)} }} accept" for end in ("saddr", "daddr")]
     if version == 4 or topology.gateway_ipv6:  # we translate those, whoever has sent under them
-        inside = _inside(topology, version, hidden=True)
-        rules.insert(0, f"ct original {FAMILY[version]} saddr {inside} drop")
+        rules.append(f"ct original {family} saddr {_inside(topology, version, hidden=True)} drop")
+    rules += "fib saddr type local accept", "ct status snat,dnat accept", "drop"
     return (
         Chain("not_a_router", tuple(rules)),
         Chain(

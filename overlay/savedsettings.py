@@ -5,13 +5,16 @@ Sync; works in the namespace of the calling thread.
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from overlay import nftables
 from overlay.desired import FORWARDING, FORWARDING_6
+
+logger = logging.getLogger(__name__)
 
 PROC_SYS_NET = Path("/proc/sys/net")
 ACCEPTS_RA = "ipv6/conf/*/accept_ra"
@@ -31,11 +34,12 @@ class SavedSettings:
     def __init__(self, run_dir: Path) -> None:
         self._path = run_dir / "sysctls"
 
-    def keep(self, name: str) -> None:
-        """Remember what *name* is, which is about to be changed."""
+    def keep(self, name: str, *, ours: Container[str] = ()) -> None:
+        """Remember what *name* is, which is about to be changed, but not for the links *ours*."""
         saved = self._read()
         if name not in saved:
-            self._write(saved | {k: v for k, v in _present(name).items() if k not in saved})
+            new = (one for one in _present(name).items() if Path(one[0]).parent.name not in ours)
+            self._write(saved | {key: value for key, value in new if key not in saved})
         if name == FORWARDING_6:
             self.keep_advertised_routes()
 
@@ -63,11 +67,15 @@ class SavedSettings:
         """
         saved = self._read()
         needed = _masqueraded() if saved else set()
-        saved = {name: value for name, value in saved.items() if name.split("/")[0] not in needed}
+        owed = {name: saved.pop(name) for name in [*saved] if name.split("/")[0] in needed}
         for name, value in saved.items():
             with suppress(FileNotFoundError):  # a card's that is gone
                 (PROC_SYS_NET / name).write_text(value)
-        self._path.unlink(missing_ok=True)
+        if any(owed.get(switch) == "0" for switch in FORWARDING.values()):
+            logger.warning("forwarding stays on for another program: the host's cards are joined")
+            self._write(owed)  # or the next swarm would take the host for a router
+        else:
+            self._path.unlink(missing_ok=True)
         return bool(saved)
 
     def keep_advertised_routes(self) -> None:

@@ -277,3 +277,16 @@ async def test_containers_are_ports_of_a_bridge_of_the_host():
         left = await links(b)
         assert "br-bare" not in left
         assert "inet" not in [one["family"] for one in left["br1"]["addr_info"]]
+
+
+@pytest.mark.level5
+async def test_the_host_routes_for_containers_on_a_bridge_that_it_had_before_it_forwarded():
+    async with box() as b:
+        await sh(b, "ip link add br1 up type bridge; ip address add 192.168.60.1/24 dev br1")
+        assert await sh(b, "sysctl -n net.ipv4.ip_forward") == "0\n"
+        await b.lab.client("ip", "route", "add", "192.168.60.0/24", "via", b.host.address)
+        plain = "-o", f"{OPTION}enable_ip_masquerade=false", "--subnet", "192.168.60.0/24"
+        await b.docker("network", "create", *named("br1"), *plain, "routed")
+        await serve(b, "web", "--network", "routed", "--ip", "192.168.60.9")
+        await check_serves(b, "192.168.60.9", "web", from_afar=True)
+        await check_reaches(b, "web", b.lab.client_address)
