@@ -543,6 +543,7 @@ class _Builder:
         yield from wiring.pair(
             bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=has_ipv6
         )
+        yield wiring.forwards(link)
         yield wiring.answers_loopback(HOST, link)
 
 

@@ -46,6 +46,7 @@ def host_link(
     yield from wiring.pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=6 in own)
     yield wiring.answers_all(HOST, link)
     if forwarding:
+        yield wiring.forwards(link)
         yield wiring.answers_loopback(HOST, link)
     for address in own.values():
         is_ours = names.is_own(link)

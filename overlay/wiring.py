@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from overlay import naming
 from overlay.resources import (
+    HOST,
     Bridge,
     InterfaceAddress,
     LinkSettings,
@@ -100,6 +101,11 @@ def answers_all(namespace: str, link: str) -> Sysctl:
     namespaces, they would get no answer. The higher value counts, and 3 ignores only 127.0.0.0/8.
     """
     return sysctl_of(namespace, link, "ipv4", "arp_ignore", "3")
+
+
+def forwards(link: str) -> Sysctl:
+    """For one of ours on the host, where the default for new interfaces may have been set to 0."""
+    return sysctl_of(HOST, link, "ipv4", "forwarding", "1")
 
 
 def answers_loopback(namespace: str, link: str) -> Sysctl:

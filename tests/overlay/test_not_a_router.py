@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from overlay import netns
-from swarmlet.setup.doctor.traffic import routing
+from swarmlet.setup.doctor.traffic import forwarding, routing
 from tests.overlay.lab import (
     OUTSIDE,
     PATIENCE,
@@ -78,7 +78,7 @@ async def test_networks_that_were_apart_stay_so_until_the_host_translates(lab, v
         await host.reconciler.converge(topology_of(lab, host, []))  # IPv6 is still forwarded
         assert await host.reconciler.heal() == 0
         assert not arrives(lab, version, seconds=0.3)
-        (found,) = routing("network", host.run_dir)
+        (found,) = netns.run_in_netns(host.namespace, lambda: [*routing("network", host.run_dir)])
         assert found.detail.startswith("none between eth0, eth1,")
         run_in(host.namespace, "nft", HIDE)
         assert arrives(lab, version)
@@ -127,6 +127,35 @@ async def test_an_interface_that_comes_later_is_routed_for(lab):
         run_in(host.namespace, "sh", "-ec", "ip l set eth1 down; ip l set eth1 name vpn up")
         assert await host.reconciler.heal() == 0
         assert arrives(lab, 4)
+
+
+async def test_networks_are_apart_again_in_the_next_swarm_though_forwarding_stayed_on(lab):
+    host = lab.hosts[0]
+    async with reconciling(host):
+        await host.reconciler.converge(topology_of(lab, host, []))
+    run_in(host.namespace, "nft", HIDE.replace("masquerade", "iifname hotspot masquerade"))
+    await host.reconciler.remove_all()
+    assert arrives(lab, 4)
+    async with reconciling(host):
+        await host.reconciler.converge(topology_of(lab, host, []))
+        assert not arrives(lab, 4, seconds=0.3)
+
+
+async def test_forwarding_that_is_off_for_single_interfaces_is_mended_or_named(lab):
+    host = lab.hosts[0]
+
+    def named():
+        return netns.run_in_netns(host.namespace, lambda: [*forwarding("network", "eth0")])
+
+    run_in(host.namespace, "sysctl", "-qw", "net.ipv4.ip_forward=1")
+    run_in(host.namespace, "sysctl", "-qw", "net.ipv4.conf.default.forwarding=0")
+    async with reconciling(host), answering(lab.client, "outside", 99):
+        await host.reconciler.converge(wanted(lab, host))
+        assert await ask_tcp(host.sandbox("one"), OUTSIDE[100], 99) == f"outside {OUTSIDE[1]}"
+    assert not named()
+    run_in(host.namespace, "sysctl", "-qw", "net.ipv4.conf.eth0.forwarding=0")
+    run_in(host.namespace, "sysctl", "-qw", named()[0].fix.split()[2].rstrip(","))
+    assert not named()
 
 
 async def test_a_card_that_is_set_up_again_goes_on_hearing_its_router(lab):

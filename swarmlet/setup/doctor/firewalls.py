@@ -49,7 +49,7 @@ def firewall(group: str, port: int, data_path_port: int, address: str = "") -> F
     if os.geteuid() == 0:
         try:
             named = named_links(Naming())
-            seen = _look(open_nft(), port, data_path_port, named=named, card=_card_of(address))
+            seen = _look(open_nft(), port, data_path_port, named=named, card=card_of(address))
             detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
             if any(path.exists() and "filter" in path.read_text() for path in LEGACY_TABLES):
                 detail += "; the rules of iptables-legacy were not read"
@@ -60,7 +60,7 @@ def firewall(group: str, port: int, data_path_port: int, address: str = "") -> F
     return feature(group, "firewall", error, why=WHY, fix=fix, optional=optional, detail=detail)
 
 
-def _card_of(address: str) -> str:
+def card_of(address: str) -> str:
     """The interface that has *address*, else that of the way out, else the first; or ""."""
     with suppress(OSError), NetlinkSocket() as sock:
         cards = {

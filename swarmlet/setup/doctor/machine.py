@@ -17,7 +17,7 @@ from pathlib import Path
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import node, traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
-from swarmlet.setup.doctor.firewalls import firewall
+from swarmlet.setup.doctor.firewalls import card_of, firewall
 
 RIGHTS, TOOLS, NETWORK, DISK, CLOCK, MEMORY = (
     "rights",
@@ -330,6 +330,7 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         host_name(socket.gethostname()),
         firewall(NETWORK, port, data_path_port, daemon.address),
         *traffic.routing(NETWORK, run_dir),
+        *traffic.forwarding(NETWORK, card_of(daemon.address)),
         *traffic.examine(NETWORK),
         clock(time.time(), is_synchronised()),
         *disk(

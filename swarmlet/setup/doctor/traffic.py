@@ -12,6 +12,7 @@ from pathlib import Path
 
 from overlay.naming import Naming
 from overlay.savedsettings import SavedSettings
+from overlay.tunnel import is_there
 from swarmlet.setup import netmanagers
 from swarmlet.setup.doctor.findings import Finding, feature
 
@@ -32,13 +33,29 @@ def routing(group: str, run_dir: Path) -> Iterator[Finding]:
     with suppress(OSError):
         saved = SavedSettings(run_dir)
         unrouted = {link for v in (4, 6) for link in saved.unrouted(v, will_forward=False) or ()}
-        if len(links := sorted(link for link in unrouted if not Naming().is_own(link))) > 1:
+        links = sorted(link for link in unrouted if is_there(link) and not Naming().is_own(link))
+        if len(links) > 1:
             detail = (
                 f"none between {', '.join(links)}, as before the daemon; "
                 "for a router, switch forwarding on in /etc/sysctl.d and reboot"
             )
             why = "forwarding for containers does not join the host's networks"
             yield feature(group, "routing", None, why=why, fix="", detail=detail)
+
+
+def forwarding(group: str, card: str) -> Iterator[Finding]:
+    """Of the node's own *card*. The daemon sees to the switch for all, but not to this one."""
+    with suppress(OSError):
+        own = PROC / "sys/net/ipv4/conf" / card / "forwarding"
+        if card and _sysctl("net.ipv4.ip_forward") and not int(own.read_text()):
+            yield feature(
+                group,
+                f"card {card}",
+                "forwarding is switched off for it",
+                why="containers reach the outside, and clients the published ports",
+                fix=f"sysctl -w net/ipv4/conf/{card}/forwarding=1, and see what has set it to 0",
+                optional=True,
+            )
 
 
 def managers(group: str) -> Iterator[Finding]:
