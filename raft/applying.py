@@ -76,6 +76,7 @@ class Applier:
             them, within bounds.
         digest_taken: gets an index and the digest there, after take_digest().
         offload: runs what blocks.
+        snapshot_bytes: the size of the state that *machine* was restored to.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class Applier:
         held: Callable[[], Sequence[SnapshotMeta]],
         digest_taken: Callable[[int, int], None],
         offload: Offload,
+        snapshot_bytes: int = 0,
     ) -> None:
         self._machine = machine
         self._proposals = proposals
@@ -124,7 +126,7 @@ class Applier:
         self._ticket = itertools.count()
         self.snapshot_index = snapshot.index if snapshot else 0
         self._older_index = 0
-        self._snapshot_bytes = 0
+        self._snapshot_bytes = snapshot_bytes
         self._bytes_since = 0
         self._freed_before = 0  # what the machine had freed when the last snapshot was taken
         self._snapshot_due = trio.Event()
@@ -365,7 +367,12 @@ class Applier:
     def _held_names(self) -> list[str]:
         return [snapshot_name(snapshot) for snapshot in self._held()]
 
+    def want_snapshot(self) -> None:
+        """Take one soon, for a follower. It asks again if one that is under way does not do."""
+        if not self._taking.locked():
+            self._snapshot_due.set()
+
     def replace_snapshot(self) -> None:
-        """Take another snapshot soon: the newest cannot be read, or is too old for a follower."""
+        """Take another snapshot soon, even of the same state: the newest cannot be read."""
         self._replace = True
         self._snapshot_due.set()

@@ -246,6 +246,7 @@ class Driver:
             held=lambda: self._transfers.held(),
             digest_taken=lambda *taken: self._call(partial(core.digest_taken, *taken)),
             offload=self._offload,
+            snapshot_bytes=booted.state.state_bytes if booted.state is not None else 0,
         )
         self._transfers = Transfers(
             core, booted.snapshots, self._applier, self._transport, self._call, self._offload
@@ -398,7 +399,7 @@ class Driver:
         if ready.missing:
             self._fetcher.queue(ready.missing)
         if ready.snapshot_wanted:
-            self._applier.replace_snapshot()
+            self._applier.want_snapshot()
         for read in ready.read_states:
             self._asking.answer(read.context, read.index)
 
