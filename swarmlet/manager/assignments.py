@@ -325,11 +325,14 @@ class Assignments:
         if template is None:
             return (), ()
         own = {ItemKey(Kind.TASK, task.id): self._packer.pack(self._assignment(task, template))}
-        if task.outcome is not None:
-            return (own,), ()  # it is there for its log alone
         if id(template) not in self._files:
             files = (item for one in template.containers for item in self._payload_items(one))
             self._files[id(template)] = dict(files)
+        if task.outcome is not None:
+            # It is there for its log. But a job's next run, or the next try after a crash, would
+            # fetch and store the same configs again. Secrets do not stay for that.
+            kept = self._files[id(template)].items()
+            return (own, {key: body for key, body in kept if key.kind is Kind.CONFIG}), ()
         digests = tuple(digest_in(container.image) for container in template.containers)
         return (own, self._files[id(template)]), digests
 

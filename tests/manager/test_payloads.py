@@ -26,7 +26,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.session import RECORDS_BYTES_MAX, RECORDS_MAX, Kind, in_pieces
+from swarmlet.session import FILE_KINDS, RECORDS_BYTES_MAX, RECORDS_MAX, Kind, in_pieces
 from swarmlet.state import Draft
 from tests.manager.leading import lead
 from tests.manager.test_assignments import of_kind, told
@@ -59,6 +59,26 @@ def test_only_the_node_of_a_task_that_needs_it_is_told_a_secret() -> None:
         expected = [b"s3cret"] if node == chosen else []
         assert [view.data for view in of_kind(told(world, node), Kind.SECRET)] == expected
     assert b"s3cret" not in repr(world.state).encode()
+
+
+def test_configs_stay_on_a_node_for_a_jobs_next_run_and_secrets_do_not() -> None:
+    world = World(1)
+    spec, draft = using(add(world, "token")), Draft(world.state)
+    payloads.create(world.state, draft, Config, id_="c", name="c", data=b"x", labels={}, now=1.0)
+    world.commit(draft.change())
+    configs = (FileReference(id="c", name="c", target="c"),)
+    spec = with_task(spec, container=dataclasses.replace(spec.task.container, configs=configs))
+    job = world.add_service(dataclasses.replace(spec, mode=ReplicatedJob(completions=1)))
+
+    def files() -> list[int]:
+        world.tick(8)
+        return [len(of_kind(told(world, NodeId("n1")), kind)) for kind in FILE_KINDS]
+
+    assert files() == [1, 1]
+    world.complete(world.running(job)[0].id)
+    assert files() == [0, 1]
+    world.remove_service(job)
+    assert files() == [0, 0]
 
 
 def older_world(nodes: int) -> World:
