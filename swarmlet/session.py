@@ -56,6 +56,8 @@ RECORDS_BYTES_MAX = 512 * 1024
 LARGE_ITEM_BYTES = 4096
 #: What a message has room for beside the reports of tasks: some three thousand images.
 IMAGES_BYTES_MAX = 448 * 1024
+#: And beside those, for the largest secrets and configs that a node has.
+HELD_FILES_MAX = 500
 #: Of each text in the report of a task.
 TEXT_CHARACTERS_MAX = 2000
 #: Of one task (Observation.ipv6_ports): every node is told of them, and has a rule for each.
@@ -128,6 +130,17 @@ class HeldImage:
         return 16 + 3 * len(texts) + len("".join(texts).encode())
 
 
+@dataclass(frozen=True, slots=True)
+class HeldFile:
+    """The item of a large secret or config that a node has. What an id stands for never changes.
+
+    The session's first assignment has it with an empty body: a bad line could not carry them all.
+    """
+
+    id: str
+    size: int  # of the body, to which a later release may add
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hello:
     """*reports* hold every task that the agent knows of; what does not fit comes before any Ack.
@@ -144,6 +157,7 @@ class Hello:
     images: tuple[HeldImage, ...] = ()
     life: int = 0
     clock: float = 0.0  # what the node's says
+    files: tuple[HeldFile, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -197,6 +211,9 @@ class Kind(enum.StrEnum):
     SECRET = "secret"
     CONFIG = "config"
     NEWER = "newer"  # one that this release does not know: passed over
+
+
+FILE_KINDS = Kind.SECRET, Kind.CONFIG
 
 
 @dataclass(frozen=True, slots=True)

@@ -116,6 +116,7 @@ class Agent:
             position=lambda: (self.assignment.epoch, self.assignment.index),
             observations=self._observations,
             images=HeldImages(images).current,
+            files=self._receiver.held_files,
             host=lambda: replace(self.network.surroundings.view, is_ahead=self.keeps_newer),
             replicas=lambda: self._replicas.told,
             applied=lambda: self.network.applied,

@@ -20,12 +20,15 @@ from swarmlet.model import PortConfig
 from swarmlet.model.identifiers import digest_in
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
+    FILE_KINDS,
+    HELD_FILES_MAX,
     LARGE_ITEM_BYTES,
     RECORDS,
     RESTORE_GAP,
     Assign,
     ClusterView,
     EndpointView,
+    HeldFile,
     ItemKey,
     Kind,
     TaskAssignment,
@@ -183,6 +186,7 @@ class Receiver:
     def __init__(self, current: Assignment) -> None:
         self.current = current
         self._pieces: list[Assign] = []
+        self._files: dict[ItemKey, bytes] = {}  # large ones of assignments that are not whole
         self._postponed: set[ItemKey] = set()  # removals, which the leader does not name again
         self._is_ahead = False
         self._was_drained = False
@@ -192,12 +196,30 @@ class Receiver:
         """Whether removals wait because the leader's state is older than what was seen here."""
         return self._is_ahead and bool(self._postponed)
 
+    def held_files(self) -> tuple[HeldFile, ...]:
+        """The large secrets and configs that the next session need not bring."""
+        items = {**self.current.items, **self._files}.items()
+        held = [
+            HeldFile(key.id, len(body)) for key, body in items if _is_large_file(key.kind, body)
+        ]
+        return tuple(sorted(held, key=attrgetter("size"))[-HELD_FILES_MAX:])
+
+    def _body_of(self, key: ItemKey, sent: bytes) -> bytes:
+        if sent or key.kind not in FILE_KINDS:
+            return sent
+        if (body := self._files.get(key) or self.current.items.get(key)) is None:
+            # The session before has removed it since the Hello. The next one brings it.
+            raise BadMessage(f"{key.kind} {key.id} is no longer here")
+        return body
+
     def receive(self, piece: Assign) -> Difference | None:
-        """Take *piece*; return what changed once an assignment is complete."""
+        """Take *piece*; return what changed once an assignment is complete. Raises BadMessage."""
         if piece.sequence == 1:
             self._pieces = []  # what an earlier session had begun is void
         self._pieces.append(piece)
         if not piece.done:
+            files = (item for item in piece.puts if _is_large_file(item.kind, item.body))
+            self._files.update((ItemKey(item.kind, item.id), item.body) for item in files)
             return None
         pieces, self._pieces = self._pieces, []
         puts: dict[ItemKey, bytes] = {}
@@ -205,8 +227,10 @@ class Receiver:
         for part in pieces:
             for item in part.puts:
                 if item.kind is not Kind.NEWER:
-                    puts[ItemKey(item.kind, item.id)] = item.body
+                    key = ItemKey(item.kind, item.id)
+                    puts[key] = self._body_of(key, item.body)
             removes |= set(part.removes)
+        self._files = {}
         if any(part.full for part in pieces):
             removes = set(self.current.items.keys() - puts.keys())
         else:
@@ -246,6 +270,10 @@ class Receiver:
         epoch, index = (current.epoch, current.index) if hold else (last.epoch, last.index)
         self.current = Assignment(epoch, index, items, records, hold)
         return Difference(changed, gone)
+
+
+def _is_large_file(kind: Kind, body: bytes) -> bool:
+    return len(body) >= LARGE_ITEM_BYTES and kind in FILE_KINDS
 
 
 def _completed(new: object, old: object) -> object:

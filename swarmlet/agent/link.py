@@ -31,6 +31,7 @@ from swarmlet.session import (
     Assign,
     Farewell,
     Heartbeat,
+    HeldFile,
     HeldImage,
     Hello,
     HostView,
@@ -92,6 +93,7 @@ class Link:
         position: Callable[[], tuple[int, int]],
         observations: Callable[[], Mapping[TaskId, Observation]],
         images: Callable[[], tuple[HeldImage, ...]],
+        files: Callable[[], tuple[HeldFile, ...]] = tuple,
         host: Callable[[], HostView] = HostView,
         replicas: Callable[[], tuple[Replica, ...]] = tuple,
         applied: Callable[[], int] = lambda: 0,
@@ -110,6 +112,7 @@ class Link:
         self._position = position
         self._observations = observations
         self._images = images
+        self._files = files
         self._host = host
         self._replicas = replicas
         self._applied = applied
@@ -383,6 +386,7 @@ class Link:
             images=self._images(),
             life=self._life,
             clock=time.time(),
+            files=self._files(),
         )
 
     async def _greet(self, stream: FrameStream, hello: Hello) -> Welcome | Redirect:

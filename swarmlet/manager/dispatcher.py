@@ -197,7 +197,7 @@ class Dispatcher:
         if self._over:
             await stream.send(Redirect(reason="this manager no longer leads"))
             return
-        session = Session(node, stream, self._settings.heartbeat)
+        session = Session(node, stream, self._settings.heartbeat, hello.files)
         self._replace(session)
         self._look_for_copy(session, hello.life)
         try:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from dataclasses import replace
 from operator import attrgetter
 
 import trio
 
 from swarmlet import wire
 from swarmlet.codec import pack_with
-from swarmlet.manager.assignments import NOTHING, Assignments
+from swarmlet.manager.assignments import NOTHING, Assignments, Plan
 from swarmlet.manager.draining import Position
 from swarmlet.manager.parcels import Parcel
 from swarmlet.model import Cluster, NodeId
-from swarmlet.session import Assign, Probe, in_pieces
+from swarmlet.session import FILE_KINDS, Assign, HeldFile, Probe, in_pieces
 from swarmlet.transport import FrameStream
 from swarmlet.waiting import Bell
 
@@ -23,7 +25,13 @@ TOLD_A_STEP = 25
 class Session:
     """One agent's stream, and what it was told over it. Owned by the task that serves it."""
 
-    def __init__(self, node: NodeId, stream: FrameStream, heartbeat: float = 2.0) -> None:
+    def __init__(
+        self,
+        node: NodeId,
+        stream: FrameStream,
+        heartbeat: float = 2.0,
+        files: Iterable[HeldFile] = (),
+    ) -> None:
         self.node = node
         self.stream = stream
         self.scope = trio.CancelScope()
@@ -35,6 +43,7 @@ class Session:
         self.probes: dict[int, Probe] = {}  # to be sent, by their numbers
         self.has_probes = Bell()
         self._told = NOTHING
+        self._files = frozenset(files)  # that the node had when it came
         self._sequence = 0
         self._sent_at = 0  # the index of the last assignment
         self._is_drained = False
@@ -54,7 +63,7 @@ class Session:
         """Send what changed since it was last told; all of it the first time."""
         full = self._sequence == 0
         plan = assignments.of(self.node)
-        parcels = assignments.parcels(self._told, plan)
+        parcels = assignments.parcels(self._told, self._without_held(plan) if full else plan)
         self._told = plan
         # A rotation waits until the node has acknowledged the cluster's record, also a change of it
         # that is not for nodes, such as a new token.
@@ -82,6 +91,15 @@ class Session:
         self.position.told = self._sent_at = index
         if parcels or full:
             self.position.changed = index
+
+    def _without_held(self, plan: Plan) -> Plan:
+        files, self._files = self._files, frozenset()
+        held = {
+            key: b""
+            for key, body in (plan.own.items() if files else ())
+            if key.kind in FILE_KINDS and HeldFile(key.id, len(body)) in files
+        }
+        return replace(plan, own={**plan.own, **held}) if held else plan
 
 
 def _joined(parcels: list[Parcel]) -> tuple[int, bytes]:

@@ -9,17 +9,18 @@ from trio.testing import memory_stream_pair
 
 from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
-from swarmlet.codec import pack_columns
-from swarmlet.manager import parcels
+from swarmlet.codec import BadMessage, pack_columns
+from swarmlet.manager import parcels, payloads
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.parcels import Post
 from swarmlet.manager.sessions import Session
-from swarmlet.model import NodeId
+from swarmlet.model import Config, ContainerTemplate, FileReference, NodeId
 from swarmlet.session import RECORDS_MAX, Assign, Item, ItemKey, Kind
+from swarmlet.state import Draft
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.manager.test_census import lines_in
 from tests.manager.test_simulation import act
-from tests.manager.world import World, on_network, service_spec
+from tests.manager.world import World, on_network, service_spec, with_task
 from tests.seeds import fresh
 
 PEER = Peer(protocol=Protocol.SESSION, address=("192.0.2.1", 1))
@@ -37,6 +38,42 @@ async def test_a_large_config_and_many_removals_arrive_together() -> None:
     assert [piece.done for piece in pieces] == [False, True]
     assert [item for piece in pieces for item in piece.puts] == [config]
     assert [key for piece in pieces for key in piece.removes] == gone
+
+
+def with_configs(count: int) -> World:
+    world = World(1)
+    draft = Draft(world.state)
+    for name in map(str, range(count)):
+        made = {"id_": name, "name": name, "data": name.encode() * 400_000}
+        payloads.create(world.state, draft, Config, **made, labels={}, now=1.0)
+    world.commit(draft.change())
+    files = tuple(FileReference(id=id_, name=id_, target=id_) for id_ in map(str, range(count)))
+    container = ContainerTemplate(image="busybox:1", configs=files)
+    world.add_service(with_task(service_spec("web", replicas=1), container=container))
+    world.tick(8)
+    return world
+
+
+async def test_sessions_that_break_bring_each_large_config_once() -> None:
+    node, receiver, sent = NodeId("n1"), Receiver(Assignment()), 0
+    assignments = Assignments(with_configs(6).view, {})
+    for carried in 2, 2, 9, 9:  # pieces, until the line breaks
+        pieces = await heard(Session(node, Mock(), files=receiver.held_files()), assignments)
+        for piece in pieces[:carried]:
+            sent += sum(len(item.body) for item in piece.puts)
+            receiver.receive(piece)
+    assert receiver.current.items == assignments.of(node).items()
+    assert 6 * 400_000 < sent < 7 * 400_000
+
+
+async def test_a_config_that_has_gone_since_the_hello_ends_the_session() -> None:
+    node, receiver = NodeId("n1"), Receiver(Assignment())
+    assignments = Assignments(with_configs(1).view, {})
+    for piece in await heard(Session(node, Mock()), assignments):
+        receiver.receive(piece)
+    (piece,) = await heard(Session(node, Mock(), files=receiver.held_files()), assignments)
+    with pytest.raises(BadMessage, match="config 0 is no longer here"):
+        Receiver(Assignment()).receive(piece)
 
 
 async def test_a_node_is_told_of_more_images_than_a_frame_holds(monkeypatch) -> None:
