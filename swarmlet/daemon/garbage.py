@@ -2,7 +2,8 @@
 
 The whole process waits meanwhile, the longer the more there is: for 50 ms with the modules alone,
 for 100 beside 600 containers. So each look is at what is new since the one before, and only once an
-hour at everything: what has become garbage since it was looked at is found then.
+hour, or after a crowd of clients, at everything: what has become garbage since it was looked at is
+found then.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ OLDEST = 2
 BETWEEN_WHOLE_LOOKS = 3
 #: Seconds from one look at everything to the next.
 LOOK_AT_ALL = 3600.0
+#: A crowd has gone when so many of Trio's tasks have ended, and half of all. Seconds per count.
+CROWD, COUNT_EVERY = 1000, 3.0
 #: Seconds for which free memory in the middle of the heap stays with the process at most.
 GIVE_BACK = 60.0
 
@@ -46,9 +49,20 @@ def _leave_out(phase: str, look: dict[str, Any]) -> None:
 async def look_at_all_seldom() -> None:
     """Do so until cancelled."""
     while True:
-        await trio.sleep(LOOK_AT_ALL)
+        with trio.move_on_after(LOOK_AT_ALL):
+            await _wait_for_crowd_to_go()
         gc.unfreeze()
         gc.collect()
+
+
+async def _wait_for_crowd_to_go() -> None:
+    """Cancelled tasks leave cycles. Those of 500 followers of a log keep 70 MB."""
+    most = living = 0
+    while most - living < max(CROWD, living):
+        await trio.sleep(COUNT_EVERY)
+        living = trio.lowlevel.current_statistics().tasks_living
+        most = max(most, living)
+    await trio.sleep(COUNT_EVERY)  # for the rest of it
 
 
 async def give_back_free_memory() -> None:

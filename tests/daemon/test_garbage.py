@@ -5,8 +5,10 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 SCRIPT = """
-import gc, weakref
+import gc, sys, weakref
 import trio, trio.testing
 from swarmlet.daemon import garbage
 
@@ -16,7 +18,10 @@ class Ring:
 async def main():
     async with trio.open_nursery() as nursery:
         nursery.start_soon(garbage.look_at_all_seldom)
-        await trio.sleep(garbage.LOOK_AT_ALL + 1)
+        clients, seconds = map(int, sys.argv[1:])
+        for _ in range(clients):
+            nursery.start_soon(trio.sleep, 10)
+        await trio.sleep(seconds)
         nursery.cancel_scope.cancel()
 
 garbage.look_at_what_is_new()
@@ -28,14 +33,18 @@ del ring
 gc.collect()
 print("left out" if found() else "looked at again")
 trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
-print("kept for ever" if found() else "found at last")
+print("kept" if found() else "found")
 """
 
 
-def test_what_was_in_use_is_looked_at_again_only_with_everything() -> None:
+@pytest.mark.parametrize(
+    ("clients", "seconds", "end"), [(0, 3601, "found"), (2000, 30, "found"), (200, 3500, "kept")]
+)
+def test_what_was_in_use_is_looked_at_again_only_with_everything(clients, seconds, end) -> None:
     # By itself: it changes how all of its process's garbage is found.
-    done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True)
-    assert done.stdout.splitlines() == ["left out", "found at last"], done.stderr
+    command = [sys.executable, "-c", SCRIPT, str(clients), str(seconds)]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert done.stdout.splitlines() == ["left out", end], done.stderr
 
 
 GROWTH = """
