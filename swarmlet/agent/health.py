@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import errno
 import os
 import signal
 import time
@@ -33,9 +34,10 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process
-from swarmlet.runtime.state import Status
+from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 
 #: Bytes of a check's output that are kept for `inspect`, as many as Docker keeps.
@@ -172,9 +174,19 @@ async def ask_unless_paused(
     if code == KILLED:
         await is_ending(supervisor, container)
     after = supervisor.state_of(container)
-    has_ended = before is not None and (after is None or not after.status.alive)
+    has_ended = before is not None and (
+        after is None or not after.status.alive or _is_reaped(after)
+    )
     was_paused = before is not None and after is not None and after.pauses > before.pauses
     return None if code != 0 and (was_paused or has_ended) else (code, output)
+
+
+def _is_reaped(state: ContainerState) -> bool:
+    """Its exit is told only once its last output is logged, which may take a while."""
+    try:
+        return bool(state.pid and state.start_ticks) and start_ticks(state.pid) != state.start_ticks
+    except OSError as exc:
+        return exc.errno in (errno.ENOENT, errno.ESRCH)
 
 
 async def is_ending(supervisor: Supervisor, container: str) -> bool:

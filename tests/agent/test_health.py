@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -22,6 +23,7 @@ from swarmlet.agent.healthcheck import address_of, ends_with_its_program
 from swarmlet.agent.hooks import run_hooks
 from swarmlet.agent.probes import Gate, Probes
 from swarmlet.model import ContainerTemplate, Healthcheck, Hook
+from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
@@ -154,6 +156,15 @@ async def test_the_end_of_a_container_fails_no_check(tmp_path: Path) -> None:
             await supervisor.remove("c", force=True)
     finally:
         lab.clean()
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+async def test_no_check_fails_while_the_last_output_is_logged(is_gone, monkeypatch) -> None:
+    pid = 1 << 23 if is_gone else os.getpid()  # beyond the largest that Linux gives
+    state = Mock(status=Status.RUNNING, pauses=0, pid=pid, start_ticks=start_ticks(os.getpid()))
+    monkeypatch.setattr(health, "ask", AsyncMock(return_value=(1, "No such process")))
+    answer = await health.ask_unless_paused(Mock(state_of=lambda _: state), "c", Mock(), Mock())
+    assert (answer is None) == is_gone
 
 
 async def test_a_check_that_cannot_be_made_has_failed_and_no_more() -> None:
