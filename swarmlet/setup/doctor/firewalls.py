@@ -116,22 +116,35 @@ def _chains(table: str, names: str) -> str:
 def _zone_of(table: str, card: str) -> tuple[str, str]:
     """Return the zone of firewalld that *card* has, "" for the default one, and the rules that
     other nodes may meet: those of that zone, of policies, and of zones that go by the sender."""
-    choices = _chains(table, r"filter_INPUT_ZONES\w*")
-    ways = re.findall(r"^\s*(.*?) ?goto filter_IN_(\S+)$", choices, re.MULTILINE)
+    choices = _chains(table, r"filter_INPUT_(?:ZONES\w*|POLICIES)")  # the second from version 2 on
+    ways = re.findall(
+        r"^\s*(.*?) ?(?:goto|jump) filter_IN_(?!policy_)(\S+)$", choices, re.MULTILINE
+    )
     if not ways:
-        return "", table  # of a version that words it otherwise
-    own = next((zone for match, zone in ways if f'"{card}"' in match), "")
-    zone = re.escape(own or ways[-1][1])
-    others = "".join(f"|{re.escape(other)}" for match, other in ways if "saddr" in match)
-    return own, _chains(table, rf"filter_IN_(?:{zone}|(?:{zone}|policy_\S+{others})_[a-z]+)")
+        return "", _chains(table, r"filter_IN_\S+_(?:pre|allow|post)")
+    own = [(match, zone) for match, zone in ways if f'"{card}"' in match]
+    match, zone = (own or ways)[-1]
+    zones = "|".join(map(re.escape, (zone, *(other for by, other in ways if "saddr" in by))))
+    rules = _chains(table, rf"filter_IN_(?:{re.escape(zone)}|(?:{zones}|policy_\S+)_[a-z]+)")
+    if f"{match} accept".strip() in map(str.strip, choices.splitlines()):
+        rules += "accept\n"  # version 2 has a zone's target there
+    return zone if own else "", rules
 
 
 def names_port(rules: str, port: int) -> bool:
-    """Whether one of *rules* lets *port* pass, alone or in a list or range. Pure."""
-    passing = re.sub(r"^.*\b(drop|reject)\b.*$", "", rules, flags=re.MULTILINE | re.IGNORECASE)
-    named = " ".join(re.findall(r"dports? ([-\d:,{ ]+)", passing))
-    spans = re.findall(r"(\d+)(?:[-:](\d+))?", named)
-    return any(int(first) <= port <= int(last or first) for first, last in spans)
+    """Whether one of *rules* lets *port* pass, alone or in a list or range. Pure.
+
+    Not after one that stops it from wherever it comes.
+    """
+    for rule in rules.splitlines():
+        named = " ".join(re.findall(r"dports? ([-\d:,{ ]+)", rule))
+        spans = re.findall(r"(\d+)(?:[-:](\d+))?", named)
+        if any(int(first) <= port <= int(last or first) for first, last in spans):
+            if not re.search(r"\b(drop|reject)\b", rule, re.IGNORECASE):
+                return True
+            if not re.search(r"addr|ifname", rule):
+                return False
+    return False
 
 
 def opening(
