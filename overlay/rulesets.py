@@ -76,6 +76,8 @@ RESOLVER_PORT = 61053
 #: Where connections without a backend are sent. Local everywhere, and no backend's address.
 NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
+#: The chain that names the interfaces between which the host does not route. `doctor` reads it.
+ACROSS = "across"
 #: After the host's own port forwards, which have -100, or -90 with firewalld.
 _PUBLISHES = {hook: f"type nat hook {hook} priority -80" for hook in ("prerouting", "output")}
 
@@ -236,17 +238,22 @@ def not_a_router(
     across = f"iifname {{ {among} }} oifname {{ {among} }} iifname . oifname != {{ {same} }}"
     family, rules = FAMILY[version], []
     # Containers on a bridge or a card of the host's own may have the host as their router.
-    lans = {network.id for network in topology.networks if network.parent}
-    members = (one for box in topology.sandboxes for one in box.attachments if one.network in lans)
-    if own := sorted({str(address) for one in members if (address := one.addresses.get(version))}):
-        rules += [f"{family} {end} {{ {', '.join(own)} }} accept" for end in ("saddr", "daddr")]
-    if version == 4 or topology.gateway_ipv6:  # we translate those, whoever has sent under them
+    lans = {network.id: network.parent for network in topology.networks if network.parent}
+    members = {
+        f'"{lans[one.network]}" . {one.addresses[version]}'
+        for sandbox in topology.sandboxes
+        for one in sandbox.attachments
+        if one.network in lans and version in one.addresses
+    }
+    for way, end in (("iifname", "saddr"), ("oifname", "daddr")) if members else ():
+        rules.append(f"{way} . {family} {end} {{ {', '.join(sorted(members))} }} accept")
+    if version == 4 or topology.gateway_ipv6:  # we masquerade these, also if they are forged
         rules.append(f"ct original {family} saddr {_inside(topology, version, hidden=True)} drop")
     rules += "fib saddr type local accept", "ct status snat,dnat accept", "drop"
     return (
         Chain("not_a_router", tuple(rules)),
         Chain(
-            "across",
+            ACROSS,
             (f"{across} goto not_a_router",),
             "type filter hook postrouting priority srcnat + 1",
         ),

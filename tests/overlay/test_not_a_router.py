@@ -47,6 +47,11 @@ def lab(tmp_path):
         yield lab
 
 
+def told_of(host):
+    found = netns.run_in_netns(host.namespace, lambda: [*routing("network")])
+    return {one.name: one.detail for one in found}
+
+
 def arrives(lab, version, *, seconds=PATIENCE, sender=""):
     """Whether a datagram gets from the office to the machine."""
     machine = lab.hosts[1]
@@ -78,8 +83,7 @@ async def test_networks_that_were_apart_stay_so_until_the_host_translates(lab, v
         await host.reconciler.converge(topology_of(lab, host, []))  # IPv6 is still forwarded
         assert await host.reconciler.heal() == 0
         assert not arrives(lab, version, seconds=0.3)
-        (found,) = netns.run_in_netns(host.namespace, lambda: [*routing("network", host.run_dir)])
-        assert found.detail.startswith("none between eth0, eth1,")
+        assert told_of(host)[f"IPv{version} routing"].startswith("none between eth0, eth1,")
         run_in(host.namespace, "nft", HIDE)
         assert arrives(lab, version)
 
@@ -103,7 +107,7 @@ async def test_a_router_stays_one(lab, version):
         await host.reconciler.converge(topology_of(lab, host, []))
         await host.reconciler.converge(wanted(lab, host))
         assert arrives(lab, version)
-        assert not list(routing("network", host.run_dir))
+        assert not told_of(host)
     # It did not take routes from the machines that it routes for.
     assert run_in(host.namespace, "sysctl", "-n", "net.ipv6.conf.eth0.accept_ra") == "1\n"
 
@@ -136,6 +140,7 @@ async def test_networks_are_apart_again_in_the_next_swarm_though_forwarding_stay
     run_in(host.namespace, "nft", HIDE.replace("masquerade", "iifname hotspot masquerade"))
     await host.reconciler.remove_all()
     assert arrives(lab, 4)
+    assert not told_of(host)
     async with reconciling(host):
         await host.reconciler.converge(topology_of(lab, host, []))
         assert not arrives(lab, 4, seconds=0.3)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import fcntl
+import re
 import socket
 import struct
 from collections.abc import Iterator
@@ -11,7 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from overlay.naming import Naming
-from overlay.savedsettings import SavedSettings
+from overlay.nftables import open_nft
+from overlay.rulesets import ACROSS
 from overlay.tunnel import is_there
 from swarmlet.setup import netmanagers
 from swarmlet.setup.doctor.findings import Finding, feature
@@ -28,19 +30,18 @@ def examine(group: str) -> list[Finding]:
     return [*managers(group), *tables(group), *cards(group)]
 
 
-def routing(group: str, run_dir: Path) -> Iterator[Finding]:
+def routing(group: str) -> Iterator[Finding]:
     """Nothing is amiss, but `sysctl` shows forwarding as on, and somebody may expect routing."""
-    with suppress(OSError):
-        saved = SavedSettings(run_dir)
-        unrouted = {link for v in (4, 6) for link in saved.unrouted(v, will_forward=False) or ()}
-        links = sorted(link for link in unrouted if is_there(link) and not Naming().is_own(link))
-        if len(links) > 1:
-            detail = (
-                f"none between {', '.join(links)}, as before the daemon; "
-                "for a router, switch forwarding on in /etc/sysctl.d and reboot"
-            )
-            why = "forwarding for containers does not join the host's networks"
-            yield feature(group, "routing", None, why=why, fix="", detail=detail)
+    for version, table in (4, Naming().table), (6, Naming().table_6):
+        with suppress(OSError):  # there is no such chain, or no right to read it
+            named = set(re.findall(r'"([^"]+)"', open_nft()(f"list chain {table} {ACROSS}\n")))
+            if len(links := sorted(filter(is_there, named))) > 1:
+                detail = (
+                    f"none between {', '.join(links)}, as before the daemon; "
+                    "for a router, switch forwarding on in /etc/sysctl.d and reboot"
+                )
+                why = "forwarding for containers does not join the host's networks"
+                yield feature(group, f"IPv{version} routing", None, why=why, fix="", detail=detail)
 
 
 def forwarding(group: str, card: str) -> Iterator[Finding]:
