@@ -126,6 +126,10 @@ class Store:
 
     # Writers.
 
+    def is_unsettled(self, term: int) -> bool:
+        """Whether a change of that *term* may yet be applied, though its writer has given up."""
+        return self._unsettled == term
+
     def attach(self, log: Log) -> None:
         self._log = log
 

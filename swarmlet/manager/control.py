@@ -225,7 +225,7 @@ class Control:
             # With a rollback, Docker's client sends the login for the image that is left.
             current = with_login(current, registry_auth, current.spec if rollback else wanted)
             if if_changed and wanted.task == current.spec.task:
-                if current == state.services[service]:
+                if current == state.services[service] and self._leadership.is_settled:
                     raise Unchanged(current)  # stacks are deployed by the minute, onto SD cards
                 draft.put(current)
                 return current

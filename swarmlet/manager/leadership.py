@@ -140,6 +140,11 @@ class Leadership:
             while is_awaited():
                 await self.observations.wait_beyond(self.observations.changes)
 
+    @property
+    def is_settled(self) -> bool:
+        """Whether the state has all that was written in this term and ever will be applied."""
+        return not self.store.is_unsettled(self.term)
+
     async def commit(self, draft: Draft, *, bytes_max: int = STEP_BYTES_MAX) -> int:
         """Write *draft*, which was computed under the lock. Raises what Store.propose raises."""
         return await self.store.propose(draft.change(term=self.term), bytes_max=bytes_max)

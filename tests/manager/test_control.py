@@ -397,7 +397,10 @@ async def test_such_a_look_with_the_same_login_writes_nothing() -> None:
     web = await control.create_service(service_spec(), registry_auth="login")
     before = leadership.store.state
     for login in "", "login":
-        asked = {"version": web.version, "if_changed": True, "registry_auth": login}
+        asked: Any = {"version": web.version, "if_changed": True, "registry_auth": login}
         once = control.asked_by(f"request {login}")
         assert await once.update_service(web.id, service_spec(), **asked) == web
     assert leadership.store.state is before
+    leadership.store._unsettled = leadership.term  # an update that timed out may still come
+    await control.update_service(web.id, service_spec(), **asked)
+    assert leadership.store.state is not before
