@@ -310,9 +310,15 @@ async def test_a_node_that_is_down_is_not_asked_what_an_image_runs_on(tmp_path: 
 
 def test_the_services_are_gone_through_once_until_they_change(tmp_path, monkeypatch) -> None:
     world = World(1)
-    world.add_service(service_spec(image=f"{NAME}@{OLD}"))
+    web = world.add_service(service_spec(image=f"{NAME}@{OLD}"))
     leadership = lead(world)
     pinner = ImagePinner(ImageStore(tmp_path), lambda: leadership)
     monkeypatch.setattr(pinning, "_used_by", looks := Mock(wraps=pinning._used_by))
     assert pinner.known(NAME) == pinner.known("other:1") == set()
     assert looks.call_count == 1
+    leadership.observations.hold_images(NodeId("n1"), [HeldImage(OLD)])
+    assert pinner.known(NAME) == {OLD}
+    world.remove_service(web)
+    leadership = lead(world)
+    leadership.observations.hold_images(NodeId("n1"), [HeldImage(OLD)])
+    assert pinner.known(NAME) == set()

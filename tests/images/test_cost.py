@@ -202,7 +202,7 @@ def test_a_name_is_looked_up_without_a_look_at_all_images(by_id: bool) -> None:
     whole = Catalog().with_images(images)
     first, second = (images[n].id[7:19] if by_id else f"app{n}" for n in range(2))
     assert whole.named(first)[0][0].digest == images[0].digest
-    lines = []
+    lines: list[None] = []
 
     def trace(*_: object) -> Any:
         lines.append(None)

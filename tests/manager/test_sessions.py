@@ -44,8 +44,10 @@ def with_configs(count: int) -> World:
     world = World(1)
     draft = Draft(world.state)
     for name in map(str, range(count)):
-        made = {"id_": name, "name": name, "data": name.encode() * 400_000}
-        payloads.create(world.state, draft, Config, **made, labels={}, now=1.0)
+        data = name.encode() * 400_000
+        payloads.create(
+            world.state, draft, Config, id_=name, name=name, data=data, labels={}, now=1
+        )
     world.commit(draft.change())
     files = tuple(FileReference(id=id_, name=id_, target=id_) for id_ in map(str, range(count)))
     container = ContainerTemplate(image="busybox:1", configs=files)

@@ -13,7 +13,7 @@ async def test_a_snapshot_is_taken_when_half_of_the_state_has_gone(autojump_cloc
     async with cluster(1) as c:
         (member,) = c.members
 
-        async def snapshots_after(command: bytes, freed_bytes: int) -> list[str]:
+        async def snapshots_after(command, freed_bytes):
             monkeypatch.setattr(member.machine, "freed_bytes", freed_bytes, raising=False)
             await c.propose(command)
             await trio.sleep(1)

@@ -108,3 +108,25 @@ async def test_templates_are_filled_in_for_their_task() -> None:
         await s.create("web", *flags, "--label", "a=me", "--env", who)
         said = await s.first.run("swarmlet", "exec", "web", "cat", "/url", "/run/secrets/url")
         assert said.stdout == f"me!:{TOKEN}@h1" * 2
+
+
+async def test_a_node_that_returns_is_not_sent_its_large_config_again() -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        content = random.Random(1).randbytes(450_000).hex()
+        await h1.run("swarmlet", "config", "create", "large", "-", stdin=content)
+        create = "--constraint", "node.hostname==h2", "--config", "large"
+        await s.create("first", *create)
+
+        async def received() -> int:
+            (card,) = json.loads((await h2.run("ip", "-j", "-s", "link", "show", "eth0")).stdout)
+            return int(card["stats64"]["rx"]["bytes"])
+
+        await h2.stop_daemon()
+        before = await received()
+        await h2.start_daemon()
+        await h2.wait_ready()
+        await s.create("second", *create)
+        assert await received() - before < len(content) / 2
+        shown = await h2.run("swarmlet", "exec", "second.1", "md5sum", "/large")
+        assert shown.stdout.split()[0] == hashlib.md5(content.encode()).hexdigest()
