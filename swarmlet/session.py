@@ -56,7 +56,7 @@ RECORDS_BYTES_MAX = 512 * 1024
 LARGE_ITEM_BYTES = 4096
 #: What a message has room for beside the reports of tasks: some three thousand images.
 IMAGES_BYTES_MAX = 448 * 1024
-#: And beside those, for the largest secrets and configs that a node has.
+#: Secrets and configs that a Hello names: the largest ones. They take 16 KB there.
 HELD_FILES_MAX = 500
 #: Of each text in the report of a task.
 TEXT_CHARACTERS_MAX = 2000

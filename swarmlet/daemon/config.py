@@ -157,7 +157,7 @@ class Membership:
 
     @property
     def domain(self) -> str:
-        """That by which it is advertised, if any. The interface for a VLAN has a dot, too."""
+        """The domain that it advertises, if any. The name of a VLAN's interface has a dot, too."""
         return self.interface if "." in self.interface and not is_there(self.interface) else ""
 
     def with_managers(self, places: Iterable[tuple[str, int]]) -> Membership:

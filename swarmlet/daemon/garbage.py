@@ -17,13 +17,15 @@ from swarmlet.files.heap import give_back_gaps
 
 #: The generation with which all others are looked at.
 OLDEST = 2
-#: Looks at the middle generation from one such look to the next. With Python's ten, a leader that
-#: a thousand nodes come to has 120 ms of new objects to go through at once.
+#: The oldest is collected after so many collections of the middle one. With Python's ten, that
+#: takes 120 ms when a thousand nodes come to a new leader.
 BETWEEN_WHOLE_LOOKS = 3
 #: Seconds from one look at everything to the next.
 LOOK_AT_ALL = 3600.0
-#: A crowd has gone when so many of Trio's tasks have ended, and half of all. Seconds per count.
-CROWD, COUNT_EVERY = 1000, 3.0
+#: A crowd has gone when so many of Trio's tasks have ended, and at least half of all.
+CROWD = 1000
+#: Seconds between two counts of them.
+COUNT_EVERY = 3.0
 #: Seconds for which free memory in the middle of the heap stays with the process at most.
 GIVE_BACK = 60.0
 

@@ -50,7 +50,7 @@ class ImagePinner:
     def __init__(self, store: ImageStore, leadership: Callable[[], Leadership | None]) -> None:
         self._store = store
         self._leadership = leadership
-        self._used: tuple[object, _Used] = None, {}  # and the services that it is of
+        self._used: tuple[object, _Used] = None, {}  # with the services that it was made from
 
     async def choose(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
         """Return *image*, as it is written, with its digest; *registry_auth* is for its registry.
