@@ -67,3 +67,26 @@ def test_nobody_waits_for_the_last_output_of_a_container_with_a_costly_log(tmp_p
     said = subprocess.check_output([sys.executable, "-c", FLOOD, tmp_path, then], timeout=60)
     assert said.split() == [b"False", b"3"]
     assert sum(path.read_bytes().count(b"\n") for path in tmp_path.glob("log*")) == 10_000
+
+
+FAULT = """
+import os, sys
+from unittest.mock import Mock
+from swarmlet.runtime.birth import Container
+from swarmlet.runtime.zygote import Zygote, listen
+
+zygote, container = Zygote(listen(sys.argv[1])), Container("web")
+container.pumps["stdout"] = Mock(**{"take_last.side_effect": ValueError("of its output")})
+zygote._clients.tell = lambda event: print(event["event"], os.WEXITSTATUS(event["wait_status"]))
+pid = os.fork() or os._exit(3)
+zygote.by_pid[pid] = container
+os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+zygote._turn()
+"""
+
+
+def test_an_exit_is_told_once_though_its_last_output_fails(tmp_path):
+    command = [sys.executable, "-c", FAULT, tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    assert done.stdout == "exited 3\n"
+    assert "ValueError: of its output" in done.stderr
