@@ -22,7 +22,7 @@ from raft.disk import DiskFull
 from raft.log import MemoryStorage
 from raft.machine import Committed, StateMachine
 from raft.messages import CHANGE, Configuration, Entry, SnapshotMeta, Stored
-from raft.offload import Offload
+from raft.offload import Offload, step_through
 from raft.proposals import Proposals, unpack_commands
 from raft.snapshots import SnapshotStore, snapshot_name
 from raft.values import dataclass
@@ -242,7 +242,10 @@ class Applier:
         file = await self._offload(self.snapshots.open, snapshot_name(snapshot))
         await self._offload(file.verify)
         await self._offload(self.snapshots.retain, self._held_names())
-        self._machine.restore(snapshot.index, file.state())
+        if in_steps := getattr(self._machine, "restore_in_steps", None):
+            await step_through(in_steps(snapshot.index, file.state()))
+        else:
+            self._machine.restore(snapshot.index, file.state())
         self._proposals.forget_to(snapshot.index)
         self.applied, self._applied_term = snapshot.index, snapshot.term
         self._note_snapshot(snapshot, file.state_bytes)

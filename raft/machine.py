@@ -19,6 +19,9 @@ class StateMachine(Protocol):
 
     It may have an attribute `freed_bytes`: by about how much commands have made its snapshot
     smaller, in all. A snapshot is then also taken when half of the state has gone.
+
+    It may have a method `restore_in_steps`: as restore(), but a generator that yields after each
+    moment of work and replaces the state after its last yield. Other tasks run in between.
     """
 
     def apply(self, index: int, position: int, term: int, command: bytes) -> object:

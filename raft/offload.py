@@ -67,6 +67,15 @@ async def _next_part(pieces: Iterator[bytes]) -> bytes:
     return b"".join(made)
 
 
+async def step_through(steps: Iterator[None]) -> None:
+    """Take all *steps* while the loop goes on. There is no checkpoint after the last."""
+    end = time.perf_counter() + MOMENT
+    for _ in steps:
+        if time.perf_counter() >= end:
+            await trio.lowlevel.checkpoint()
+            end = time.perf_counter() + MOMENT
+
+
 class Inline:
     """An Offload that runs functions on the spot: for disks in memory, which do not block."""
 

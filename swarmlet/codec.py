@@ -38,6 +38,8 @@ Decoder = Callable[[Any], Any]
 #: The buffer that packing begins with; it grows as it must. msgpack's own 256 KiB are mapped and
 #: unmapped for every small message, at ten times the cost of packing it.
 PACK_BYTES = 1024
+#: Of an array or map that PieceReader takes as one value: msgpack makes room for all it announces.
+ITEMS_MAX = 1 << 16
 
 #: Made once for each type, on first use.
 _encoders: dict[Any, Encoder] = {}
@@ -123,6 +125,53 @@ def plain_untrusted(body: bytes | memoryview) -> Any:
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as exc:
         # TypeError: a map whose key is an array. ValueError covers text that is not UTF-8.
         raise BadMessage(f"not msgpack: {exc}") from exc
+
+
+class PieceReader:
+    """Reads a large record value by value, from *pieces* that are cut anywhere.
+
+    Its methods raise BadMessage, and what *pieces* raises.
+    """
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._pieces = iter(pieces)
+        self._fed = 0
+        self._reader = msgpack.Unpacker(
+            strict_map_key=False,
+            max_buffer_size=0,  # a piece may be all there is
+            max_array_len=ITEMS_MAX,
+            max_map_len=ITEMS_MAX,
+        )
+
+    def array_length(self) -> int:
+        return int(self._take(self._reader.read_array_header))
+
+    def map_length(self) -> int:
+        return int(self._take(self._reader.read_map_header))
+
+    def value(self, cls: type[T]) -> T:
+        value: T = decoder_of(cls)(self._take(self._reader.unpack))
+        return value
+
+    def end(self, surplus: int) -> None:
+        """Skip so many values, behind which nothing may be left."""
+        for _ in range(surplus):
+            self._take(self._reader.skip)
+        if self._reader.tell() < self._fed or any(self._pieces):
+            raise BadMessage("not msgpack: there is more behind its end")
+
+    def _take(self, read: Callable[[], Any]) -> Any:
+        while True:
+            try:
+                return read()
+            except msgpack.OutOfData:
+                pass
+            except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as exc:
+                raise BadMessage(f"not msgpack: {exc}") from exc
+            if (piece := next(self._pieces, None)) is None:
+                raise BadMessage("not msgpack: it ends too soon")
+            self._fed += len(piece)
+            self._reader.feed(piece)
 
 
 def encoder_of(hint: Any) -> Encoder:

@@ -25,7 +25,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import msgpack
 
-from swarmlet.codec import BadMessage, encoder_of, pack, unpack_untrusted
+from swarmlet.codec import BadMessage, PieceReader, encoder_of, pack, unpack_untrusted
 from swarmlet.lineage import Successor
 from swarmlet.model import (
     Cluster,
@@ -430,29 +430,46 @@ def encode_snapshot(state: ClusterState) -> Iterator[bytes]:
 
 def decode_snapshot_untrusted(data: bytes) -> ClusterState:
     """Raises BadMessage."""
-    snapshot = unpack_untrusted(Snapshot, data)
-    if snapshot.format != SNAPSHOT_FORMAT:
-        raise BadMessage(f"snapshot format {snapshot.format}; this release reads {SNAPSHOT_FORMAT}")
-    tables: dict[Table, Rows] = {}
-    for table, bodies in snapshot.rows.items():
-        rows = [unpack_untrusted(CLASSES[table], body) for body in bodies]
-        tables[table] = {row.id: row for row in rows}
+    *_, state = decode_snapshot_in_steps([data])
+    assert state is not None
+    return state
+
+
+def decode_snapshot_in_steps(pieces: Iterable[bytes]) -> Iterator[ClusterState | None]:
+    """Yield None after each row, and the state at last. Raises BadMessage."""
+    reader = PieceReader(pieces)
+    if (fields := reader.array_length() - 3) < 0:  # those that are left behind the rows
+        raise BadMessage("a snapshot has a format, an index and rows")
+    if (format_ := reader.value(int)) != SNAPSHOT_FORMAT:
+        raise BadMessage(f"snapshot format {format_}; this release reads {SNAPSHOT_FORMAT}")
+    index = reader.value(int)
+    tables: dict[Table, dict[str, Object]] = {}
+    for _ in range(reader.map_length()):
+        table = reader.value(Table)
+        tables[table] = rows = {}
+        for _ in range(reader.array_length()):
+            row = unpack_untrusted(CLASSES[table], reader.value(bytes))
+            rows[row.id] = row
+            yield None
     newer = {}
-    for record in snapshot.newer:
+    for _ in range(reader.array_length() if fields else 0):
+        record = reader.value(Newer)
         if record.schema > SCHEMA:
             newer[record.table, record.id] = record
-            continue
-        # This release is as new as the one that put it.
-        row = _read(record.table, record.id, record.body, record.version)
-        tables[record.table] = {**tables.get(record.table, {}), record.id: row}
+        else:  # this release is as new as the one that put it
+            row = _read(record.table, record.id, record.body, record.version)
+            tables.setdefault(record.table, {})[record.id] = row
+        yield None
+    reader.end(max(fields - 1, 0))
     digest = 0
     for table, by_id in tables.items():
         for id_, row in by_id.items():
             digest ^= _mark(table, id_, row.version)
+            yield None
     for table, id_ in newer:
         if id_ not in tables.get(table, {}):
             digest ^= _mark(table, id_, newer[table, id_].version)
-    return ClusterState(snapshot.index, tables, digest, newer)
+    yield ClusterState(index, tables, digest, newer)
 
 
 def by_service(tasks: Iterable[Task]) -> dict[ServiceId, list[Task]]:

@@ -7,7 +7,6 @@ that moment. Nothing else writes.
 from __future__ import annotations
 
 import dataclasses
-import io
 import logging
 from collections.abc import Iterator
 from typing import Protocol
@@ -27,7 +26,7 @@ from swarmlet.state import (
     Conflict,
     Verdict,
     apply,
-    decode_snapshot_untrusted,
+    decode_snapshot_in_steps,
     encode_snapshot,
 )
 
@@ -106,11 +105,16 @@ class Store:
         return encode_snapshot(self._state)
 
     def restore(self, index: int, pieces: Iterator[bytes]) -> None:
-        encoded = io.BytesIO()
-        encoded.writelines(pieces)
-        state = decode_snapshot_untrusted(encoded.getvalue())
-        self._adopt(dataclasses.replace(state, index=index))
-        logger.info("state restored index=%d bytes=%d", index, encoded.tell())
+        for _ in self.restore_in_steps(index, pieces):
+            pass
+
+    def restore_in_steps(self, index: int, pieces: Iterator[bytes]) -> Iterator[None]:
+        for state in decode_snapshot_in_steps(pieces):
+            if state is None:
+                yield
+            else:
+                self._adopt(dataclasses.replace(state, index=index))
+        logger.info("state restored index=%d", index)
 
     # Readers.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
+import msgpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -36,6 +37,7 @@ from swarmlet.state import (
     Put,
     Verdict,
     apply,
+    decode_snapshot_in_steps,
     decode_snapshot_untrusted,
     encode_snapshot,
 )
@@ -154,6 +156,32 @@ def test_large_rows_come_one_to_a_piece_of_a_snapshot() -> None:
     pieces = list(encode_snapshot(state))
     assert max(map(len, pieces)) < 600_000
     assert decode_snapshot_untrusted(b"".join(pieces)) == state
+
+
+def test_a_snapshot_is_read_as_its_pieces_come_wherever_they_are_cut() -> None:
+    state = put(ClusterState(), *(node(name * 100) for name in "abcde"))
+    data = b"".join(encode_snapshot(state))
+    for size in (1, 7, 150):
+        pieces = (data[at : at + size] for at in range(0, len(data), size))
+        *steps, last = decode_snapshot_in_steps(pieces)
+        assert (last, set(steps)) == (state, {None})
+    pieces = (data[at : at + 10] for at in range(0, len(data), 10))
+    next(decode_snapshot_in_steps(pieces))
+    assert len(b"".join(pieces)) > len(data) * 3 / 4
+
+
+def test_a_snapshot_with_less_or_more_than_its_bytes_is_refused() -> None:
+    data = b"".join(encode_snapshot(put(ClusterState(), node("a"))))
+    for pieces in (*([data[:end]] for end in range(len(data))), [data + b"\0"], [data, b"\0"]):
+        with pytest.raises(BadMessage):
+            list(decode_snapshot_in_steps(pieces))
+
+
+def test_a_snapshot_may_lack_its_last_field_or_have_further_ones() -> None:
+    state = put(ClusterState(), node("a"))
+    fields = msgpack.unpackb(b"".join(encode_snapshot(state)), strict_map_key=False)
+    for other in (fields[:3], [*fields, {"later": [1]}, 2]):
+        assert decode_snapshot_untrusted(msgpack.packb(other)) == state
 
 
 def test_states_that_hold_the_same_have_the_same_digest_also_from_a_snapshot() -> None:

@@ -13,7 +13,7 @@ from raft.machine import ChangeRefused, Committed, NotLeader
 from raft.membership import Change, ChangeKind, ServerChange
 from raft.messages import ServerId
 from raft.repair import recover_alone_on
-from tests.raft.cluster import CLUSTER, KEY, Member, after_a_check_of_the_quorum, cluster
+from tests.raft.cluster import CLUSTER, KEY, Journal, Member, after_a_check_of_the_quorum, cluster
 
 
 def commands(count: int) -> list[bytes]:
@@ -43,6 +43,26 @@ async def test_a_learner_gets_everything_and_has_no_vote(autojump_clock: MockClo
         assert learner.machine.commands == commands(5)
         await learner.crash()
         await c.propose(b"one voter is enough")
+
+
+async def test_others_go_on_while_a_snapshot_is_restored_in_steps(autojump_clock, monkeypatch):
+    happened = []
+
+    def restore_in_steps(machine, index, pieces):
+        trio.lowlevel.current_trio_token().run_sync_soon(happened.append, "other work")
+        yield from [None] * 10
+        machine.restore(index, pieces)
+        happened.append("restored")
+
+    monkeypatch.setattr("raft.offload.MOMENT", 0)
+    monkeypatch.setattr(Journal, "restore_in_steps", restore_in_steps, raising=False)
+    async with cluster(1, snapshot_entries=10) as c:
+        for command in commands(60):
+            await c.propose(command)
+        member = await c.join()
+        await c.settled()
+        assert member.machine.commands == commands(60)
+    assert happened == ["other work", "restored"]
 
 
 async def test_a_late_server_gets_a_snapshot(autojump_clock: MockClock) -> None:
