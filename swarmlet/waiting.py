@@ -21,6 +21,8 @@ V = TypeVar("V")
 #: Threads for long work: as many as begin at once, the seconds after which one more does if none
 #: has ended, and the most.
 LONG_AT_ONCE, LONG_PATIENCE, LONG_MAX = 8, 0.05, 256
+#: Tasks of a crowd that go on in one round of the loop.
+CROWD_AT_ONCE = 16
 
 
 class Stopped(Exception):
@@ -269,6 +271,48 @@ class FairTurns:
             await nursery.start(hold)
             await work()
             nursery.cancel_scope.cancel()
+
+
+class Rounds:
+    """Spreads work over the rounds of the loop: each lets in about *room* of it, in order."""
+
+    def __init__(self, room: int) -> None:
+        self._room = room
+        self._lines = trio.lowlevel.RunVar[_Line | None]("line for a round", None)
+
+    async def wait(self, size: int = 1) -> None:
+        """Return when it is the turn of work of *size*. Small ones share a place in the line."""
+        if (line := self._lines.get()) is None:
+            self._lines.set(line := _Line())
+        if size <= line.room and not line.last.is_set():
+            line.room -= size
+            await line.last.wait()
+            return
+        line.last = mine = trio.Event()
+        line.room = self._room - size
+        try:
+            async with line.places:  # a checkpoint; the next in line wakes in the round after this
+                pass
+        finally:
+            mine.set()
+
+
+class _Line:
+    def __init__(self) -> None:
+        self.places = trio.Lock()
+        self.last = trio.Event()  # set when the last place has its turn
+        self.room = 0  # in that place
+
+
+_crowd = Rounds(CROWD_AT_ONCE)
+
+
+async def wait_in_crowd() -> None:
+    """For a task that may have woken with thousands of others: a few go on in each round.
+
+    Each step of another request waits for a whole round, and so do the heartbeats of a leader.
+    """
+    await _crowd.wait()
 
 
 class Bell:

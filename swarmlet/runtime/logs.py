@@ -36,12 +36,14 @@ from swarmlet.runtime.logreader import (
 from swarmlet.runtime.logreader import made_from as made_from
 from swarmlet.runtime.logreader import parse_time as parse_time
 from swarmlet.runtime.watching import watching
-from swarmlet.waiting import run_stoppable
+from swarmlet.waiting import Rounds, run_stoppable, wait_in_crowd
 
 #: Less than this, as followers get it, does not queue behind those who read much.
 TURN_BYTES_MIN = 4096
 #: After so much without a wait, a reader's freed pieces are used again and not given back.
 BULK_BYTES = 1 << 20
+
+_PIECES = Rounds(READ_BYTES)
 
 
 class LogCut(Exception):
@@ -147,6 +149,7 @@ async def read_pieces(
             bulk.close()
             in_a_row = 0
             await watch.wait()
+            await wait_in_crowd()
 
 
 @contextlib.contextmanager
@@ -176,31 +179,6 @@ def _naming_damage() -> Iterator[None]:
         raise OSError(f"a compressed file of the log is damaged: {exc}") from exc
 
 
-class _Turns:
-    """The line of those who have a piece of a log to work on; small pieces share a place in it."""
-
-    def __init__(self) -> None:
-        self._line = trio.Lock()
-        self._last = trio.Event()  # set when the last place has its turn
-        self._room = 0  # in that place
-
-    async def wait(self, size: int) -> None:
-        if size <= self._room and not self._last.is_set():
-            self._room -= size
-            await self._last.wait()
-            return
-        self._last = mine = trio.Event()
-        self._room = READ_BYTES - size
-        try:
-            async with self._line:  # a checkpoint; the next in line wakes in the round after this
-                pass
-        finally:
-            mine.set()
-
-
-_TURNS: trio.lowlevel.RunVar[_Turns] = trio.lowlevel.RunVar("turns at logs")
-
-
 async def wait_for_turn(size: int) -> None:
     """Wait before the work on *size* bytes of a log: a round of the loop does about READ_BYTES.
 
@@ -209,12 +187,8 @@ async def wait_for_turn(size: int) -> None:
     """
     if size < TURN_BYTES_MIN:
         await trio.lowlevel.checkpoint()
-        return
-    try:
-        turns = _TURNS.get()
-    except LookupError:
-        _TURNS.set(turns := _Turns())
-    await turns.wait(size)
+    else:
+        await _PIECES.wait(size)
 
 
 def _has_exited(path: str) -> bool:

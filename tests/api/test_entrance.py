@@ -107,3 +107,18 @@ async def test_the_streams_of_a_program_that_ends_are_taken_down_a_few_at_a_time
         await pass_turns(1)
         assert before - len(streaming) < 10
     assert not streaming
+
+
+async def test_a_crowd_that_leaves_a_busy_daemon_does_not_go_in_one_turn(mock_clock, nursery):
+    left = []
+
+    async def leave():
+        await entrance.wait_to_leave()
+        left.append(None)
+
+    for _ in range(500):
+        nursery.start_soon(leave)
+    await pass_turns(2)
+    mock_clock.jump(2)
+    await pass_turns(3)
+    assert 2 / entrance.SECONDS_EACH < len(left) < 250

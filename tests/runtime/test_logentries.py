@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from swarmlet.api.containers.logoptions import LogOptions, read_runs, write_entries, write_runs
 from swarmlet.docker.multiplexing import STREAMS, FrameReader, encode_frame
@@ -19,6 +20,7 @@ from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
 from swarmlet.runtime.logreader import READ_BYTES
 from swarmlet.runtime.logs import BULK_BYTES, read_pieces, wait_for_turn
+from swarmlet.waiting import CROWD_AT_ONCE
 from tests.lab import eventually
 from tests.runtime.lab import lines_in
 
@@ -170,3 +172,25 @@ async def test_a_follower_keeps_freed_memory_only_until_it_has_caught_up(tmp_pat
     nursery.start_soon(follow)
     await eventually(lambda: 1 in seen and heap._moving == before, until=bool)
     assert seen[0] == 0
+
+
+async def test_the_followers_of_one_log_get_a_new_line_a_few_at_a_time(tmp_path, nursery) -> None:
+    log = JsonFileLog(str(tmp_path / "log"), 1 << 30, 1)
+    got = []
+
+    async def follow() -> None:
+        async with aclosing(read_pieces(log.path, follow=True, ended=lambda: False)) as pieces:
+            async for piece in pieces:
+                got.append(piece)  # noqa: PERF401 (it never ends)
+
+    log.append("stdout", [b"first\n"], 0)
+    for _ in range(200):
+        nursery.start_soon(follow)
+    await eventually(lambda: len(got) == 200, until=bool)
+    await trio.testing.wait_all_tasks_blocked()
+    log.append("stdout", [b"second\n"], 0)
+    log.close()
+    with trio.fail_after(30):
+        while (before := len(got)) < 400:
+            await trio.lowlevel.checkpoint()
+            assert len(got) - before <= 2 * CROWD_AT_ONCE

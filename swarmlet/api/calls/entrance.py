@@ -19,8 +19,8 @@ AT_ONCE: Final = 2
 #: The longest wait for each connection ahead: a busy daemon has long turns, and few of them. It
 #: is several times what one costs on a slow machine, or the crowd would make the turns long itself.
 SECONDS_EACH: Final = 0.012
-#: Streams that end in one turn, and how long one waits for that at most.
-LEAVING_AT_ONCE, LEAVING_SECONDS = 4, 1.0
+#: Streams that end in one turn.
+LEAVING_AT_ONCE: Final = 4
 
 _leaving = trio.lowlevel.RunVar[trio.CapacityLimiter | None]("leaving", None)
 
@@ -47,6 +47,7 @@ async def wait_to_leave() -> None:
     """Return when a stream whose client has gone may be taken down."""
     if (turns := _leaving.get()) is None:
         _leaving.set(turns := trio.CapacityLimiter(LEAVING_AT_ONCE))
-    with trio.move_on_after(LEAVING_SECONDS):
+    # With one time limit for all, the rest of a crowd would go in one turn when it is over.
+    with trio.move_on_after(SECONDS_EACH * (turns.statistics().tasks_waiting + 1)):
         async with turns:
             pass

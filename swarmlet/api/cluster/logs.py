@@ -66,6 +66,7 @@ from swarmlet.model import (
 )
 from swarmlet.runtime.logentries import Entries
 from swarmlet.state import ClusterState
+from swarmlet.waiting import wait_in_crowd
 
 #: A node's time to answer, and to say anything more when its logs are not followed.
 NODE_SECONDS = 5.0
@@ -194,7 +195,7 @@ class ServiceLogs:
                     break
                 self._start(nursery, task, self._options, "" if of == task.id else of)
                 shown += 1
-                await trio.lowlevel.checkpoint()  # each begins with a thread
+                await wait_in_crowd()  # each begins with a thread
             if follow:  # there is no end to say it at
                 await self._warn_of_the_rest(send, tasks, shown)
             if follow and self._service is not None:
@@ -234,12 +235,13 @@ class ServiceLogs:
         assert self._service is not None
         while True:
             await trio.sleep(NEW_TASKS_SECONDS)
+            await wait_in_crowd()
             tasks = tasks_of(_view(self._call), self._service)
             self._asked.intersection_update([task.id for task in tasks])
             for task in tasks:
                 if task.id not in self._asked and len(self._merge) < SOURCES_MAX:
                     self._start(nursery, task, replace(self._options, tail=None))
-                    await trio.lowlevel.checkpoint()
+                    await wait_in_crowd()
 
     async def _fill(self, source: Source, options: LogOptions) -> None:
         """Send the lines of one task to the merge, and what went wrong behind them.

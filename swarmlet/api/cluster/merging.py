@@ -17,6 +17,7 @@ import trio
 from swarmlet.docker.multiplexing import LogPlace
 from swarmlet.model import Task
 from swarmlet.runtime.logentries import Entries
+from swarmlet.waiting import wait_in_crowd
 
 #: Makes the lines of a part of a piece, when the merge has none left of their source.
 Part: TypeAlias = Callable[[], Iterable[Entries]]
@@ -162,4 +163,5 @@ class Merge:
             until = next(iter(self._awaited.values()), -math.inf) if self._heads else math.inf
             with trio.move_on_at(until):
                 await self._more.wait()
+            await wait_in_crowd()
         return True

@@ -21,6 +21,7 @@ from swarmlet.api.containers.logoptions import LogOptions, write_query
 from swarmlet.manager.errors import ControlError, NotFound
 from swarmlet.model import NodeId
 from swarmlet.runtime.logreader import READ_BYTES
+from swarmlet.waiting import wait_in_crowd
 
 #: For the next piece of a log that is not followed. Its node may answer while its disk hangs, and
 #: the lines of all others wait meanwhile.
@@ -97,6 +98,8 @@ class _Link:
                         data = await stream.receive_some(RECEIVE_BYTES)
                     if not data:
                         raise ValueError("it closed the connection")
+                    if patience == math.inf:  # a line comes to all its followers at once
+                        await wait_in_crowd()
                     for message in self._bundle.feed(data):
                         self._note(*message)
             except (*ENDED, OSError, ValueError) as exc:
