@@ -79,6 +79,12 @@ async def test_a_node_on_its_own_has_no_network_that_it_does_not_know(api: Api, 
     assert (await api.call("GET", "/networks/other?scope=swarm", node=H3)).status == 503
 
 
+async def test_a_prune_that_finds_nothing_writes_nothing(api: Api) -> None:
+    before = api.fake.cluster.state.index
+    assert (await api.call("POST", "/networks/prune")).json == {"NetworksDeleted": None}
+    assert api.fake.cluster.state.index == before
+
+
 async def test_a_prune_goes_on_when_the_swarm_refuses_its_part(api: Api, monkeypatch) -> None:
     await api.call("POST", "/networks/create", {"Name": "shop", "Driver": "overlay"})
     refuse = AsyncMock(side_effect=Unavailable("no manager leads"))

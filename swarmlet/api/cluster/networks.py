@@ -131,7 +131,8 @@ async def _prune(call: Call) -> None:
         and not network.spec.ingress
         and may_prune(filters, network.spec.labels, network.created_at)
     ]
-    await call.control.remove_networks(unused)
+    if unused:
+        await call.control.remove_networks(unused)
 
 
 def _services_on(network: Network, view: View) -> dict[str, Any]:
@@ -193,4 +194,4 @@ def _matches(network: Network, filters: Filters, used: frozenset[NetworkId]) -> 
 
 CREATE = Once(_create, 201, lambda id_: {"Id": id_, "Warning": ""})
 REMOVE = Once(_remove, 204)
-PRUNE = Once(_prune, 200, lambda names: {"NetworksDeleted": names.split() or None})
+PRUNE = Once(_prune, 200, lambda names: {"NetworksDeleted": names.split() or None}, may_skip=True)
