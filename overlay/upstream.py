@@ -172,6 +172,10 @@ async def _receive_exactly(stream: trio.abc.ReceiveStream, count: int) -> bytes 
 
 def read_resolv_conf(path: Path = RESOLV_CONF) -> list[Server]:
     """Return the name servers of *path*; this host's own if it is missing or names none."""
+    return named_servers(path) or [OWN_SERVER]
+
+
+def named_servers(path: Path) -> list[Server]:
     try:
         with path.open("rb") as file:
             text = file.read(RESOLV_CONF_BYTES_MAX).decode(errors="replace")
@@ -185,7 +189,7 @@ def read_resolv_conf(path: Path = RESOLV_CONF) -> list[Server]:
                     servers.append((ipaddress.ip_address(address), DNS_PORT))
                 except ValueError:
                     continue
-    return servers or [OWN_SERVER]
+    return servers
 
 
 async def _socket_to(

@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 import re
 import socket
-from collections.abc import Sequence
+import subprocess
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -22,13 +23,17 @@ from swarmlet.agent.cards import source_toward
 from swarmlet.quickclass import dataclass
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
 
-WHY = "nodes must reach each other, containers the outside, and clients the published ports"
+WHY = "the traffic between nodes, from containers to the outside, and to published ports"
 #: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
 WIREGUARD_PORTS = 3
 ELSEWHERE = ip_address("192.0.2.1")  # RFC 5737
 #: Clients of IPv6 are redirected to ports that the kernel chooses (agent/sixports.py), which no
 #: command of ufw can name. firewalld has such a rule by itself.
 UFW_REDIRECTED = "-A ufw6-before-input -m conntrack --ctstate DNAT -j ACCEPT"
+#: For the lock of iptables-legacy, which another program may hold.
+LEGACY_SECONDS = 5.0
+#: A policy, or a rule without a condition.
+_LEGACY_STOPS = re.compile(r"^-[PA] (INPUT|FORWARD) (?:-j )?(?:DROP|REJECT)\b", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,8 +56,10 @@ def firewall(group: str, port: int, data_path_port: int, address: str = "") -> F
             named = named_links(Naming())
             seen = _look(open_nft(), port, data_path_port, named=named, card=card_of(address))
             detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
-            if any(path.exists() and "filter" in path.read_text() for path in LEGACY_TABLES):
+            if (legacy := _dropping_in_legacy()) is None:
                 detail += "; the rules of iptables-legacy were not read"
+            elif legacy and seen.error is None:
+                seen = _Seen(error=f"drops by default in {', '.join(legacy)}")
         except OSError as failure:
             seen = _Seen(error=f"cannot be read: {failure}")
     fix = opening(seen.name, port, data_path_port, named, zone=seen.zone, outgoing=seen.outgoing)
@@ -74,7 +81,24 @@ def card_of(address: str) -> str:
     return ""
 
 
-def _look(nft: Nft, *ports: int, named: Sequence[str], card: str) -> _Seen:
+def _dropping_in_legacy() -> list[str] | None:
+    """Chains of the tables that nft does not show; None if the program for them is missing."""
+    found = []
+    for program, tables in zip(("iptables-legacy", "ip6tables-legacy"), LEGACY_TABLES, strict=True):
+        if not (tables.exists() and "filter" in tables.read_text()):
+            continue  # to list the table would make it
+        try:
+            rules = subprocess.check_output(
+                (program, "-w", "-S"), stderr=subprocess.DEVNULL, timeout=LEGACY_SECONDS
+            )
+        except (OSError, subprocess.SubprocessError):
+            return None
+        chains = dict.fromkeys(_LEGACY_STOPS.findall(rules.decode(errors="replace")))
+        found += [f"{program} {chain}" for chain in chains]
+    return found
+
+
+def _look(nft: Nft, port: int, data_path_port: int, *, named: Sequence[str], card: str) -> _Seen:
     listing = nft("list chains\n")
     chains, zone, outgoing = dropping(listing), "", False
     if "table inet firewalld " in listing:  # its chains accept by default, and end with a reject
@@ -92,8 +116,9 @@ def _look(nft: Nft, *ports: int, named: Sequence[str], card: str) -> _Seen:
         return _Seen(error=f"drops by default in {', '.join(chains)}" if chains else None)
     is_trusted = re.search(r"^\s*accept$", incoming, re.MULTILINE)
     where = f" in zone {zone}" if zone else ""
-    lacking = [f"port {n}{where}" for n in ports if not (is_trusted or names_port(incoming, n))]
-    if outgoing and not all(names_port(sent, port) for port in ports):
+    ports = (port, ("tcp", "udp")), (data_path_port, ("udp",))
+    lacking = [] if is_trusted else [f"port {one}{where}" for one in _closed(incoming, ports)]
+    if outgoing and _closed(sent, ports):
         lacking.append("what goes out to other nodes")
     links = {"swl-": "the interfaces of containers", **{f'{one}"': one for one in named}}
     for link, words in links.items():
@@ -131,12 +156,26 @@ def _zone_of(table: str, card: str) -> tuple[str, str]:
     return zone if own else "", rules
 
 
-def names_port(rules: str, port: int) -> bool:
+def _closed(rules: str, ports: Iterable[tuple[int, Sequence[str]]]) -> list[str]:
+    """Those of *ports* that do not pass; with the protocol where the other one does."""
+    closed = []
+    for port, protocols in ports:
+        lacking = [one for one in protocols if not names_port(rules, port, one)]
+        closed += (
+            [str(port)] if len(lacking) == len(protocols) else [f"{port}/{p}" for p in lacking]
+        )
+    return closed
+
+
+def names_port(rules: str, port: int, protocol: str = "") -> bool:
     """Whether one of *rules* lets *port* pass, alone or in a list or range. Pure.
 
     Not after one that stops it from wherever it comes.
     """
     for rule in rules.splitlines():
+        protocols = re.findall(r"\b(?:tcp|udp|sctp)\b", rule.partition("comment")[0])
+        if protocol and protocols and protocol not in protocols:
+            continue
         named = " ".join(re.findall(r"dports? ([-\d:,{ ]+)", rule))
         spans = re.findall(r"(\d+)(?:[-:](\d+))?", named)
         if any(int(first) <= port <= int(last or first) for first, last in spans):

@@ -93,7 +93,7 @@ def version(release: str) -> Finding:
         KERNEL,
         "version",
         None if parse_kernel(release) >= KERNEL_MIN else f"Linux {release}",
-        why="each release brought something that containers are made of",
+        why="the features that containers are made of",
         fix=f"Linux {oldest} or newer: Debian 12 has 6.1",
         detail=f"Linux {release}",
     )
@@ -110,7 +110,7 @@ def machine(name: str, bits: int) -> Finding:
         KERNEL,
         "machine",
         error,
-        why="system calls have other numbers on each",
+        why="the numbers of system calls, which differ on each",
         fix="a 64-bit system: Raspberry Pi OS has both kinds",
         detail=name,
     )

@@ -15,6 +15,7 @@ from overlay.naming import Naming
 from overlay.nftables import open_nft
 from overlay.rulesets import ACROSS
 from overlay.tunnel import is_there
+from overlay.upstream import RESOLV_CONF, named_servers
 from swarmlet.setup import netmanagers
 from swarmlet.setup.doctor.findings import Finding, feature
 
@@ -40,7 +41,7 @@ def routing(group: str) -> Iterator[Finding]:
                     f"none between {', '.join(links)}, as before the daemon; "
                     "for a router, switch forwarding on in /etc/sysctl.d and reboot"
                 )
-                why = "forwarding for containers does not join the host's networks"
+                why = "keeping the host's networks apart"
                 yield feature(group, f"IPv{version} routing", None, why=why, fix="", detail=detail)
 
 
@@ -59,6 +60,20 @@ def forwarding(group: str, card: str) -> Iterator[Finding]:
             )
 
 
+def name_servers(group: str) -> Finding:
+    """They are not asked: a host may be offline just now."""
+    servers = [str(address) for address, _ in named_servers(RESOLV_CONF)]
+    return feature(
+        group,
+        "name servers",
+        None if servers else f"none in {RESOLV_CONF}, so 127.0.0.1 is asked",
+        why="names outside the swarm, in containers and to pull images",
+        fix=f"a line `nameserver ADDRESS` in {RESOLV_CONF}; a host that is offline needs none",
+        optional=True,
+        detail=", ".join(servers),
+    )
+
+
 def managers(group: str) -> Iterator[Finding]:
     conflicts: list[tuple[str | None, str]] = [*netmanagers.conflicts()]
     for error, fix in conflicts or [(None, "")]:
@@ -66,7 +81,7 @@ def managers(group: str) -> Iterator[Finding]:
             group,
             "interfaces",
             error,
-            why="containers keep their gateway, and the host its default route",
+            why="the gateway of containers, and the host's default route",
             fix=fix,
             optional=True,
             detail=f"no other program takes {netmanagers.PREFIX}*",
@@ -95,7 +110,7 @@ def _table(group: str, name: str, used: int, sysctl: str, *, may_be_full: bool =
         group,
         name,
         f"nearly full: {detail}" if may_be_full and 0 < limit * NEARLY_FULL <= used else None,
-        why="the kernel drops packets when this table is full",
+        why="new packets, which the kernel drops when this table is full",
         fix=f"sysctl -w {sysctl}={4 * limit}, and the same in /etc/sysctl.d",
         optional=True,
         detail=detail,
