@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-import errno
 import os
 import signal
 import time
@@ -34,7 +33,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
-from swarmlet.runtime.pids import start_ticks
+from swarmlet.runtime.pids import is_same_process
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process
 from swarmlet.runtime.state import ContainerState, Status
@@ -184,9 +183,10 @@ async def ask_unless_paused(
 def _is_reaped(state: ContainerState) -> bool:
     """Its exit is told only once its last output is logged, which may take a while."""
     try:
-        return bool(state.pid and state.start_ticks) and start_ticks(state.pid) != state.start_ticks
-    except OSError as exc:
-        return exc.errno in (errno.ENOENT, errno.ESRCH)
+        is_known = bool(state.pid and state.start_ticks)
+        return is_known and not is_same_process(state.pid, state.start_ticks)
+    except OSError:
+        return False
 
 
 async def is_ending(supervisor: Supervisor, container: str) -> bool:

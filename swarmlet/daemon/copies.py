@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from swarmlet.files.boots import boot_id
-from swarmlet.runtime.pids import start_ticks
+from swarmlet.runtime.pids import is_same_process
 from swarmlet.runtime.state import read_state
 
 #: Of the same class as the attributes by which overlayfs hides what a layer has removed.
@@ -56,7 +56,7 @@ def _mark(lock: Path) -> bool:
 def _any_runs(folder: Path) -> bool:
     for place in folder.glob("containers/*"):
         state = read_state(str(place))
-        with suppress(OSError):  # its process is gone
-            if state and state.status.alive and start_ticks(state.pid) == state.start_ticks:
+        with suppress(OSError):
+            if state and state.status.alive and is_same_process(state.pid, state.start_ticks):
                 return True
     return False

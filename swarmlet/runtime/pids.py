@@ -11,6 +11,14 @@ def start_ticks(pid: int) -> int:
     return int(read_stat(pid)[19])
 
 
+def is_same_process(pid: int, ticks: int) -> bool:
+    """Whether the process that started at *ticks* still has *pid*. Raises OSError: not known."""
+    try:
+        return start_ticks(pid) == ticks
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 def seconds_since(ticks: int) -> float:
     """Return how long ago a process started, whatever the date was set to meanwhile."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK")

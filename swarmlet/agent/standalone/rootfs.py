@@ -28,6 +28,7 @@ from typing import TypeAlias, TypeVar
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.quickclass import dataclass
 from swarmlet.runtime.overlayfs import VOLATILE_MARK, mount_options
+from swarmlet.runtime.pids import is_same_process
 from swarmlet.runtime.rootfs import MOUNTS, MTAB
 from swarmlet.runtime.subpath import LINKS_MAX, part_of
 
@@ -222,19 +223,10 @@ def _open_live(view: Live) -> int:
     except FileNotFoundError:
         raise ProcessLookupError(errno.ESRCH, "the container has just stopped") from None
     # The pid may be another's by now: what was opened is the container's only if it is not.
-    if _start_ticks(view.pid) != view.start_ticks:
+    if not is_same_process(view.pid, view.start_ticks):
         os.close(root)
         raise ProcessLookupError(errno.ESRCH, "the container has just stopped")
     return root
-
-
-def _start_ticks(pid: int) -> int:
-    """When the process began (proc_pid_stat(5), field 22); 0 if there is none."""
-    try:
-        text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
-    except OSError:
-        return 0
-    return int(text.rpartition(")")[2].split()[19])
 
 
 def _look_stored(view: Stored, work: Callable[[int], T], writes: bool) -> T:

@@ -33,7 +33,7 @@ from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.host import Host, HostError, probe
 from swarmlet.runtime.mounttable import read_mountinfo
 from swarmlet.runtime.oci.bundlechild import BundleChild
-from swarmlet.runtime.pids import start_ticks
+from swarmlet.runtime.pids import is_same_process
 from swarmlet.runtime.plan import Clone, device_rules, exec_plan, plan, removal
 from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.seccomp import Filters
@@ -203,7 +203,7 @@ def of_container(host: Host, folder: Path, parent: str) -> list[Finding]:
     with contextlib.suppress(FileNotFoundError):
         driver, name = group_of(host, state)
         # What is born in a frozen group does not run.
-        if start_ticks(state.pid) == state.start_ticks and not driver.is_frozen(name):
+        if is_same_process(state.pid, state.start_ticks) and not driver.is_frozen(name):
             return of_running(host, state, folder)
     return of_stopped(host, state.spec, folder.parent.parent, parent)
 
@@ -227,7 +227,7 @@ def of_running(host: Host, state: ContainerState, folder: Path) -> list[Finding]
     auditor = SetOomScore(OOM_SCORE_MAX)
     births = [*(auditor if isinstance(s, SetOomScore) else s for s in first), Isolate()]
     pidfd = syscalls.pidfd_open(state.pid)
-    if start_ticks(state.pid) != state.start_ticks:
+    if not is_same_process(state.pid, state.start_ticks):
         raise RuntimeFailure(folder.name, f"the container {folder.name} has just ended")
     return converse(
         name,
