@@ -34,6 +34,8 @@ CLASSES = {
     "word": "0-9A-Za-z_",
     "xdigit": "0-9A-Fa-f",
 }
+#: An expression that needs no compiling.
+_PLAIN = re.compile(r"(\^?)([\w/-]*)(\$?)")
 
 
 class BadExpression(ValueError):
@@ -42,6 +44,8 @@ class BadExpression(ValueError):
 
 def matching(expression: str, texts: Iterable[str]) -> set[str]:
     """Return those of *texts* in which *expression* is found. Raises BadExpression."""
+    if plain := _PLAIN.fullmatch(expression):  # tools ask for hundreds of names at once
+        return _holding(plain[1], plain[2], plain[3], texts)
     written = re.sub(r"\[:([a-z]+):\]", lambda match: CLASSES.get(match[1], match[0]), expression)
     try:
         with _limited():
@@ -51,6 +55,14 @@ def matching(expression: str, texts: Iterable[str]) -> set[str]:
         raise BadExpression(f"is not a regular expression ({exc})") from None
     except TimeoutError:
         raise BadExpression("takes too long to match (avoid a repetition within another)") from None
+
+
+def _holding(begins: str, word: str, ends: str, texts: Iterable[str]) -> set[str]:
+    if begins and ends:
+        return {word} if word in texts else set()
+    if begins:
+        return {text for text in texts if text.startswith(word)}
+    return {text for text in texts if (text.endswith(word) if ends else word in text)}
 
 
 @contextmanager

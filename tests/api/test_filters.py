@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 import time
 from collections.abc import Iterator
 from types import SimpleNamespace
@@ -12,12 +13,16 @@ from urllib.parse import quote
 
 import pytest
 import trio
+from hypothesis import given
+from hypothesis import strategies as st
 
 from swarmlet.agent.standalone.loops import Loops
 from swarmlet.api.calls.exchange import ApiError
+from swarmlet.api.calls.filters import with_pattern
 from swarmlet.api.containers.queries import _Ancestors
 from swarmlet.api.host.prunefilters import parse_until
 from swarmlet.cli.container import moment
+from swarmlet.docker.expressions import matching
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.state import Draft
 from tests.api.fake import H1, H2, H3
@@ -379,3 +384,15 @@ async def test_two_prunes_at_once_share_the_networks(api: Api) -> None:
         nursery.start_soon(prune)
         nursery.start_soon(prune)
     assert sorted(removed) == names
+
+
+@given(st.from_regex(r"\^?[ab/-]{0,3}\$?", fullmatch=True), st.sets(st.text("ab/-", max_size=4)))
+def test_a_plain_word_finds_what_its_expression_would(expression, texts):
+    assert matching(expression, texts) == {text for text in texts if re.search(expression, text)}
+
+
+def test_many_expressions_share_a_limit_of_time(monkeypatch):
+    monkeypatch.setattr("swarmlet.api.calls.filters.PATTERNS_SECONDS_MAX", 0.01)
+    slow = tuple(f"^(a+)+{number}" for number in range(1000))  # each is well within its own
+    with pytest.raises(ApiError, match="so many expressions take too long"):
+        with_pattern({"name": slow}, "name", ["a" * 14], lambda name: (name,))

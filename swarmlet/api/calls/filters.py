@@ -7,6 +7,7 @@ matched against the clock (docker/expressions.py).
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import TypeAlias, TypeVar
 
@@ -18,6 +19,8 @@ T = TypeVar("T")
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]
 
 VALUES_MAX = 1000
+#: Processor time for all expressions of one filter, while nobody else is served.
+PATTERNS_SECONDS_MAX = 1.0
 YES_NO = frozenset({"1", "true", "0", "false"})
 #: What `stack rm "$UNSET"` asks for. It must not find all stacks.
 NAMELESS_STACK = "com.docker.stack.namespace="
@@ -93,7 +96,10 @@ def with_pattern(
         return rows
     texts = {text for row in rows for text in texts_of(row)}
     found = set(filters[name])
+    due = time.thread_time() + PATTERNS_SECONDS_MAX
     for expression in filters[name]:
+        if time.thread_time() > due:
+            raise ApiError(400, f"filters.{name}: so many expressions take too long to match")
         try:
             found |= matching(expression, texts) if texts else set()
         except BadExpression as exc:

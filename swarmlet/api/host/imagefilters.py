@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import string
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
@@ -33,7 +33,8 @@ def chooser(
         default=None,
     )
     since = max((created_at(text) for text in filters.get("since", ())), default=None)
-    patterns = [_read_pattern(text) for text in filters.get("reference", ())]
+    references = set(filters.get("reference", ()))
+    patterns = [_read_pattern(text) for text in references if not set(text).isdisjoint("*?[\\")]
     dangling = wants_true(filters, "dangling") if "dangling" in filters else None
 
     def choose(image: ImageSummary) -> ImageSummary | None:
@@ -43,15 +44,15 @@ def chooser(
             return None
         if not matches_labels(filters, "label", image.labels):
             return None
-        if patterns:
+        if references:
             # Only these names: a user who pipes the list to `rmi` loses no other.
             image = replace(
                 image,
-                references=tuple(n for n in image.references if _is_meant(n, patterns)),
+                references=tuple(n for n in image.references if _is_meant(n, patterns, references)),
                 repositories=tuple(
                     name
                     for name in image.repositories
-                    if _is_meant(name, patterns) or image.name_in(name) in filters["reference"]
+                    if _is_meant(name, patterns, references) or image.name_in(name) in references
                 ),
             )
             if not (image.references or image.repositories):
@@ -68,11 +69,11 @@ def newest_first(chosen: Iterable[ImageSummary | None]) -> list[ImageSummary]:
     return sorted(filter(None, chosen), key=lambda image: image.created_at)[::-1]
 
 
-def _is_meant(name: str, patterns: Iterable[Pattern]) -> bool:
-    """Whether a pattern matches *name*, with its tag or without, as in Docker."""
+def _is_meant(name: str, patterns: Iterable[Pattern], plain: Container[str] = ()) -> bool:
+    """Whether *name* is in *plain* or matches a pattern, with its tag or without, as in Docker."""
     head, colon, tag = name.rpartition(":")
     names = (name, head) if colon and "/" not in tag else (name,)
-    return any(_fits(pattern, text) for pattern in patterns for text in names)
+    return any(text in plain or any(_fits(one, text) for one in patterns) for text in names)
 
 
 # Go's path.Match, in time that no pattern can stretch.
