@@ -54,7 +54,7 @@ async def test_the_mode_may_name_by_its_id_a_network_that_the_endpoints_name(
             (await api.call("GET", f"/{version}/containers/web/json")).json
             for version in ("v1.51", "v1.52")
         ]
-        assert (old["Config"]["MacAddress"], "MacAddress" in new["Config"]) == (MAC, False)
+        assert old["Config"]["MacAddress"] == new["Config"]["MacAddress"] == MAC
         assert (new["HostConfig"]["NetworkMode"], new["HostConfig"]["Links"]) == (own.id, ["pg:db"])
 
 

@@ -242,3 +242,31 @@ async def test_a_config_is_replaced_while_the_update_is_under_way(node: Leader) 
     assert await node.ask("GET", "/configs") == (200, [])
     await create(node, "config", {"Name": "site", "Data": "eQ=="})
     await update(node, BARE, "rollback=previous")
+
+
+async def test_a_job_shows_the_restart_condition_that_it_was_given(node: Leader) -> None:
+    task = {**BARE["TaskTemplate"], "RestartPolicy": {"Condition": "any"}}
+    await create(node, "service", {**BARE, "TaskTemplate": task, "Mode": {"ReplicatedJob": {}}})
+    for query, condition in ("insertDefaults=false", "any"), ("", "on-failure"):
+        policy = (await shown(node, query))["Spec"]["TaskTemplate"]["RestartPolicy"]
+        assert policy["Condition"] == condition
+
+
+async def test_an_overlay_shows_what_it_was_given_to_no_effect(node: Leader) -> None:
+    options = {"com.docker.network.driver.overlay.vxlanid_list": "5091,5092"}
+    unused = {"Subnet": "fd00:99::/64", "Gateway": "fd00:99::1"}
+    ipam = {"Config": [{"Subnet": "10.30.91.0/24"}, {"Subnet": "10.30.92.0/24"}, unused]}
+    body = {"Name": "shop", "Driver": "overlay", "Options": options, "IPAM": ipam}
+    await create(node, "network", body)
+    _, found = await node.ask("GET", "/networks/shop")
+    assert (found["Options"], found["IPAM"]["Config"][2:]) == (options, [unused])
+    assert list(found["Status"]["IPAM"]["Subnets"]) == ["10.30.91.0/24", "10.30.92.0/24"]
+
+
+async def test_networks_in_their_old_place_are_not_passed_over_in_silence(node: Leader) -> None:
+    for name in ("front", "back"):
+        await create(node, "network", {"Name": name, "Driver": "overlay"})
+    task = {**BARE["TaskTemplate"], "Networks": [{"Target": "front"}]}
+    body = {**BARE, "TaskTemplate": task, "Networks": [{"Target": "back"}]}
+    _, answer = await node.ask("POST", "/services/create", body)
+    assert "no effect beside TaskTemplate.Networks" in answer["Warnings"][-1]

@@ -80,6 +80,22 @@ async def test_a_container_is_on_the_networks_that_its_endpoints_name() -> None:
         await b.docker("start", "web")
 
 
+async def test_a_copy_on_the_default_bridge_starts_beside_the_one_at_its_old_address() -> None:
+    async with box() as b:
+        await create(b, "web")
+        await b.docker("start", "web")
+        await create(b, "copy", on=networks(await shown(b, "web")))
+        await b.docker("start", "copy")
+        ends = [networks(await shown(b, name))["bridge"] for name in ("web", "copy")]
+        await b.docker("exec", "web", "ping", "-c1", ends[1]["IPAddress"])
+        assert ends[0]["MacAddress"] != ends[1]["MacAddress"]
+
+        await b.docker("network", "create", "--subnet=10.9.0.0/24", "--subnet=fd00:9::/64", "four")
+        subnets = "{{.EnableIPv6}}{{range .IPAM.Config}} {{.Subnet}}{{end}}"
+        found = await b.out("network", "inspect", "-f", subnets, "four")
+        assert found == "false 10.9.0.0/24 fd00:9::/64"
+
+
 async def test_images_and_settings_are_taken_as_docker_takes_them() -> None:
     words = {
         "Entrypoint": ["/ep"],

@@ -217,6 +217,7 @@ class NetworkTable:
         attachable: bool = False,
         ipam_options: Mapping[str, str] | None = None,
         more: Sequence[Pool] = (),
+        unused: Sequence[Pool] = (),
     ) -> LocalNetwork:
         """Raises Conflict, Invalid."""
         is_lan = driver in LAN_MODES
@@ -274,6 +275,7 @@ class NetworkTable:
                 attachable=attachable,
                 ipam_options=dict(ipam_options or {}),
                 more=tuple(map(filled, every[2 if beside else 1 :], more)),
+                unused=tuple(unused),
                 **named._asdict(),
             )
             self._check_wire(network)

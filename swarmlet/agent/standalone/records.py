@@ -408,6 +408,7 @@ class LocalNetwork:
     makes_bridge: bool = False  # that one is made for it, and goes with it
     gives_address: bool = False  # that one has the gateway's addresses for as long as it is there
     goes_by_host: bool = False  # though they are on that one, the host is their way out and in
+    unused: tuple[Pool, ...] = ()  # of IPv6, which it does not have: without effect, and shown
 
     @property
     def parent(self) -> str:

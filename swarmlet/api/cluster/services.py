@@ -40,6 +40,7 @@ from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
 from swarmlet.api.convert.wording import with_wording, write_as_written
 from swarmlet.docker.placement import spread_faults
+from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
 from swarmlet.manager.hosts import port_faults
 from swarmlet.manager.placement import may_start
@@ -124,6 +125,10 @@ def _in_range(spec: ServiceSpec) -> ServiceSpec:
 def _warnings_of(spec: ServiceSpec, body: Any) -> list[str]:
     discarded = [*discarded_of_service(body), *discarded_in_machines(spec.task)]
     users = high_id_notices(spec.name, spec.task)
+    fields = Fields(body)
+    older, own = fields.take("Networks"), fields.within("TaskTemplate").take("Networks")
+    if older and own and older != own:
+        discarded.append("Networks has no effect beside TaskTemplate.Networks; change that one")
     return [*spread_faults(spec.task.placement.spread), *discarded, *users]
 
 

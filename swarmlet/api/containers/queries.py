@@ -211,7 +211,7 @@ async def write_found(call: Call, found: Found) -> dict[str, Any]:
         execs=call.execs.of_container(found.id),
     )
     main = on_main_network(found.config)
-    if main and main.asked_mac and call.request.is_before(1, 52):
+    if main and main.asked_mac:  # Docker dropped it with API 1.52; Ansible compares it there, too
         document["Config"]["MacAddress"] = main.asked_mac
     # Not before its first start: Compose 1 would take it for connected with all its settings.
     if found.record.started_at and call.request.is_before(1, 45):

@@ -301,7 +301,7 @@ def write_host_config(record: ContainerRecord) -> dict[str, Any]:
         "Annotations": dict(config.annotations) or None,
         "CgroupnsMode": config.cgroup or "private",
         "Dns": list(config.dns),
-        "ExtraHosts": list(config.hosts) or None,
+        "ExtraHosts": [one.replace("\t", " ") for one in config.hosts] or None,  # a task has tabs
         "IpcMode": config.ipc or "private",
         "Cgroup": "",
         "Links": _write_links(record) or None,

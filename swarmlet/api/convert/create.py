@@ -15,6 +15,7 @@ from typing import Any
 
 from swarmlet.agent.building import volume_path
 from swarmlet.agent.checking import check_command
+from swarmlet.agent.gateways import mac_of
 from swarmlet.agent.standalone.networks import (
     has_own_network,
 )
@@ -482,6 +483,8 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
         address, address_ipv6 = _own_address(ipam, 4), _own_address(ipam, 6)
         link_local = tuple(dict.fromkeys(_link_local(ipam)))
     aliases, mac = fields.texts("Aliases"), fields.text("MacAddress")
+    if network == DEFAULT_NETWORK and _is_mac_of_address(mac, fields):
+        mac = ""  # a copy from `inspect`; the next container at that address gets this one
     options = read_driver_options(fields)
     fields.ignore(
         "NetworkID",
@@ -505,6 +508,13 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
         links=tuple(_read_links(fields)),
         priority=fields.integer("GwPriority"),
     )
+
+
+def _is_mac_of_address(mac: str, endpoint: Fields) -> bool:
+    try:
+        return mac == mac_of(ipaddress.ip_address(endpoint.text("IPAddress")))
+    except (ValueError, SpecError):
+        return False
 
 
 #: Not is_link_local: to some releases of Python ::ffff:169.254.0.1 is, too.

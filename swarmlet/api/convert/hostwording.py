@@ -39,11 +39,13 @@ USUALLY_NULL = (
 
 def host_wording(host: Fields, config: ContainerConfig) -> dict[str, str]:
     """Return the fields of *host* that are to be kept, in JSON; *config* was read from it."""
-    hosts = host.texts("ExtraHosts")
+    hosts, search, options = map(host.texts, ("ExtraHosts", "DnsSearch", "DnsOptions"))
     kept = {
         "StorageOpt": host.text_map("StorageOpt"),
         "Devices": _devices(host),
         "ExtraHosts": hosts != config.hosts and hosts,
+        "DnsSearch": "" in search and search,
+        "DnsOptions": "" in options and options,
         "PortBindings": _bindings(host, config),
         "Mounts": _mounts(host, config),
     }

@@ -225,6 +225,7 @@ def write_network(network: Network) -> dict[str, Any]:
     """What `GET /networks` and `GET /networks/{id}` show."""
     spec = network.spec
     options = dict(spec.ipam_options) or None
+    configs = [*_write_ipam(network), *write_unused(() if spec.ipv6 else spec.subnets_ipv6)]
     return {
         "Name": spec.name,
         "Id": network.id,
@@ -233,7 +234,7 @@ def write_network(network: Network) -> dict[str, Any]:
         "Driver": spec.driver,
         "EnableIPv4": ":" not in network.subnet,
         "EnableIPv6": ":" in f"{network.subnet}{network.subnet_ipv6}",
-        "IPAM": {"Driver": "default", "Options": options, "Config": _write_ipam(network)},
+        "IPAM": {"Driver": "default", "Options": options, "Config": configs},
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "Ingress": spec.ingress,
@@ -243,6 +244,12 @@ def write_network(network: Network) -> dict[str, Any]:
         "Options": {**spec.options, **_write_vni(network)},
         "Labels": dict(spec.labels),
     }
+
+
+def write_unused(pools: Iterable[Subnet | Pool]) -> list[dict[str, str]]:
+    """Subnets of IPv6 on a network without it. Docker shows them, and Ansible looks for them."""
+    given = ({"Subnet": p.subnet, "IPRange": p.ip_range, "Gateway": p.gateway} for p in pools)
+    return [{k: text for k, text in one.items() if text} for one in given if ":" in one["Subnet"]]
 
 
 def write_assigned(network: NetworkView) -> dict[str, Any]:
@@ -270,7 +277,11 @@ def write_assigned(network: NetworkView) -> dict[str, Any]:
 
 
 def _write_vni(network: Network) -> dict[str, str]:
-    return {} if network.spec.is_lan else {VXLAN_OPTION: str(network.vni)}
+    """Docker has one for each subnet. A list of which ours is the first is shown as it came."""
+    asked, own = network.spec.options.get(VXLAN_OPTION, ""), str(network.vni)
+    return (
+        {} if network.spec.is_lan else {VXLAN_OPTION: asked if asked.startswith(f"{own},") else own}
+    )
 
 
 def read_driver_options(endpoint: Fields) -> dict[str, str]:
@@ -317,6 +328,8 @@ def write_status(document: Mapping[str, Any], held: Iterable[str]) -> dict[str, 
     given = {ip_address(text.partition("/")[0]) for text in held if text}
     subnets = {}
     for config in document["IPAM"]["Config"] or ():
+        if ":" in config["Subnet"] and not document["EnableIPv6"]:
+            continue
         subnet = ip_network(config["Subnet"])
         pool = ip_network(config.get("IPRange") or subnet)
         named = (config.get("Gateway"), *config.get("AuxiliaryAddresses", {}).values())

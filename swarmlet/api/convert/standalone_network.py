@@ -42,6 +42,7 @@ from swarmlet.api.convert.network import (
     read_families,
     read_ipam,
     read_network_options,
+    write_unused,
 )
 from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import timestamp
@@ -289,6 +290,7 @@ def write_local_network(network: LocalNetwork) -> dict[str, Any]:
         reserved = {n: at for n, at in network.reserved.items() if at and ip_address(at) in subnet}
         config |= {"AuxiliaryAddresses": reserved} if reserved else {}
         configs.append(config)
+    configs += write_unused(network.unused)
     row = _write(network.name, network.id, network.driver, timestamp(network.created_at), configs)
     row["IPAM"]["Options"] = dict(network.ipam_options)
     return {

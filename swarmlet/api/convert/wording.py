@@ -90,6 +90,8 @@ def _left_out(body: Any, shown: dict[str, Any]) -> Iterator[tuple[str, None]]:
 def _of_task(body: Any) -> Iterator[tuple[str, Any]]:
     if (restart := _within(body, RESTART)).has("Window"):
         yield f"{RESTART}.Window", restart.integer("Window")
+    if restart.text("Condition") == "any":  # which a job takes for on-failure
+        yield f"{RESTART}.Condition", "any"
     placement = _within(body, PLACEMENT)
     if constraints := placement.texts("Constraints"):
         yield f"{PLACEMENT}.Constraints", list(constraints)

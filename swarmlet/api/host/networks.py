@@ -346,6 +346,7 @@ async def _create(call: Call, body: Any) -> Answer:
         attachable=asked.attachable,
         ipam_options=asked.ipam.options,
         more=asked.more,
+        unused=[asked.ipam.ipv6] if asked.ipam.ipv6 and not asked.ipv6 else (),
     )
     await call.node.standalone.sandboxes.follow_networks()
     warnings = filter(None, (warning_for(asked, is_own), *name_warnings(network)))
