@@ -9,8 +9,10 @@ a change, and is told which of them to send.
     build/contexts/KEY/digests    what its files hold, so that they are read once (work.py)
     build/contexts/new-TOKEN/     the same while a build has it, or is about to
 
-Of two builds of one folder at the same time the second one is sent everything again. So is the
-first one after a reboot: nothing here is synced, and a power cut may leave any file empty.
+KEY is a digest of the folder's name, its bytes and the token of its last build. Builds of one
+folder at the same time, as Compose starts them, have a copy each, and each copy is kept. The first
+build after a reboot is sent everything: nothing here is synced, and a power cut may leave any file
+empty.
 """
 
 from __future__ import annotations
@@ -30,8 +32,8 @@ from swarmlet.build.errors import BuildError
 from swarmlet.files.boots import boot_id
 from swarmlet.files.trees import remove_tree, size_of
 
-#: Folders whose contexts are kept, those built last.
-KEPT_MAX = 8
+#: Contexts that are kept, those built last, and their bytes together.
+KEPT_MAX, KEPT_BYTES_MAX = 64, 4 << 30
 #: Bytes of one that is kept: it takes its place on the disk a second time.
 BYTES_MAX = 1 << 30
 #: Seconds for a client to begin the build that it has listed files for.
@@ -64,12 +66,14 @@ class Contexts:
         self, name: str, listing: bytes, now: dict[bytes, bytes], size: int
     ) -> tuple[str, list[int]]:
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._forget_old()
         token, key = secrets.token_hex(16), hashlib.sha256(name.encode()).hexdigest()[:32]
         place = self._place(token)
+        own = next((path for path in self._kept() if path.name.startswith(key)), None)
+        self._forget_old(own, 0 if size > BYTES_MAX else size)
         before = None
         with suppress(OSError):
-            (self._folder / key).rename(place)
+            if own is not None:
+                own.rename(place)
             kept = (place / "listing").read_bytes()
             if (place / "seal").read_bytes() == _seal_of(kept):
                 before = _read(kept)
@@ -80,7 +84,7 @@ class Contexts:
         _remove_changed(place / "files", before, now)
         _write_listing(place, listing)
         os.utime(place)
-        self._keys[token] = key
+        self._keys[token] = f"{key}-{max(size, 0)}-{token}"
         if size > BYTES_MAX:
             self._large.add(token)
         changed = [n for n, (path, how) in enumerate(now.items()) if before.get(path) != how]
@@ -123,8 +127,6 @@ class Contexts:
             place, kept = self._place(token), self._folder / self._keys.pop(token)
             source.rename(place / "files")
             os.utime(place)
-            if kept.exists():  # of a build that went on at the same time
-                _remove_kept(kept)
             place.rename(kept)
 
     def drop(self, token: str) -> None:
@@ -162,15 +164,26 @@ class Contexts:
     def _place(self, token: str) -> Path:
         return self._folder / f"{NEW}{token}"
 
-    def _forget_old(self) -> None:
-        kept = []
-        for path in self._folder.iterdir():
-            if not path.name.startswith(NEW):
-                kept.append((path.stat().st_mtime, path))
-            elif not self._is_in_use(path):
+    def _kept(self) -> list[Path]:
+        """Those that no build has, the last one built first."""
+        kept = (path for path in self._folder.iterdir() if not path.name.startswith(NEW))
+        return sorted(kept, key=lambda path: path.stat().st_mtime_ns, reverse=True)
+
+    def _forget_old(self, spared: Path | None, size: int) -> None:
+        """Make room for one of *size*, which begins as *spared*."""
+        for path in self._folder.glob(f"{NEW}*"):
+            if not self._is_in_use(path):
                 self._remove(path)
-        for _, path in sorted(kept, reverse=True)[KEPT_MAX - 1 :]:
-            _remove_kept(path)
+        for count, path in enumerate((one for one in self._kept() if one != spared), 2):
+            size += _bytes_in(path)
+            if count > KEPT_MAX or size > KEPT_BYTES_MAX:
+                _remove_kept(path)
+
+
+def _bytes_in(kept: Path) -> int:
+    """An earlier release did not write them into the name."""
+    _, *rest = kept.name.split("-")
+    return int(rest[0]) if rest else BYTES_MAX
 
 
 def _remove_kept(path: Path) -> None:

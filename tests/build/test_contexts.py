@@ -192,7 +192,7 @@ def test_builds_of_one_folder_begin_and_end_side_by_side(tmp_path: Path) -> None
 
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(build, range(400)))
-    assert len(list((tmp_path / "contexts").iterdir())) == 1
+    assert 1 <= len(list((tmp_path / "contexts").iterdir())) <= 4
 
 
 @pytest.mark.parametrize("how", DAMAGES)
@@ -243,3 +243,33 @@ def test_a_file_that_shrinks_while_it_is_sent_is_not_filled_with_zeros(tmp_path:
     (tmp_path / "big").write_bytes(b"")
     with pytest.raises(Failure, match="big became shorter"):
         list(pieces)
+
+
+def sent_to(contexts: Contexts, root: Path, builds: int = 1) -> list[int]:
+    """How many files each of so many builds at the same time is sent."""
+    staged = [contexts.stage(root.name, listed(root)[1]) for _ in range(builds)]
+    for token, _ in staged:
+        contexts.take(token, place := root.with_name(token))
+        shutil.copytree(root, place, dirs_exist_ok=True)
+        contexts.give_back(token, place)
+    return [len(needed) for _, needed in staged]
+
+
+def test_builds_of_one_folder_at_the_same_time_are_each_sent_what_changed(tmp_path: Path) -> None:
+    contexts, root = Contexts(tmp_path / "kept"), tmp_path / "shop"
+    write(root, "a", "b")
+    assert sent_to(contexts, root, 3) == [2, 2, 2]
+    write(root, "c")
+    assert sent_to(contexts, root) == [1]
+    assert sent_to(contexts, root, 3) == [0, 1, 1]
+    assert len(os.listdir(tmp_path / "kept")) == 3
+
+
+def test_small_contexts_are_kept_until_their_bytes_add_up(tmp_path: Path, monkeypatch) -> None:
+    contexts, roots = Contexts(tmp_path / "kept"), [tmp_path / f"shop{n}" for n in range(20)]
+    for root in roots:
+        write(root, "a")
+    assert [sent_to(contexts, root) for root in roots * 2] == [[1]] * 20 + [[0]] * 20
+    monkeypatch.setattr("swarmlet.build.contexts.KEPT_BYTES_MAX", 5)
+    assert sent_to(contexts, roots[0]) == [0]
+    assert len(os.listdir(tmp_path / "kept")) == 5
