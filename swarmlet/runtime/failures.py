@@ -11,6 +11,7 @@ from swarmlet.runtime.modulesteps import LoadModule, RunModule
 from swarmlet.runtime.steps import (
     AllowDevices,
     AttachTree,
+    BecomeInit,
     BecomeUser,
     CloneTree,
     EnsureDirectory,
@@ -74,6 +75,7 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
         errno.EOPNOTSUPP,
         "mount it with prjquota (xfs, or ext4 with the feature project), or give no size",
     ),
+    (BecomeInit, errno.EAGAIN, "an init is a process, too: raise the container's --pids-limit"),
     (BecomeUser, errno.EINVAL, UNMAPPED),
     (WriteSecret, errno.EINVAL, UNMAPPED),
     (

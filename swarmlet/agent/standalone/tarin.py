@@ -207,8 +207,9 @@ class _Extractor:
                 # Programs would go on to write into a file that they take for /dev/null.
                 raise Invalid(f"cannot overwrite device node {entry.name!r}")
             if is_mounted(folder, name):
+                path = f"{self._base}/{_text(entry.path)}"
                 raise Invalid(
-                    f"cannot replace {entry.name!r}, which is mounted there: change it where it "
+                    f"cannot replace {path!r}, which is mounted there: change it where it "
                     "comes from, or write into it with exec"
                 )
             if not stat.S_ISDIR(found.st_mode):
