@@ -19,6 +19,7 @@ from typing import Any
 import trio
 
 from swarmlet.agent.building import log_of, merge, resources_of
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.network import NetworkFailed
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import recordfiles
@@ -30,7 +31,7 @@ from swarmlet.agent.standalone.holdings import Holdings
 from swarmlet.agent.standalone.imagemounts import with_images_found
 from swarmlet.agent.standalone.lifecycle import Stage, Streak
 from swarmlet.agent.standalone.loops import Loops
-from swarmlet.agent.standalone.mounting import mounted, remove_volume
+from swarmlet.agent.standalone.mounting import has_binds_to_fill, mounted, remove_volume
 from swarmlet.agent.standalone.names import generate, new_id
 from swarmlet.agent.standalone.platforms import choose_image
 from swarmlet.agent.standalone.records import (
@@ -130,6 +131,7 @@ class Engine(Holdings):
                 for volume in await trio.to_thread.run_sync(self._make_volumes, record):
                     self.publish("volume", "create", volume, {"driver": "local"})
                 container.record = record.changed(filled=await self.starter.fill_volumes(record))
+                await self._fill_binds(record)
             await self.starter.write(container.record)
         except BaseException:
             self.table.pop(record.id, None)
@@ -144,6 +146,13 @@ class Engine(Holdings):
         logger.info("local container created id=%s name=%s", record.id, record.name)
         self.tell(container, "create")
         return container
+
+    async def _fill_binds(self, record: ContainerRecord) -> None:
+        """Compose creates all containers, and then starts first one that may write there."""
+        with suppress(BadVolume, OSError):  # the start will say so
+            if await has_binds_to_fill(self.volumes, record):
+                async with mounted(self.volumes, record):
+                    await self.starter.fill_volumes(record, mounted=True)
 
     async def _find_in_swarm(self, config: ContainerConfig) -> Mapping[str, Attachment]:
         """Return the swarm's networks that *config* names. Raises LocalError."""

@@ -240,6 +240,21 @@ async def mounted(volumes: Volumes, record: ContainerRecord) -> AsyncIterator[No
         volumes.leave(user)
 
 
+async def has_binds_to_fill(volumes: Volumes, record: ContainerRecord) -> bool:
+    """Whether a volume that takes the image's files is a folder of the host, and all its volumes
+    can be mounted without waiting for a server or a disk. Raises BadVolume."""
+    sources = await trio.to_thread.run_sync(
+        lambda: {name: volumes.file_system(name) for name in volumes_of(record)}
+    )
+    binds = {name: one.device for name, one in sources.items() if one and not one.type}
+    if not any(takes_image(point) and point.source in binds for point in record.config.mounts):
+        return False
+    if any(one and one.type not in ("", "tmpfs") for one in sources.values()):
+        return False
+    paths = list(binds.values())
+    return not (await late_disk(paths) or await servers_of(paths))
+
+
 def propagation_notices(points: Iterable[MountPoint]) -> list[str]:
     """Return a warning for each bind that asks for the host's later mounts and will get none."""
     slaves = [point for point in points if point.propagation in ("slave", "rslave")]
