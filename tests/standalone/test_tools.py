@@ -146,3 +146,33 @@ async def test_networks_are_made_as_dockers_manual_makes_them() -> None:
         await b.docker(*run, "--tmpfs", "/d:nr_blocks=1024", "busybox", "top")
         assert re.fullmatch(r"\[?::]?:8080", await b.out("port", "web", "80"))
         assert "size=4096k" in await b.out("exec", "web", "grep", " /d ", "/proc/mounts")
+
+
+async def test_a_server_at_its_own_name_is_reached_though_an_internal_network_came_first() -> None:
+    async with box() as b:
+        await b.docker("network", "create", "--internal", "--subnet=10.9.0.0/24", "back")
+        await b.docker("network", "create", "--subnet=10.8.0.0/24", "front")
+        await create(b, "web", "back", {"back": {}, "front": {}})
+        await b.docker("start", "web")
+        assert (await b.out("exec", "web", "hostname", "-i")).startswith("10.8.0.")
+        assert "10.8.0." in await b.out("exec", "web", "ip", "address", "show", "eth0")
+        assert "10.9.0." in await b.out("exec", "web", "ip", "address", "show", "eth1")
+
+
+async def test_a_folder_of_the_host_gets_the_images_files_before_another_container_writes() -> None:
+    async with box() as b:
+        await b.host.run("mkdir", "/run/data")
+        options = "-o", "type=none", "-o", "o=bind", "-o", "device=/run/data"
+        await b.docker("volume", "create", *options, "data")
+        await b.docker("create", "--name=app", "-v", "data:/bin", "busybox", "ls", "/bin")
+        await b.docker("run", "--rm", "-v", "data:/new", "busybox", "touch", "/new/key")
+        assert {"key", "sh"} <= set((await b.out("start", "--attach", "app")).split())
+
+
+async def test_refusals_name_what_the_user_has_written() -> None:
+    async with box() as b:
+        await b.docker("create", "--name=one", "--init", "--pids-limit=1", "busybox", "true")
+        said = await b.refused("start", "one")
+        assert "raise the container's --pids-limit" in said
+        await b.docker("run", "-d", "--name=web", "-v", "/etc/passwd:/etc/mine", "busybox", "top")
+        assert "cannot replace '/etc/mine'" in await b.refused("cp", "/etc/group", "web:/etc/mine")

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from typing import Any, TypeAlias
 
 from overlay.drafts import Drafts
@@ -380,16 +381,9 @@ def attach(
             theirs = (a.address, a.address_ipv6, a.mac)
             taken.setdefault(a.network, set()).update(filter(None, theirs))
             promised.setdefault(a.network, set()).update(_wishes_of(a))
-    named = [a.interface or a.options.get(NAME_OPTION) for a in record.config.attachments]
-    for a, name in zip(record.config.attachments, named, strict=True):
-        on = networks.get(a.network)
-        prefix = on.options.get(PREFIX_OPTION, "eth") if on else "eth"
-        interface = name or next(
-            free
-            for n in range(1000)
-            if (free := f"{prefix}{n}") not in named
-            if all(free != other.interface for other in attachments)
-        )
+    interfaces = _name_interfaces(record, networks)
+    for a in record.config.attachments:
+        interface = interfaces[a.network]
         if a.swarm:
             _check_on_swarm(record, a, networks)
         if a.network in BUILT_IN or a.swarm:  # the managers have given it its address
@@ -421,13 +415,30 @@ def attach(
         mac = a.mac or a.asked_mac or mac_of(ipaddress.ip_address(address))
         if mac in used and not a.mac:  # it would take the frames of the one that has it
             if a.asked_mac:
-                raise Taken(f"MAC address {mac} is taken on network {network.name}")
+                advice = "stop the container that has it"
+                raise Taken(f"MAC address {mac} is taken on network {network.name}: {advice}")
             mac = derived_mac(address, record.id)
         attachments.append(replace(has, mac=mac, interface=interface))
     record = record.changed(config=replace(record.config, attachments=tuple(attachments)))
     if has_sandbox(record) and (fault := fault_of(record, networks)):
         raise Invalid(fault)
     return record
+
+
+def _name_interfaces(
+    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
+) -> dict[str, str]:
+    """By network: the one that it has or asks for, else the next free one."""
+    names = {
+        a.network: a.interface or a.options.get(NAME_OPTION, "") for a in record.config.attachments
+    }
+    for a in routing.internal_last(record, networks):
+        if not names[a.network]:
+            on = networks.get(a.network)
+            prefix = on.options.get(PREFIX_OPTION, "eth") if on else "eth"
+            free = (f"{prefix}{n}" for n in count())
+            names[a.network] = next(name for name in free if name not in names.values())
+    return names
 
 
 def _check_on_swarm(

@@ -69,6 +69,21 @@ def _leads_out(attachment: Attachment, networks: Mapping[str, LocalNetwork]) -> 
     return network is None or not (network.internal or network.goes_by_lan)
 
 
+def internal_last(
+    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
+) -> list[Attachment]:
+    """Its networks in the order of their interfaces and of its own lines in /etc/hosts.
+
+    A server that listens at the address of its host name must be where published ports arrive.
+    """
+
+    def is_internal(attachment: Attachment) -> bool:
+        network = attachment.swarm or networks.get(attachment.network)
+        return network is not None and network.internal
+
+    return sorted(record.config.attachments, key=is_internal)
+
+
 def way_out(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Attachment | None:
     """Return the network whose options say how the ports of *record* are published.
 
