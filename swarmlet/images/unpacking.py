@@ -119,7 +119,6 @@ class Unpacking:
         With *ended* its blobs may be on their way until that is true. With *sources* those that
         are not here are read from there, and not stored.
         """
-        run = self._workers.unpack if ended is None else self._workers.follow
         blobs = image.manifest.layers
         if not blobs:
             return (await trio.to_thread.run_sync(self._layers.empty),)
@@ -129,13 +128,16 @@ class Unpacking:
                 blobs, image.chain, image.config.diff_ids, strict=True
             ):
                 use = partial(self._unpack, chain_id, diff_id, tuple(parents))
+                read = partial(self._read, blob.digest, use, ended)
                 async with self._turns.take(chain_id):
                     if self._layers.find(chain_id) is not None:
                         pass
                     elif sources is not None and self._blobs.size(blob.digest) is None:
                         await self._fetcher.pass_on(blob, sources, use)
+                    elif ended is None:
+                        await self._workers.unpack(read, blob.size)
                     else:
-                        await run(partial(self._read, blob.digest, use, ended))
+                        await self._workers.follow(read)
                 layer = self._layers.find(chain_id)
                 assert layer is not None, chain_id
                 parents.insert(0, layer.path)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import errno
 import os
+import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from swarmlet.files.durable import write_atomically
 from swarmlet.images import builds, pressure, records
@@ -25,6 +27,7 @@ from swarmlet.images.layers import Layer
 from swarmlet.images.reference import Digest
 from swarmlet.images.shelf import TABLE
 from swarmlet.images.store import ImageStore
+from swarmlet.images.transfer import UNPACKING_MAX
 from swarmlet.images.unpack import Readable
 from tests.damage import DAMAGES, damage
 from tests.images.making import digest_of, make_image, oci_archive, stream, tar_of
@@ -141,6 +144,19 @@ async def test_layers_being_unpacked_are_not_collected(store: ImageStore) -> Non
     store._layers.unpack = collect_behind  # type: ignore[method-assign]
     lowers = await store.unpack(image.digest)
     assert [os.listdir(lower) for lower in lowers] == [["c"], ["b"], ["a"]]
+
+
+async def test_a_small_layer_does_not_wait_for_large_ones(store: ImageStore) -> None:
+    image = make_image(tar_of(("a", b"1")))
+    await store.load(stream(oci_archive(image)))
+    may_end = threading.Event()
+    async with trio.open_nursery() as nursery:
+        for _ in range(UNPACKING_MAX + 1):
+            nursery.start_soon(store.workers.unpack, lambda: may_end.wait(30), 1 << 30)
+        await trio.testing.wait_all_tasks_blocked()
+        assert [os.listdir(lower) for lower in await store.unpack(image.digest)] == [["a"]]
+        assert len(nursery.child_tasks) == UNPACKING_MAX + 1
+        may_end.set()
 
 
 def test_file_that_cannot_be_written_leaves_the_old_one(
