@@ -254,8 +254,13 @@ def size_of(place: str | os.PathLike[str]) -> int:
     return usage_of(place)[0]
 
 
-def usage_of(place: str | os.PathLike[str], but: Container[str] = ()) -> tuple[int, int]:
-    """Return size_of(*place*), and how many inodes are below it, *but* for these paths."""
+def usage_of(
+    place: str | os.PathLike[str], but: Container[str] = (), inodes_max: int | None = None
+) -> tuple[int, int]:
+    """Return size_of(*place*), and how many inodes are below it, *but* for these paths.
+
+    The count ends at *inodes_max*.
+    """
     import contextlib  # with what it loads, a tenth of a call of `swarmlet-oci`, which only removes
 
     total, inodes, linked = 0, 0, set()
@@ -263,6 +268,8 @@ def usage_of(place: str | os.PathLike[str], but: Container[str] = ()) -> tuple[i
     while folders:
         with contextlib.suppress(OSError), os.scandir(folders.pop()) as entries:
             for entry in entries:
+                if inodes == inodes_max:
+                    return total, inodes
                 if entry.path in but:
                     continue
                 try:
