@@ -67,7 +67,7 @@ class Builder:
         self._engine = engine
         self._folder = state_dir / FOLDER
         self._step_turns = Turns()
-        self._caches = Caches(folder_of(state_dir, CACHES))
+        self._caches = Caches(folder_of(state_dir, CACHES), self._discard)
         self.contexts = Contexts(folder_of(state_dir, CONTEXTS))
         self._numbers = itertools.count(1)
         self._turns = trio.Semaphore(BUILDS_MAX)
@@ -166,6 +166,11 @@ class Builder:
         old = self._folder / "old"
         old.mkdir(mode=0o700, exist_ok=True)
         folder.rename(old / f"{os.getpid()}-{time.time_ns()}")
+
+    def _discard(self, cache: Path) -> None:
+        """In a thread. To remove it here might take minutes."""
+        self._put_away(cache, [])
+        trio.from_thread.run_sync(self._start_soon, self._clean)
 
     async def _clean(self) -> None:
         """Remove what builds left. Some disks take a millisecond for each file."""
@@ -320,14 +325,17 @@ class Builder:
         age = asked.age_limit([(now - at, size) for at, size in meant], used, free)
         freed = dict.fromkeys(asked.kinds, 0)
         if CACHES in asked.kinds:
-            async with self._caches.making:  # else a command could get one that is half removed
+            async with self._caches.making:  # else a command could lose the one that it has made
                 idle = set(self._caches.idle())
                 old = {
                     path: size
                     for path, (at, size) in caches.items()
                     if path in idle and max(now - at, 0) >= age
                 }
-                freed[CACHES] = await trio.to_thread.run_sync(_remove, old)
+                for path in old:
+                    await trio.to_thread.run_sync(self._put_away, path, [])
+            freed[CACHES] = sum(old.values())
+            await self._clean()
         if CONTEXTS in asked.kinds and age <= 0:
             freed[CONTEXTS] = await trio.to_thread.run_sync(self.contexts.remove_all)
         if STEPS in asked.kinds:  # last, since their list needs room on the disk
@@ -348,9 +356,3 @@ def _uses(folders: list[Path]) -> dict[Path, tuple[float, int]]:
         with suppress(FileNotFoundError):  # a build has taken it meanwhile
             found[folder] = folder.stat().st_mtime, size_of(folder)
     return found
-
-
-def _remove(sizes: dict[Path, int]) -> int:
-    for folder in sizes:
-        remove_tree(folder)
-    return sum(sizes.values())

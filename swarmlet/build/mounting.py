@@ -94,8 +94,10 @@ class Mounted:
 class Caches:
     """The folders of `type=cache`, which stay from build to build. One for all builds."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, discard: Callable[[Path], object] = remove_tree) -> None:
+        """*discard* takes a folder from its place, while no build can begin with any cache."""
         self._folder = folder
+        self._discard = discard
         self._users: dict[str, int] = {}
         self._claims: Counter[str] = Counter()
         self._changed = Bell()
@@ -118,7 +120,7 @@ class Caches:
             async with self.making:
                 for path in self.idle():
                     if _name_at(path) in stale and not self._claims[_name_at(path)]:
-                        await trio.to_thread.run_sync(remove_tree, path)
+                        await trio.to_thread.run_sync(self._discard, path)
         claims = Counter(name for name, _ in caches)
         self._claims += claims
         try:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import errno
 import gc
 import os
+import threading
 import weakref
+from functools import partial
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -16,6 +18,7 @@ from swarmlet.build.errors import BuildError
 from swarmlet.build.kit.control import CONTROL
 from swarmlet.build.kit.protocol import control
 from swarmlet.build.request import BuildRequest
+from swarmlet.files.trees import remove_tree
 from swarmlet.grpc.connection import Status
 from swarmlet.images.layers import Layers
 from tests.build.test_memory import LONG
@@ -55,6 +58,29 @@ async def test_a_prune_spares_a_cache_between_two_commands(yard, monkeypatch):
     run = "RUN --mount=type=cache,target=/cache"
     await yard.build(f"FROM busybox\n{run} touch /cache/fetched\n{run} ls /cache\n")
     assert yard.said == "fetched\n"
+
+
+@pytest.mark.parametrize("how", ["prune", "no cache"])
+async def test_a_cache_that_takes_long_to_remove_holds_up_no_other(yard, monkeypatch, how):
+    large = "FROM busybox\nRUN --mount=type=cache,target=/large touch /large/many\n"
+    await yard.build(large)
+    began, may_end, removed = threading.Event(), threading.Event(), []
+
+    def slowly(path):
+        if (path / "many").exists():
+            began.set()
+            removed.append(may_end.wait(30))
+        remove_tree(path)
+
+    for module in ("builder", "mounting"):
+        monkeypatch.setattr(f"swarmlet.build.{module}.remove_tree", slowly)
+    async with trio.open_nursery() as nursery:
+        anew = partial(yard.build, large, no_cache=True)
+        nursery.start_soon(yard.builder.prune if how == "prune" else anew)
+        assert await trio.to_thread.run_sync(began.wait, 30)
+        await yard.build("FROM busybox\nRUN --mount=type=cache,target=/other true\n")
+        assert not removed
+        may_end.set()
 
 
 async def test_a_prune_takes_what_a_killed_daemon_left(yard):
