@@ -309,7 +309,7 @@ class Control:
     ) -> P:
         now = self._leadership.now()
         write = partial(payloads.relabel, cls=cls, id_=id_, labels=labels, version=version, now=now)
-        return await self._write(write, bytes_max=STEP_BYTES_MAX)
+        return await self._write(self._writer.if_changed(write), bytes_max=STEP_BYTES_MAX)
 
     async def remove_payload(self, cls: type[P], id_: str, *, if_unused: bool = False) -> None:
         write = partial(payloads.remove, cls=cls, id_=id_, if_unused=if_unused)

@@ -281,3 +281,13 @@ async def test_the_store_tells_raft_how_much_was_deleted() -> None:
     assert leadership.store.freed_bytes == 0
     await control.remove_payload(Config, made.id)
     assert 100_000 < leadership.store.freed_bytes < 101_000
+
+
+async def test_labels_that_are_there_already_are_not_written_again() -> None:
+    control = control_of(leadership := lead(World(1)))
+    made = await control.create_payload(Secret, name="token", data=b"x", labels={"a": "b"})
+    before = leadership.store.state.index
+    assert await control.relabel_payload(Secret, made.id, {"a": "b"}, version=made.version) == made
+    assert leadership.store.state.index == before
+    await control.relabel_payload(Secret, made.id, {}, version=made.version)
+    assert leadership.store.state.index > before

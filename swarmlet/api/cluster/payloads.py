@@ -112,7 +112,7 @@ class Payloads(Generic[P]):
             Route("GET", path, self.list, Right.READ),
             Route("POST", f"{path}/create", create, Right.MANAGE),
             Route("GET", f"{path}/{{id}}", self.inspect, Right.READ),
-            Route("POST", f"{path}/{{id}}/update", Once(self.update), Right.MANAGE),
+            Route("POST", f"{path}/{{id}}/update", Once(self.update, may_skip=True), Right.MANAGE),
             Route("DELETE", f"{path}/{{id}}", Once(self.remove, 204), Right.MANAGE),
         )
 
