@@ -158,11 +158,10 @@ def read(sock: NetlinkSocket, namespace: str, naming: Naming) -> Table:
     return Table(links, frozenset(found))
 
 
-def read_links(sock: NetlinkSocket, namespace: str) -> dict[str, Link]:
+def read_links(sock: NetlinkSocket, namespace: str, keep: Keep | None = None) -> dict[str, Link]:
     body = IFINFO.pack(socket.AF_UNSPEC, 0, 0, 0, 0) + u32(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS)
-    raw = [
-        (IFINFO.unpack_from(b), attributes(b[IFINFO.size :])) for b in sock.dump(RTM_GETLINK, body)
-    ]
+    dumped = sock.dump(RTM_GETLINK, body, keep)
+    raw = [(IFINFO.unpack_from(b), attributes(b[IFINFO.size :])) for b in dumped]
     names = {index: string(found.get(IFLA_IFNAME)) for (_, _, index, _, _), found in raw}
     return {
         names[index]: _link(namespace, index, flags, found, names)

@@ -89,8 +89,11 @@ def read_ipv6_beside(address: IPAddress) -> IPAddress | None:
 
 
 def _links_of_others(sock: NetlinkSocket, naming: Naming) -> dict[int, str]:
-    links = netlink.read_links(sock, HOST).values()
-    return {link.index: link.name for link in links if not netlink.is_ours(link, HOST, naming)}
+    """Ours are left out unread, by their alias as in is_ours(): each container has one."""
+    kind = attribute(netlink.IFLA_IFALIAS, b"")[2:]
+    ours, lasting = kind + naming.alias.encode(), kind + naming.lasting.encode()
+    links = netlink.read_links(sock, HOST, lambda link: ours not in link or lasting in link)
+    return {link.index: link.name for link in links.values()}
 
 
 def _read(sock: NetlinkSocket, naming: Naming) -> Iterator[Surrounding]:
