@@ -113,7 +113,7 @@ class HostNetwork:
         #: This host's own address, where a router forwards the advertised one of a LAN to it.
         self.card = ""
         #: To be held while a new sandbox is asked for, and descriptors are opened for it. Each
-        #: service is a group, and so are the containers that are run by hand.
+        #: service is a group, and so are builds, and the containers that are run by hand.
         self.turns = FairTurns(ATTACH_AT_ONCE)
         self._disputed: frozenset[Listener] = frozenset()  # as the last pass had them
         self._in_cluster = False

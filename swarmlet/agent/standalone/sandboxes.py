@@ -87,7 +87,8 @@ class Sandboxes:
                 await self._host.wait_attached(owner.id)
             return
         async with AsyncExitStack() as stack:
-            await stack.enter_async_context(self._host.turns.take(""))
+            group = "builds" if container.record.config.of_build else ""
+            await stack.enter_async_context(self._host.turns.take(group))
             self._give_place(container)
             record = container.record
             if record.config.userns == "private":
