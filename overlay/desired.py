@@ -281,7 +281,7 @@ class _Builder:
         )
         yield wiring.answers_all(HOST, link)
         for subnet in filter(None, (topology.gateway, gateway_ipv6)):
-            yield InterfaceAddress(HOST, link, subnet[1], subnet.prefixlen)
+            yield wiring.host_address(link, subnet[1], subnet.prefixlen)
         yield from self._ways_to_local_networks()
         yield from self._uplinks(mac)
         yield from wiring.shared_link(topology.sandboxes, mac, self._gateway_mtu_bytes)
@@ -297,7 +297,7 @@ class _Builder:
             yield from self._own_link(overlay, link, own.mac, mtu_bytes, has_ipv6=6 in versions)
             for version in versions:
                 length = topology.ingress_subnets[version].prefixlen
-                yield InterfaceAddress(HOST, link, topology.ingress_address(own, version), length)
+                yield wiring.host_address(link, topology.ingress_address(own, version), length)
             for address, mac in self._on_ingress(ingress).items():
                 if address.version in versions and address != own.address:
                     yield Neighbour(HOST, link, address, mac)
@@ -317,7 +317,7 @@ class _Builder:
         for network in self._topology.networks:
             for address in waysout.shared_addresses(network):
                 if address.version == 4 or self._topology.gateway_ipv6:  # else the link has none
-                    yield InterfaceAddress(HOST, link, address, address.max_prefixlen)
+                    yield wiring.host_address(link, address, address.max_prefixlen)
                 if address.version == 4:  # Docker takes a subnet for free unless a route is in it
                     yield Route(HOST, MAIN_TABLE, ip_network(address), IPv4Address(0), link)
         for sandbox in self._topology.sandboxes:
@@ -545,6 +545,8 @@ class _Builder:
         )
         yield wiring.forwards(link)
         yield wiring.answers_loopback(HOST, link)
+        if has_ipv6:
+            yield wiring.sends_from_own(link)
 
 
 def _tunnel() -> Iterator[Resource]:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from overlay import naming, wiring
 from overlay.naming import Naming
-from overlay.resources import HOST, InterfaceAddress, Neighbour, Resource, Route
+from overlay.resources import HOST, Neighbour, Resource, Route
 from overlay.topology import IPAddress, Network, NetworkId, Sandbox, Topology
 
 
@@ -45,13 +45,15 @@ def host_link(
     mac = naming.derived_mac(HOST, link)
     yield from wiring.pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=6 in own)
     yield wiring.answers_all(HOST, link)
+    if 6 in own:
+        yield wiring.sends_from_own(link)
     if forwarding:
         yield wiring.forwards(link)
         yield wiring.answers_loopback(HOST, link)
     for address in own.values():
         is_ours = names.is_own(link)
         length = address.max_prefixlen if is_ours else network.subnet_of(address).prefixlen
-        yield InterfaceAddress(HOST, link, address, length)
+        yield wiring.host_address(link, address, length)
         if forwarding and is_ours and address.version == 4:
             # Docker takes a subnet for free unless a route is in it.
             yield Route(HOST, table, ip_network(address), type(address)(0), link)

@@ -251,11 +251,13 @@ def address_request(resource: InterfaceAddress, index: int, *, create: bool) -> 
         # The kernel gives none by itself, and programs that search their LAN ask for it.
         subnet = ipaddress.ip_network((address.packed, length), strict=False)
         body += attribute(IFA_BROADCAST, subnet.broadcast_address.packed)
+    never_preferred = attribute(IFA_CACHEINFO, struct.pack("=4I", 0, 0xFFFFFFFF, 0, 0))
     if address.version == 6 and address.is_link_local:
-        # Valid for ever and never preferred: programs go on sending from the kernel's own, the only
-        # one that other hosts know. It may be that very one, which our flag then makes ours.
-        body += attribute(IFA_CACHEINFO, struct.pack("=4I", 0, 0xFFFFFFFF, 0, 0))
-        return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body)
+        # Programs go on sending from the kernel's own, the only one that other hosts know. It may
+        # be that very one, which our flag then makes ours.
+        return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body + never_preferred)
+    if resource.deprecated:
+        body += never_preferred
     return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, body)
 
 

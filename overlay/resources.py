@@ -181,7 +181,7 @@ class InterfaceAddress:
 
     With a *shown_length*, programs see that subnet and can broadcast to it, but it has no route.
     One that an earlier release has set without it counts as the same: to replace it would take
-    the routes of a running container away.
+    the routes of a running container away. So does one that is to be *deprecated*, and is not.
     """
 
     namespace: str
@@ -191,6 +191,7 @@ class InterfaceAddress:
     # Not in its text, as with Route.
     has_route: bool = field(default=True, repr=False)
     shown_length: int = field(default=0, repr=False, compare=False)
+    deprecated: bool = field(default=False, repr=False, compare=False)
 
     @property
     def key(self) -> Key:

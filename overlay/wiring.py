@@ -103,6 +103,20 @@ def answers_all(namespace: str, link: str) -> Sysctl:
     return sysctl_of(namespace, link, "ipv4", "arp_ignore", "3")
 
 
+def host_address(link: str, address: IPAddress, length: int) -> InterfaceAddress:
+    """One of the host on a link of ours, which must have sends_from_own() for one of IPv6.
+
+    A router that loses its line deprecates its prefix, and Linux then prefers any other address,
+    whatever its interface (RFC 6724, rule 3). No neighbour could answer to ours.
+    """
+    return InterfaceAddress(HOST, link, address, length, deprecated=address.version == 6)
+
+
+def sends_from_own(link: str) -> Sysctl:
+    """What the host sends by *link* has an address of that link, though they are deprecated."""
+    return sysctl_of(HOST, link, "ipv6", "use_oif_addrs_only", "1")
+
+
 def forwards(link: str) -> Sysctl:
     """For one of ours on the host, where the default for new interfaces may have been set to 0."""
     return sysctl_of(HOST, link, "ipv4", "forwarding", "1")

@@ -13,6 +13,7 @@ from overlay.topology import IPAddress
 
 #: IP_MTU of linux/in.h and IPV6_MTU of linux/in6.h, by the version of IP.
 _PATH_MTU = {4: (socket.IPPROTO_IP, 14), 6: (socket.IPPROTO_IPV6, 24)}
+IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC = 72, 2  # linux/in6.h, RFC 5014
 
 
 def is_own(address: str) -> bool:
@@ -57,9 +58,16 @@ def card_toward(address: IPAddress) -> IPAddress | None:
 def source_toward(address: IPAddress) -> IPAddress | None:
     """Return the address that this host's route to *address* sends from; None without a route."""
     with _probe(str(address)) as probe, suppress(OSError):
+        prefer_lasting(probe)
         probe.connect((str(address), 9))  # of UDP: no packet is sent
         return ipaddress.ip_address(probe.getsockname()[0])
     return None
+
+
+def prefer_lasting(probe: socket.socket) -> None:
+    """Have *probe* not take a temporary address of IPv6, which the host changes every day."""
+    if probe.family == socket.AF_INET6:
+        probe.setsockopt(socket.IPPROTO_IPV6, IPV6_ADDR_PREFERENCES, IPV6_PREFER_SRC_PUBLIC)
 
 
 def is_unplugged(toward: str) -> bool:

@@ -18,7 +18,7 @@ from pathlib import Path
 from overlay.hostbridges import named_links
 from overlay.naming import Naming
 from overlay.tunnel import is_there
-from swarmlet.agent.cards import is_own
+from swarmlet.agent.cards import is_own, prefer_lasting
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.trees import remove_all
 from swarmlet.model import detour_port, tunnel_port
@@ -39,6 +39,8 @@ DOCKER_PORT = 2377
 ANY_ADDRESS = "0.0.0.0"
 #: How the interfaces begin that we make ourselves (overlay.naming).
 OWN_BRIDGES = b"swl-"
+#: Flags of an address of IPv6 that will go: temporary, and deprecated (linux/if_addr.h).
+PASSING = 0x01 | 0x20
 #: Where tasks have their way out of the host; private, and no default of Docker's.
 GATEWAY_SUBNET = "172.31.192.0/20"
 
@@ -296,9 +298,18 @@ def _source_toward(host: str) -> str:
         found = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)
         for family, kind, _, _, where in sorted(found, key=lambda one: one[0] != socket.AF_INET):
             with socket.socket(family, kind) as probe, contextlib.suppress(OSError):
+                prefer_lasting(probe)
                 probe.connect(where)  # of UDP no packet is sent: it only looks up the route
-                return str(probe.getsockname()[0])
+                source = str(probe.getsockname()[0])
+                # While its card has no address of IPv6, the kernel takes one of any other link.
+                if family == socket.AF_INET or not _is_on_own_bridge(source):
+                    return source
     return ""
+
+
+def _is_on_own_bridge(address: str) -> bool:
+    names = (name for name, one in _ipv6_addresses() if one == address)
+    return any(name.encode().startswith(OWN_BRIDGES) for name in names)
 
 
 def address_on(interface: str) -> str:
@@ -506,10 +517,13 @@ def _own_addresses() -> list[str]:
 
 
 def _ipv6_addresses() -> Iterator[tuple[str, str]]:
-    """Each interface with an address of IPv6 that means something beyond its link."""
+    """Each interface with an address of IPv6 that means something beyond its link.
+
+    Those that will last come first.
+    """
     with contextlib.suppress(OSError), open("/proc/net/if_inet6") as file:
-        for line in file:
-            digits, _, _, scope, _, name = line.split()
+        rows = sorted(map(str.split, file), key=lambda row: int(row[4], 16) & PASSING)
+        for digits, _, _, scope, _, name in rows:
             if scope == "00":
                 yield name, str(ipaddress.IPv6Address(int(digits, 16)))
 

@@ -160,8 +160,6 @@ class Contacts:
     def _call_out(self, absent: int, me: Alive) -> list[Action]:
         """Broadcast a ping; of the members that see each other one does so, on average."""
         live = self._table.live
-        if ":" in me.address[0]:
-            return []  # IPv6 has no broadcasts
         if live > absent or self._rng.random() * live >= 1:
             return []
         everybody = (BROADCAST, me.address[1])

@@ -1,7 +1,8 @@
-"""Sending datagrams, also as broadcasts on our own link (RFC 919)."""
+"""Sending datagrams, also to all on our own link (RFC 919, RFC 4291)."""
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from typing import Final
@@ -11,6 +12,8 @@ from swarmlet.swim.messages import BROADCAST, Address
 
 #: ip(7); the socket module has no name for it.
 IP_PKTINFO: Final = 8
+#: What IPv6 has in the place of a broadcast.
+ALL_NODES: Final = "ff02::1"
 
 
 def allow_broadcasts(sock: socket.socket) -> None:
@@ -30,7 +33,8 @@ def send_datagram(sock: socket.socket, packet: bytes, to: Address, own: Address)
     """Return whether the kernel took *packet*, from our own address *own*. Never blocks."""
     for _ in range(2):
         try:
-            sock.sendmsg([packet], _way_to(to, own), 0, to)
+            way, where = _way_to(to, own)
+            sock.sendmsg([packet], way, 0, where)
         except BlockingIOError:
             return False  # the buffer is full: lost, as on any network
         except OSError:
@@ -41,9 +45,22 @@ def send_datagram(sock: socket.socket, packet: bytes, to: Address, own: Address)
     return False
 
 
-def _way_to(to: Address, own: Address) -> list[tuple[int, int, bytes]]:
+def _way_to(to: Address, own: Address) -> tuple[list[tuple[int, int, bytes]], Address]:
     """A broadcast has no route: it leaves by the interface that has our own address."""
     if to[0] != BROADCAST:
-        return []
-    info = struct.pack("=i4s4s", 0, socket.inet_aton(own[0]), bytes(4))
-    return [(socket.IPPROTO_IP, IP_PKTINFO, info)]
+        return [], to
+    if ":" not in own[0]:
+        info = struct.pack("=i4s4s", 0, socket.inet_aton(own[0]), bytes(4))
+        return [(socket.IPPROTO_IP, IP_PKTINFO, info)], to
+    packed = socket.inet_pton(socket.AF_INET6, own[0])
+    info = struct.pack("=16si", packed, _index_of(packed))
+    return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, info)], (ALL_NODES, to[1])
+
+
+def _index_of(address: bytes) -> int:
+    """That of the interface which has this *address* of IPv6. Raises OSError."""
+    with open("/proc/thread-self/net/if_inet6") as file:
+        for digits, index, *_ in map(str.split, file):
+            if digits == address.hex():
+                return int(index, 16)
+    raise OSError(errno.EADDRNOTAVAIL, "no interface has this node's address")

@@ -26,6 +26,7 @@ for each in all eth0; do echo 0 > /proc/sys/net/ipv6/conf/$each/disable_ipv6; do
 ip -4 address flush dev eth0
 ip -6 address add {address}/64 dev eth0 nodad
 """
+SUBNET = "--subnet=fd99::/64"
 MAC = "02:00:00:00:00:77"
 LISTEN = """
 from socket import *
@@ -111,3 +112,49 @@ async def no_container_sends_vxlan(h1: Host, h2: Host) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(send)
         assert (await h2.run(*victim, sys.executable, "-c", LISTEN)).stdout == "by the host\n"
+
+
+async def test_nodes_keep_to_lasting_addresses_and_find_each_other_at_new_ones() -> None:
+    options = "--listen=0.0.0.0:7947", "--advertise="
+    temporary = "sysctl -qw net.ipv6.conf.eth0.use_tempaddr=2 net.ipv6.conf.eth0.accept_dad=0"
+    async with Lab(2) as lab:
+        h1, h2 = lab.hosts
+
+        async def start_in(prefix: str) -> None:
+            for host in lab.hosts:
+                lines = ONLY_IPV6.format(address=f"{prefix}::{host.number}").rstrip()
+                flush = "ip -6 address flush dev eth0 scope global"
+                await host.run("sh", "-ec", f"{temporary}; {flush}{lines} mngtmpaddr")
+                assert "temporary" in (await host.run("ip", "address", "show", "eth0")).stdout
+                await host.run("ip", "-6", "route", "replace", "default", "dev", "eth0")
+                await host.start_daemon(*options)
+                await host.wait_ready()
+
+        async def addresses() -> list[str]:
+            rows = (await story.nodes()).values()
+            return sorted(one["Addr"] for row in rows if (one := row["Status"])["State"] == "ready")
+
+        await start_in("fd77")
+        story = Swarm(lab)
+        assert "[fd77::1]:7947" in (await h1.run("swarmlet", "init")).stdout
+        await h2.run("swarmlet", "join", "--token", await story.token("worker"), "[fd77::1]:7947")
+        await eventually(addresses, until=lambda found: found == ["fd77::1", "fd77::2"])
+
+        # The router has lost its line. That must not make the host send from an address of ours.
+        await story.load_busybox()
+        await h1.run("swarmlet", "network", "create", "-d", "bridge", "--ipv6", SUBNET, "shop")
+        await h1.run(
+            "swarmlet", "run", "-d", "--name=web", "--network=shop", "busybox", *SERVE_NAME
+        )
+        await h1.run("ip", "address", "change", "fd77::1/64", "dev", "eth0", "preferred_lft", "0")
+        assert " src fd77::1 " in (await h1.run("ip", "route", "get", "fd77::2")).stdout
+        await h1.run("ip", "address", "change", "fd77::1/64", "dev", "eth0", "mngtmpaddr")
+        asked = "inspect", "-f", "{{.NetworkSettings.Networks.shop.GlobalIPv6Address}}", "web"
+        web = (await h1.run("swarmlet", *asked)).stdout.strip()
+        assert " src fd99::1 " in (await h1.run("ip", "route", "get", web)).stdout
+        await eventually(partial(h1.run, "curl", "-sSm5", f"http://[{web}]/"))
+
+        for host in lab.hosts:
+            await host.stop_daemon()
+        await start_in("fd78")
+        await eventually(addresses, until=lambda found: found == ["fd78::1", "fd78::2"], within=60)
