@@ -520,6 +520,10 @@ class Dispatcher:
             now = leadership.now()
             draft = Draft(state)
             draft.put(dataclasses.replace(row, state=action.state, state_since=now, updated_at=now))
+            if action.has_left:  # its containers are off the swarm's networks
+                for endpoint in state.rows(Table.CONTAINER_ENDPOINT).values():
+                    if endpoint.node == row.id:
+                        draft.delete(endpoint)
             try:
                 await leadership.commit(draft)
             except (ChangeConflict, NotLeader, OutcomeUnknown) as exc:

@@ -158,6 +158,7 @@ class Confirm:
 class SetNodeState:
     node: NodeId
     state: NodeState
+    has_left: bool = False  # for good, as it said itself
 
 
 @dataclass(frozen=True, slots=True)
@@ -358,7 +359,7 @@ class Liveness:
         if watch.state is NodeState.DOWN or node == self._own or self._now < watch.planned_until:
             return []
         if watch.parted:
-            return [SetNodeState(node, NodeState.DOWN)]
+            return [SetNodeState(node, NodeState.DOWN, has_left=True)]
         missing_for = 0 if watch.missing is None else self._now - watch.missing
         has_listened = silent >= min(SILENCE_MIN, self._config.down_after)
         # One that is held is asked again meanwhile: the last answer must not be a minute old.

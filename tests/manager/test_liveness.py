@@ -123,7 +123,9 @@ def test_a_grace_shorter_than_that_of_a_silent_host_is_as_long_as_it(core: Liven
 def test_who_leaves_the_cluster_is_down_at_once(core: Liveness) -> None:
     core.step(Parted(A))
     core.step(Closed(A))
-    assert tick(core, 2) == [SetNodeState(A, NodeState.DOWN)] * 2, "until it is written"
+    assert tick(core, 2) == [SetNodeState(A, NodeState.DOWN, has_left=True)] * 2, (
+        "until it is written"
+    )
     core.step(Opened(A))
     assert tick(core, 1) == []
 
@@ -134,7 +136,7 @@ def test_many_that_leave_the_cluster_are_no_doubt_about_the_leader() -> None:
     for node in nodes:
         core.step(Parted(node))
         core.step(Closed(node))
-    assert tick(core, 1) == [SetNodeState(node, NodeState.DOWN) for node in nodes]
+    assert tick(core, 1) == [SetNodeState(node, NodeState.DOWN, has_left=True) for node in nodes]
 
 
 def test_a_session_that_opens_again_ends_it_all(core: Liveness) -> None:
@@ -243,7 +245,7 @@ def test_nothing_that_comes_after_a_farewell_takes_it_back(core: Liveness, late:
     """A node that has just changed its role is still being asked for: its session had closed."""
     for event in (Parted(A), Closed(A), late):
         core.step(event)
-    assert tick(core, 1) == [SetNodeState(A, NodeState.DOWN)]
+    assert tick(core, 1) == [SetNodeState(A, NodeState.DOWN, has_left=True)]
 
 
 def given_up(core, ticks, *, unplugged, heard=(), found=Reach.SILENT):
