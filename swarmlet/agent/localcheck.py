@@ -6,7 +6,7 @@ since its rules may drop anything, its silence is a note, not a fault.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address, ip_network
@@ -19,11 +19,13 @@ from overlay.netns import run_in_netns
 from overlay.publishing import runs, span
 from overlay.sockets import read_listeners
 from overlay.topology import HostPort, IPAddress, Network, Topology
+from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import source_toward
 from swarmlet.agent.localways import Member, Segment, addresses_of_host, entrance, why_untried
 from swarmlet.agent.netprobes import Fault, answers_arp, connect, in_short, misrouted, ping
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.model import endpoint_id
 from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime.others.programs import DEFAULTS_OF_DOCKER, OWN
 from swarmlet.session import EndpointView, Kind, TaskAssignment
@@ -39,6 +41,19 @@ NO_PINGS = {
     4: Path("/proc/sys/net/ipv4/icmp_echo_ignore_all"),
     6: Path("/proc/sys/net/ipv6/icmp/echo_ignore_all"),
 }
+
+
+def lost_addresses(assignment: Assignment, records: Iterable[ContainerRecord]) -> Iterator[Fault]:
+    """Of containers that run with an address of the swarm that the managers do not give them."""
+    for record in () if assignment.remembered else records:
+        for has in record.config.attachments:
+            id_ = endpoint_id(record.id, has.network)
+            if has.swarm and has.address and id_ not in assignment.endpoints_by_hand:
+                advice = (
+                    f"it is off the network: the managers do not know it at {has.address}. If "
+                    "another container has that address now, give one of them another `--ip`"
+                )
+                yield Fault(has.name, record.name, "address", advice)
 
 
 class LocalCheck:

@@ -24,16 +24,17 @@ from overlay import NotConverged, resources, views
 from overlay.desired import overlay_mtu_bytes
 from overlay.dns import Kind as Question
 from overlay.naming import overlay_namespace
+from overlay.publishing import runs, span
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
 from overlay.surroundings import read_ipv6_beside
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from overlay.tunnel import MISSING
 from overlay.underlay import OVERHEAD_BYTES
-from swarmlet.agent.cards import source_toward, way_to
+from swarmlet.agent.cards import is_unplugged, source_toward, way_to
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.encryption import BEGINS
 from swarmlet.agent.errands import ErrandFailed, run_errand
-from swarmlet.agent.localcheck import LocalCheck
+from swarmlet.agent.localcheck import LocalCheck, lost_addresses
 from swarmlet.agent.localways import default_bridge, segments
 from swarmlet.agent.netprobes import (
     AT_ONCE,
@@ -102,6 +103,8 @@ class NetCheck:
         self._unheard: set[str] = set()
 
     async def run(self, attached: Collection[str] = ()) -> Checked:
+        lost = lost_addresses(self._host.assignment, self._records)
+        self._faults += [fault for fault in lost if self._only in ("", fault.network)]
         await self._check_kernel()
         self._check_routes()
         self._check_tunnels()
@@ -123,7 +126,7 @@ class NetCheck:
         once = dict.fromkeys(self._faults)  # a container may have an address of each version
         in_order = sorted(once, key=lambda f: (not f.network, f.network, f.to))
         of_ipv6 = await notes_on_ipv6(self._host, self._topology, self._networks)
-        notes = *self._notes, *sorted(local.notes), *of_ipv6
+        notes = *dict.fromkeys(self._notes), *sorted(local.notes), *of_ipv6
         here = self._sandboxes().intersection(e.task for e in self._unready)
         tasks = tuple(sorted(self._unheard)), tuple(sorted(here))
         return Checked(self._ways, (*of_hosts, *in_order), notes, self._own_ipv6(), *tasks)
@@ -296,6 +299,8 @@ class NetCheck:
             cause = "the host is off, its cable is out, or a firewall is between"
             if failure == REFUSED:
                 cause = "its daemon does not run, or it has left the swarm (then `node rm` it)"
+            elif await trio.to_thread.run_sync(is_unplugged, node.address):
+                cause = "this host's own card is down, or its cable is out"
             elif needs_detour(node) and (relay := self._relay_to(vtep)):
                 cause = (
                     f"it is off, or {relay.name}, which relays between the two routers, does not: "
@@ -303,7 +308,9 @@ class NetCheck:
                 )
             elif needs_detour(node):
                 port = detour_port(node.port)
-                cause = f"it is off, or cannot dial UDP {port} of this host: it is behind a router"
+                cause = (
+                    f"it is off, has left, or cannot dial UDP {port} here from behind its router"
+                )
             self._fault(
                 "", node.name, "underlay", f"{node.address}:{node.port} (TCP) {failure}: {cause}"
             )
@@ -528,6 +535,11 @@ class NetCheck:
     def _port_checks(self) -> Iterator[Callable[[], Awaitable[None]]]:
         """Published ports, as a client on this host's LAN sees them on each node."""
         ports = self._mesh_ports()
+        for protocol in (Protocol.UDP, Protocol.SCTP):
+            if others := [p.port for p in self._topology.published_ports if p.protocol is protocol]:
+                listed = ",".join(span(*run) for run in runs(others))
+                untried = f"{listed}/{protocol.value}"
+                self._notes.append(f"services: port {untried} is not tried: only TCP is")
         for vtep, node in self._nodes.items():
             if vtep not in self._silent:
                 for port in sorted(ports):

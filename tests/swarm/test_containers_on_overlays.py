@@ -223,3 +223,38 @@ async def test_containers_on_managers_and_workers_find_each_other_and_services(
         assert "active endpoints (db on h2)" in active.stderr
         await h2.run("docker", "rm", "-f", "db")
         await h1.run("docker", "network", "rm", "shop")
+
+
+async def test_a_node_that_leaves_gives_the_addresses_of_its_containers_back() -> None:
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        await s.load_busybox(h2)
+        await h1.run(
+            "swarmlet", "network", "create", "--attachable", "--subnet=10.9.0.0/24", "shop"
+        )
+        run = "swarmlet", "run", "-d", "--name=db", "--network=shop", "--ip=10.9.0.200", "busybox"
+        await h2.run(*run, "sleep", "9999")
+        await h2.run("swarmlet", "leave")
+
+        async def is_down() -> bool:
+            return bool((await s.nodes())["h2"]["Status"]["State"] == "down")
+
+        await eventually(is_down)
+        await h1.run(*run, "sleep", "9999")
+
+        # It comes back, and `net check` says why its container is not reached.
+        await h1.run("swarmlet", "node", "rm", "h2")
+        await h2.run("swarmlet", "join", "--token", await s.token("worker"), h1.address)
+        await s.create("syslog", "--detach", "--publish", "514:514/udp", command=("sleep", "9999"))
+        check = partial(h2.run, "swarmlet", "net", "check", check=False)
+        said = await eventually(check, until=lambda said: "514/udp is not tried" in said.stderr)
+        assert "do not know it at 10.9.0.200" in said.stdout
+        await h1.run("swarmlet", "rm", "-f", "db")
+        await eventually(check, until=lambda said: "10.9.0.200" not in said.stdout, within=60)
+
+        await h2.run("ip", "link", "set", "eth0", "down")
+        await eventually(partial(is_named, h2, "own card is down"), within=90)
+
+
+async def is_named(host: Host, cause: str) -> bool:
+    return cause in (await host.run("swarmlet", "net", "check", check=False, within=80)).stdout
