@@ -52,6 +52,17 @@ async def test_finding_a_network_describes_none_of_its_members(api: Api, monkeyp
     describe.assert_not_called()
 
 
+@pytest.mark.parametrize("node", [H1, H3])
+async def test_a_subnet_that_is_only_shown_gives_no_container_an_address(api: Api, node) -> None:
+    ipam = {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": "fd00:9::/124"}]}
+    body = {"Name": "shop", "Driver": "overlay", "Attachable": True, "IPAM": ipam}
+    await api.call("POST", "/networks/create", body)
+    asking = SwarmNetworks(lambda: api.fake.router(node).respond, lambda: True)
+    found = (await asking.find_network("shop")).swarm
+    assert found is not None
+    assert (found.subnet_ipv6, found.more_subnets) == ("", ())
+
+
 async def test_an_ingress_network_that_is_only_listed_is_found_by_its_short_id(api: Api) -> None:
     await api.fake.cluster.remove_networks(list(api.fake.cluster.state.networks))
     (listed,) = (row for row in (await api.call("GET", "/networks")).json if row["Ingress"])

@@ -85,7 +85,7 @@ async def inspect_network(call: Call) -> Answer:
     network = find_network(view.state, call.params["id"], _networks(view))
     document = _write(network, view) | error_of(network, view)
     if call.request.query.flag("brief"):  # asked for each new container: nothing of the others
-        return json_response(document)
+        return json_response(document | write_network(network, brief=True))
     verbose = call.request.query.flag("verbose")
     # With thousands of tasks it takes long, and a view does not change.
     return await run_long(partial(_with_members, document, network, view, verbose))

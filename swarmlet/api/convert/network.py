@@ -221,11 +221,14 @@ def _refuse_special(text: str, path: str) -> None:
             raise SpecError(path, f"{text} has {what}, which no container can have; choose another")
 
 
-def write_network(network: Network) -> dict[str, Any]:
-    """What `GET /networks` and `GET /networks/{id}` show."""
+def write_network(network: Network, *, brief: bool = False) -> dict[str, Any]:
+    """What `GET /networks` and `GET /networks/{id}` show.
+
+    A node asks for it *brief*, and gives its container an address in each subnet that it finds.
+    """
     spec = network.spec
     options = dict(spec.ipam_options) or None
-    configs = [*_write_ipam(network), *write_unused(() if spec.ipv6 else spec.subnets_ipv6)]
+    configs = _write_ipam(network) + write_unused(() if brief or spec.ipv6 else spec.subnets_ipv6)
     return {
         "Name": spec.name,
         "Id": network.id,
