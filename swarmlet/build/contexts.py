@@ -68,8 +68,9 @@ class Contexts:
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         token, key = secrets.token_hex(16), hashlib.sha256(name.encode()).hexdigest()[:32]
         place = self._place(token)
-        own = next((path for path in self._kept() if path.name.startswith(key)), None)
-        self._forget_old(own, 0 if size > BYTES_MAX else size)
+        own = next((path for path in self._kept() if _key_of(path) == key), None)
+        self._forget_unclaimed()
+        self._make_room(own, 0 if size > BYTES_MAX else size, key)
         before = None
         with suppress(OSError):
             if own is not None:
@@ -127,6 +128,7 @@ class Contexts:
             place, kept = self._place(token), self._folder / self._keys.pop(token)
             source.rename(place / "files")
             os.utime(place)
+            self._make_room(None, _bytes_in(kept), _key_of(kept))
             place.rename(kept)
 
     def drop(self, token: str) -> None:
@@ -169,15 +171,26 @@ class Contexts:
         kept = (path for path in self._folder.iterdir() if not path.name.startswith(NEW))
         return sorted(kept, key=lambda path: path.stat().st_mtime_ns, reverse=True)
 
-    def _forget_old(self, spared: Path | None, size: int) -> None:
-        """Make room for one of *size*, which begins as *spared*."""
+    def _forget_unclaimed(self) -> None:
         for path in self._folder.glob(f"{NEW}*"):
             if not self._is_in_use(path):
                 self._remove(path)
-        for count, path in enumerate((one for one in self._kept() if one != spared), 2):
+
+    def _make_room(self, spared: Path | None, size: int, key: str) -> None:
+        """For one of *size* and *key*, which begins as *spared*. Second copies go first."""
+        seen, only, copies = {key}, list[Path](), list[Path]()
+        for path in self._kept():
+            if path != spared:
+                (copies if _key_of(path) in seen else only).append(path)
+                seen.add(_key_of(path))
+        for count, path in enumerate([*only, *copies], 2):
             size += _bytes_in(path)
             if count > KEPT_MAX or size > KEPT_BYTES_MAX:
                 _remove_kept(path)
+
+
+def _key_of(kept: Path) -> str:
+    return kept.name.partition("-")[0]
 
 
 def _bytes_in(kept: Path) -> int:

@@ -273,3 +273,14 @@ def test_small_contexts_are_kept_until_their_bytes_add_up(tmp_path: Path, monkey
     monkeypatch.setattr("swarmlet.build.contexts.KEPT_BYTES_MAX", 5)
     assert sent_to(contexts, roots[0]) == [0]
     assert len(os.listdir(tmp_path / "kept")) == 5
+
+
+def test_copies_of_one_folder_stay_within_the_limit_and_push_out_no_other(tmp_path, monkeypatch):
+    monkeypatch.setattr("swarmlet.build.contexts.KEPT_BYTES_MAX", 7)
+    contexts, shop, blog = Contexts(tmp_path / "kept"), tmp_path / "shop", tmp_path / "blog"
+    write(shop, "a", "b")
+    write(blog, "a")
+    sent_to(contexts, blog)
+    sent_to(contexts, shop, 12)
+    assert len(os.listdir(tmp_path / "kept")) == 1 + 3
+    assert sent_to(contexts, blog) == [0]
