@@ -43,12 +43,15 @@ NO_PINGS = {
 }
 
 
-def lost_addresses(assignment: Assignment, records: Iterable[ContainerRecord]) -> Iterator[Fault]:
+def lost_addresses(
+    assignment: Assignment, records: Iterable[ContainerRecord], only: str
+) -> Iterator[Fault]:
     """Of containers that run with an address of the swarm that the managers do not give them."""
     for record in () if assignment.remembered else records:
         for has in record.config.attachments:
             id_ = endpoint_id(record.id, has.network)
-            if has.swarm and has.address and id_ not in assignment.endpoints_by_hand:
+            is_meant = has.swarm and only in ("", has.name, has.network)
+            if is_meant and has.address and id_ not in assignment.endpoints_by_hand:
                 advice = (
                     f"it is off the network: the managers do not know it at {has.address}. If "
                     "another container has that address now, give one of them another `--ip`"

@@ -103,8 +103,7 @@ class NetCheck:
         self._unheard: set[str] = set()
 
     async def run(self, attached: Collection[str] = ()) -> Checked:
-        lost = lost_addresses(self._host.assignment, self._records)
-        self._faults += [fault for fault in lost if self._only in ("", fault.network)]
+        self._faults += lost_addresses(self._host.assignment, self._records, self._only)
         await self._check_kernel()
         self._check_routes()
         self._check_tunnels()
@@ -587,7 +586,7 @@ async def check(
     if only not in ("", DEFAULT_NETWORK) and not any(
         only in (n.name, n.id) for n in topology.networks
     ):
-        return Checked(0, ())  # nothing of this host is on it
+        return Checked(0, tuple(lost_addresses(host.assignment, records, only)))  # none is on it
     return await NetCheck(host, topology, only, records).run(attached)
 
 
