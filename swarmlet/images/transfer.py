@@ -26,6 +26,7 @@ from contextlib import (
     aclosing,
     closing,
     contextmanager,
+    nullcontext,
 )
 from functools import partial
 from pathlib import Path
@@ -58,8 +59,8 @@ LOOK_EVERY = 0.5
 WORKERS_MAX = 4
 #: Threads that each unpack a layer, with the memory that its compression takes.
 UNPACKING_MAX = 4
-#: When those are busy, blobs of up to so many bytes have a few more: a large one may take minutes.
-SMALL_BYTES_MAX, UNPACKING_SMALL_MAX = 8 << 20, 2
+#: Blobs of up to so many bytes have a few more: a large one may take minutes.
+SMALL_BYTES_MAX, MORE_FOR_SMALL = 8 << 20, 2
 #: Threads that each read an archive, at the pace of the client that sends it.
 READING_MAX = 16
 #: Threads that each wait for one blob of a peer's, or of ours that a peer takes.
@@ -135,8 +136,8 @@ class Workers:
 
     def __init__(self) -> None:
         self._limiter = trio.CapacityLimiter(WORKERS_MAX)
-        self._unpacking = trio.CapacityLimiter(UNPACKING_MAX)
-        self._unpacking_small = trio.CapacityLimiter(UNPACKING_SMALL_MAX)
+        self._unpacking = trio.CapacityLimiter(UNPACKING_MAX + MORE_FOR_SMALL)
+        self._large = trio.CapacityLimiter(UNPACKING_MAX)
         self._reading = trio.CapacityLimiter(READING_MAX)
         self._pouring = trio.CapacityLimiter(POURING_MAX)
         self._following = trio.CapacityLimiter(FOLLOWING_MAX)
@@ -144,11 +145,10 @@ class Workers:
     async def run(self, function: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(function, limiter=self._limiter)
 
-    async def unpack(self, function: Callable[[], None], size: int = 0) -> None:
+    async def unpack(self, function: Callable[[], None], size: int) -> None:
         """*size*: that of the blob."""
-        is_small = size <= SMALL_BYTES_MAX and not self._unpacking.available_tokens
-        limiter = self._unpacking_small if is_small else self._unpacking
-        await trio.to_thread.run_sync(function, limiter=limiter)
+        async with nullcontext() if size <= SMALL_BYTES_MAX else self._large:
+            await trio.to_thread.run_sync(function, limiter=self._unpacking)
 
     @property
     def can_pour(self) -> bool:

@@ -144,7 +144,7 @@ class Unpacking:
             if self._unsettled is not None:
                 self._unsettled.set()
             else:
-                await self._workers.unpack(self._layers.settle)
+                await trio.to_thread.run_sync(self._layers.settle)
             return tuple(parents)
 
     @contextmanager
