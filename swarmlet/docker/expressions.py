@@ -34,8 +34,8 @@ CLASSES = {
     "word": "0-9A-Za-z_",
     "xdigit": "0-9A-Fa-f",
 }
-#: An expression that needs no compiling.
-_PLAIN = re.compile(r"(\^?)([\w/-]*)(\$?)")
+#: An expression of nothing but a name.
+_PLAIN = re.compile(r"(\^?)([\w/.-]*)(\$?)")
 
 
 class BadExpression(ValueError):
@@ -45,7 +45,9 @@ class BadExpression(ValueError):
 def matching(expression: str, texts: Iterable[str]) -> set[str]:
     """Return those of *texts* in which *expression* is found. Raises BadExpression."""
     if plain := _PLAIN.fullmatch(expression):  # tools ask for hundreds of names at once
-        return _holding(plain[1], plain[2], plain[3], texts)
+        if "." not in plain[2]:
+            return _holding(plain[1], plain[2], plain[3], texts)
+        texts = _holding("", max(plain[2].split("."), key=len), "", texts)  # as names of tasks
     written = re.sub(r"\[:([a-z]+):\]", lambda match: CLASSES.get(match[1], match[0]), expression)
     try:
         with _limited():

@@ -386,7 +386,7 @@ async def test_two_prunes_at_once_share_the_networks(api: Api) -> None:
     assert sorted(removed) == names
 
 
-@given(st.from_regex(r"\^?[ab/-]{0,3}\$?", fullmatch=True), st.sets(st.text("ab/-", max_size=4)))
+@given(st.from_regex(r"\^?[ab/.-]{0,3}\$?", fullmatch=True), st.sets(st.text("ab/-", max_size=4)))
 def test_a_plain_word_finds_what_its_expression_would(expression, texts):
     assert matching(expression, texts) == {text for text in texts if re.search(expression, text)}
 
