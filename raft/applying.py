@@ -107,6 +107,7 @@ class Applier:
         self._configuration = configuration
         self._applied_entries = applied_entries
         self._restored = restored
+        self._restoring: list[SnapshotMeta] = []
         self._wal = wal
         self._compact = compact
         self._snapshot_entries = snapshot_entries
@@ -239,6 +240,7 @@ class Applier:
         return getattr(self._machine, "freed_bytes", 0)
 
     async def _restore(self, snapshot: SnapshotMeta, stored: Stored) -> None:
+        self._restoring = [snapshot]  # its file is opened again for each chunk
         file = await self._offload(self.snapshots.open, snapshot_name(snapshot))
         await self._offload(file.verify)
         await self._offload(self.snapshots.retain, self._held_names())
@@ -246,6 +248,7 @@ class Applier:
             await step_through(in_steps(snapshot.index, file.state()))
         else:
             self._machine.restore(snapshot.index, file.state())
+        self._restoring = []
         self._proposals.forget_to(snapshot.index)
         self.applied, self._applied_term = snapshot.index, snapshot.term
         self._note_snapshot(snapshot, file.state_bytes)
@@ -306,8 +309,8 @@ class Applier:
             await self._take_snapshot()
 
     async def forget_older_keys(self) -> bool:
-        """Remove files that only older keys open; False if the newest snapshot is one."""
-        return await self._offload(self._forget_older_keys)
+        """Remove files that only older keys open; False if one of them is still needed."""
+        return not self._restoring and await self._offload(self._forget_older_keys)
 
     def _forget_older_keys(self) -> bool:
         names, sealed_by_older = self.snapshots.names(), self.snapshots.sealed_by_older()
@@ -368,7 +371,7 @@ class Applier:
         return trailing
 
     def _held_names(self) -> list[str]:
-        return [snapshot_name(snapshot) for snapshot in self._held()]
+        return [snapshot_name(snapshot) for snapshot in (*self._held(), *self._restoring)]
 
     def want_snapshot(self) -> None:
         """Take one soon, for a follower. It asks again if one that is under way does not do."""

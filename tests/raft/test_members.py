@@ -51,6 +51,7 @@ async def test_others_go_on_while_a_snapshot_is_restored_in_steps(autojump_clock
     def restore_in_steps(machine, index, pieces):
         trio.lowlevel.current_trio_token().run_sync_soon(happened.append, "other work")
         yield from [None] * 10
+        assert c.members[-1].replica._applier._held_names()  # nothing removes its file meanwhile
         machine.restore(index, pieces)
         happened.append("restored")
 
