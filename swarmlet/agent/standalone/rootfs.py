@@ -223,9 +223,12 @@ def _open_live(view: Live) -> int:
     except FileNotFoundError:
         raise ProcessLookupError(errno.ESRCH, "the container has just stopped") from None
     # The pid may be another's by now: what was opened is the container's only if it is not.
-    if not is_same_process(view.pid, view.start_ticks):
+    try:
+        if not is_same_process(view.pid, view.start_ticks):
+            raise ProcessLookupError(errno.ESRCH, "the container has just stopped")
+    except OSError:
         os.close(root)
-        raise ProcessLookupError(errno.ESRCH, "the container has just stopped")
+        raise
     return root
 
 
