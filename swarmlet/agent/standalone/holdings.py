@@ -38,7 +38,7 @@ from swarmlet.agent.standalone.records import (
     event_attributes,
 )
 from swarmlet.agent.standalone.rootfs import has_runtimes_mtab
-from swarmlet.agent.standalone.routing import internal_last
+from swarmlet.agent.standalone.routing import is_internal
 from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, VolumeUsers
@@ -185,7 +185,8 @@ class Holdings:
     def addresses_of(self, record: ContainerRecord) -> tuple[str, ...]:
         """Those that the container has now, in the order of its networks."""
         found: list[str] = []
-        for a in internal_last(record, self.networks.table):
+        networks = self.networks.table
+        for a in sorted(record.config.attachments, key=lambda a: is_internal(a, networks)):
             is_bridge = a.network == DEFAULT_NETWORK
             found.append(self.bridge_address_of(record.id) if is_bridge else a.address)
             if takes_ipv6([record.config.sysctls], a.options):  # a swarm gives one in any case

@@ -382,8 +382,7 @@ def attach(
             taken.setdefault(a.network, set()).update(filter(None, theirs))
             promised.setdefault(a.network, set()).update(_wishes_of(a))
     interfaces = _name_interfaces(record, networks)
-    for a in record.config.attachments:
-        interface = interfaces[a.network]
+    for a, interface in zip(record.config.attachments, interfaces, strict=True):
         if a.swarm:
             _check_on_swarm(record, a, networks)
         if a.network in BUILT_IN or a.swarm:  # the managers have given it its address
@@ -425,19 +424,15 @@ def attach(
     return record
 
 
-def _name_interfaces(
-    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
-) -> dict[str, str]:
-    """By network: the one that it has or asks for, else the next free one."""
-    names = {
-        a.network: a.interface or a.options.get(NAME_OPTION, "") for a in record.config.attachments
-    }
-    for a in routing.internal_last(record, networks):
-        if not names[a.network]:
-            on = networks.get(a.network)
-            prefix = on.options.get(PREFIX_OPTION, "eth") if on else "eth"
-            free = (f"{prefix}{n}" for n in count())
-            names[a.network] = next(name for name in free if name not in names.values())
+def _name_interfaces(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> list[str]:
+    """For each of its networks the one that it has or asks for, else the next free one."""
+    attachments = record.config.attachments
+    names = [a.interface or a.options.get(NAME_OPTION, "") for a in attachments]
+    unnamed = (place for place, name in enumerate(names) if not name)
+    for place in sorted(unnamed, key=lambda n: routing.is_internal(attachments[n], networks)):
+        on = networks.get(attachments[place].network)
+        prefix = on.options.get(PREFIX_OPTION, "eth") if on else "eth"
+        names[place] = next(name for n in count() if (name := f"{prefix}{n}") not in names)
     return names
 
 

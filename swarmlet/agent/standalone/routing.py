@@ -69,19 +69,13 @@ def _leads_out(attachment: Attachment, networks: Mapping[str, LocalNetwork]) -> 
     return network is None or not (network.internal or network.goes_by_lan)
 
 
-def internal_last(
-    record: ContainerRecord, networks: Mapping[str, LocalNetwork]
-) -> list[Attachment]:
-    """Its networks in the order of their interfaces and of its own lines in /etc/hosts.
+def is_internal(attachment: Attachment, networks: Mapping[str, LocalNetwork]) -> bool:
+    """Such networks come last among a container's interfaces and its own lines in /etc/hosts.
 
     A server that listens at the address of its host name must be where published ports arrive.
     """
-
-    def is_internal(attachment: Attachment) -> bool:
-        network = attachment.swarm or networks.get(attachment.network)
-        return network is not None and network.internal
-
-    return sorted(record.config.attachments, key=is_internal)
+    network = attachment.swarm or networks.get(attachment.network)
+    return network is not None and network.internal
 
 
 def way_out(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> Attachment | None:
