@@ -12,10 +12,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.standalone.rootfs import _start_ticks
 from swarmlet.agent.surroundings import programs_of
 from swarmlet.runtime.audit import command as audit
-from swarmlet.runtime.pids import start_ticks
+from swarmlet.runtime.pids import is_same_process, start_ticks
 from swarmlet.runtime.usage import read_stats
 from swarmlet.setup.uninstall import is_ours, sockets_within
 
@@ -46,7 +45,8 @@ def test_it_is_named_as_the_holder_of_its_port(program: tuple[int, int]) -> None
 
 
 def test_it_may_be_the_first_process_of_a_container(program: tuple[int, int]) -> None:
-    assert _start_ticks(program[0]) == start_ticks(program[0])
+    pid, ticks = program[0], start_ticks(program[0])
+    assert (is_same_process(pid, ticks), is_same_process(pid, ticks + 1)) == (True, False)
 
 
 def test_an_uninstall_passes_it_by(program: tuple[int, int]) -> None:

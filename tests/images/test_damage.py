@@ -150,9 +150,13 @@ async def test_a_small_layer_does_not_wait_for_large_ones(store: ImageStore) -> 
     image = make_image(tar_of(("a", b"1")))
     await store.load(stream(oci_archive(image)))
     may_end = threading.Event()
+
+    def take_long() -> None:
+        may_end.wait(30)
+
     async with trio.open_nursery() as nursery:
         for _ in range(UNPACKING_MAX + 1):
-            nursery.start_soon(store.workers.unpack, lambda: may_end.wait(30), 1 << 30)
+            nursery.start_soon(store.workers.unpack, take_long, 1 << 30)
         await trio.testing.wait_all_tasks_blocked()
         assert [os.listdir(lower) for lower in await store.unpack(image.digest)] == [["a"]]
         assert len(nursery.child_tasks) == UNPACKING_MAX + 1

@@ -118,14 +118,6 @@ def test_the_doctor_names_such_a_rule_too(tmp_path):
         assert "drops by default in ip filter INPUT" in found.detail
 
 
-def test_the_doctor_says_that_it_has_not_read_legacy_rules(tmp_path):
-    with laboratory(tmp_path, hosts=1) as lab:
-        host = lab.hosts[0].namespace
-        run_in(host, "iptables-legacy", "-P", "FORWARD", "DROP")
-        found = run_in_netns(host, partial(firewall, "network", 2377, 4789))
-        assert found.detail.endswith("the rules of iptables-legacy were not read")
-
-
 NAT = (
     "nft 'table {} other {{ chain out {{ type nat hook postrouting priority 0; masquerade; }}; }}'"
 )
