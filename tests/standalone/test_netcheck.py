@@ -52,7 +52,7 @@ async def test_only_what_ought_to_work_is_a_fault() -> None:
         assert "lan: its router is not tried" in said
 
         await inside("vpn", *firewall("drop"))
-        await inside("db", *firewall('iifname "eth4" drop', "ip6 daddr fd00:20::/64 drop"))
+        await inside("db", *firewall('iifname "eth3" drop', "ip6 daddr fd00:20::/64 drop"))
         await b.host.run(*firewall("icmp type echo-request drop", hook="forward"))
         await b.host.run(*firewall("tcp dport 80 drop", hook="output"))
         (inner,) = (await b.inspect("inner"))["IPAM"]["Config"]
