@@ -10,6 +10,7 @@ import errno
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import groupby
 from pathlib import Path
 from types import TracebackType
@@ -237,7 +238,8 @@ class Pass:
         self._visits.enter(HOST)
         self._saved.keep_advertised_routes()  # `ifup` sets accept_ra again
         wanted = {4: True, 6: topology.forwards_ipv6}
-        found = {v: self._saved.unrouted(v, will_forward=on) for v, on in wanted.items()}
+        ours = partial(named_links, self._naming)
+        found = {v: self._saved.unrouted(v, will_forward=on, ours=ours) for v, on in wanted.items()}
         return {version: links for version, links in found.items() if links is not None}
 
     def can_copy(self) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -38,21 +38,23 @@ class SavedSettings:
         """Remember what *name* is, which is about to be changed, but not for the links *ours*."""
         saved = self._read()
         if name not in saved:
-            new = (one for one in _present(name).items() if Path(one[0]).parent.name not in ours)
+            new = _present(name, ours).items()
             self._write(saved | {key: value for key, value in new if key not in saved})
         if name == FORWARDING_6:
             self.keep_advertised_routes()
 
-    def unrouted(self, version: int, *, will_forward: bool) -> list[str] | None:
+    def unrouted(
+        self, version: int, *, will_forward: bool, ours: Callable[[], Container[str]] = tuple
+    ) -> list[str] | None:
         """Return the interfaces that did not forward that *version* of IP until we switched it on.
 
-        None if we have not, and are not about to.
+        None if we have not, and are not about to. *ours* gives the links that keep() leaves out.
         """
         switch, before = FORWARDING[version], self._read()
         if switch not in before:
             if not will_forward:
                 return None
-            before = _present(switch)
+            before = _present(switch, ours())
         if before.get(switch) != "0":
             return []
         off = (name for name, value in before.items() if value == "0")
@@ -119,9 +121,10 @@ def _masqueraded() -> set[str]:
     return {name for name, own in (("ipv4", "ip"), ("ipv6", "ip6")) if found & {own, "inet"}}
 
 
-def _present(name: str) -> dict[str, str]:
+def _present(name: str, ours: Container[str]) -> dict[str, str]:
     """That setting and what is set along with it, in the order in which they are given back."""
-    return _values(name, *SET_ALONG.get(name, ()))
+    found = _values(name, *SET_ALONG.get(name, ()))
+    return {key: value for key, value in found.items() if Path(key).parent.name not in ours}
 
 
 def _values(*patterns: str) -> dict[str, str]:

@@ -155,3 +155,14 @@ async def test_after_each_change_everybody_reaches_what_it_should(seed):
                 pass
             await story.check()
         assert "network healed" not in b.host.log.read_text()
+
+
+async def test_a_named_link_of_ours_is_not_taken_for_a_card_that_did_not_forward():
+    async with box() as b:
+        name = "--opt=com.docker.network.bridge.name=br-cell"
+        await b.docker("network", "create", "--internal", name, "cell")
+        await b.docker("network", "create", "--ipv6", "shop")
+        for network in ("cell", "shop"):
+            await b.docker("run", "-d", f"--network={network}", "busybox", "sleep", "999")
+        await b.swarmlet("net", "check")
+        assert "network healed" not in b.host.log.read_text()
