@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from swarmlet.agent.standalone.records import Pool
+from swarmlet.api.convert.network import write_unused
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.manager import levels
 from swarmlet.state import Draft
@@ -270,3 +272,8 @@ async def test_networks_in_their_old_place_are_not_passed_over_in_silence(node: 
     body = {**BARE, "TaskTemplate": task, "Networks": [{"Target": "back"}]}
     _, answer = await node.ask("POST", "/services/create", body)
     assert "no effect beside TaskTemplate.Networks" in answer["Warnings"][-1]
+
+
+def test_an_unused_subnet_that_no_client_could_parse_is_not_shown() -> None:
+    pools = Pool("zz::/999"), Pool("fd00:1::/64", "fd00::zz"), Pool("fd00:2::/64", "fd00:2::1")
+    assert write_unused(pools) == [{"Subnet": "fd00:2::/64", "Gateway": "fd00:2::1"}]

@@ -251,8 +251,17 @@ def write_network(network: Network, *, brief: bool = False) -> dict[str, Any]:
 
 def write_unused(pools: Iterable[Subnet | Pool]) -> list[dict[str, str]]:
     """Subnets of IPv6 on a network without it. Docker shows them, and Ansible looks for them."""
-    given = ({"Subnet": p.subnet, "IPRange": p.ip_range, "Gateway": p.gateway} for p in pools)
-    return [{k: text for k, text in one.items() if text} for one in given if ":" in one["Subnet"]]
+    configs = []
+    for pool in (one for one in pools if ":" in one.subnet):
+        given = (
+            ("Subnet", pool.subnet, ip_network),
+            ("IPRange", pool.ip_range, ip_network),
+            ("Gateway", pool.gateway, ip_address),
+        )
+        # Nothing has checked them, and a client that cannot parse one fails for the whole list.
+        with suppress(ValueError):
+            configs.append({name: str(parse(text)) for name, text, parse in given if text})
+    return configs
 
 
 def write_assigned(network: NetworkView) -> dict[str, Any]:
