@@ -237,6 +237,10 @@ def apply_port(resource: PortSettings, index: int) -> Message:
     return Message(RTM_NEWLINK, 0, IFINFO.pack(socket.AF_UNSPEC, 0, index, 0, 0) + slave)
 
 
+#: The lifetimes of an address that is valid for ever, and deprecated.
+_NEVER_PREFERRED = attribute(IFA_CACHEINFO, struct.pack("=4I", 0, 0xFFFFFFFF, 0, 0))
+
+
 def address_request(resource: InterfaceAddress, index: int, *, create: bool) -> Message:
     address, length = resource.address, resource.shown_length or resource.prefix_length
     # Else it is tentative for a moment, in which no route can have it as its source.
@@ -251,13 +255,12 @@ def address_request(resource: InterfaceAddress, index: int, *, create: bool) -> 
         # The kernel gives none by itself, and programs that search their LAN ask for it.
         subnet = ipaddress.ip_network((address.packed, length), strict=False)
         body += attribute(IFA_BROADCAST, subnet.broadcast_address.packed)
-    never_preferred = attribute(IFA_CACHEINFO, struct.pack("=4I", 0, 0xFFFFFFFF, 0, 0))
     if address.version == 6 and address.is_link_local:
         # Programs go on sending from the kernel's own, the only one that other hosts know. It may
         # be that very one, which our flag then makes ours.
-        return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body + never_preferred)
+        return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body + _NEVER_PREFERRED)
     if resource.deprecated:
-        body += never_preferred
+        body += _NEVER_PREFERRED
     return Message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, body)
 
 

@@ -243,11 +243,13 @@ async def mounted(volumes: Volumes, record: ContainerRecord) -> AsyncIterator[No
 async def has_binds_to_fill(volumes: Volumes, record: ContainerRecord) -> bool:
     """Whether a volume that takes the image's files is a folder of the host, and all its volumes
     can be mounted without waiting for a server or a disk. Raises BadVolume."""
+    if not (taking := {point.source for point in record.config.mounts if takes_image(point)}):
+        return False
     sources = await trio.to_thread.run_sync(
         lambda: {name: volumes.file_system(name) for name in volumes_of(record)}
     )
     binds = {name: one.device for name, one in sources.items() if one and not one.type}
-    if not any(takes_image(point) and point.source in binds for point in record.config.mounts):
+    if taking.isdisjoint(binds):
         return False
     if any(one and one.type not in ("", "tmpfs") for one in sources.values()):
         return False

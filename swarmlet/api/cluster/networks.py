@@ -71,21 +71,24 @@ def _networks(view: View) -> Iterator[Network]:
         yield Network(id=id_, spec=spec, subnet="", gateway="", vni=0, created_at=made)
 
 
-def _write(network: Network, view: View, of_hosts: AllUsed | None = None) -> dict[str, Any]:
+def _write(
+    network: Network, view: View, of_hosts: AllUsed | None = None, *, brief: bool = False
+) -> dict[str, Any]:
     faults = [
         f"{used}: tasks on network {network.spec.name} do not reach it; make the network again "
         "with other addresses"
         for used in (address_faults(view, network, of_hosts) if network.subnet else ())
     ]
-    return with_warnings(write_network(network), faults + without_effect(network.spec))
+    return with_warnings(write_network(network, brief=brief), faults + without_effect(network.spec))
 
 
 async def inspect_network(call: Call) -> Answer:
     view = call.view
     network = find_network(view.state, call.params["id"], _networks(view))
-    document = _write(network, view) | error_of(network, view)
-    if call.request.query.flag("brief"):  # asked for each new container: nothing of the others
-        return json_response(document | write_network(network, brief=True))
+    brief = call.request.query.flag("brief")  # asked for each new container: nothing of the others
+    document = _write(network, view, brief=brief) | error_of(network, view)
+    if brief:
+        return json_response(document)
     verbose = call.request.query.flag("verbose")
     # With thousands of tasks it takes long, and a view does not change.
     return await run_long(partial(_with_members, document, network, view, verbose))
