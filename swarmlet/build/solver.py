@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
-from difflib import get_close_matches
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -34,11 +33,11 @@ from swarmlet.build.downloads import is_link
 from swarmlet.build.errors import BuildError
 from swarmlet.build.evaluation import Evaluated, Folder, Step, epoch_of, evaluate
 from swarmlet.build.events import Began, Ended, Planned, Said, Vertex
+from swarmlet.build.finding import find_image, find_images
 from swarmlet.build.hands import Hands
-from swarmlet.build.instructions import Copy, Run, origins_of
+from swarmlet.build.instructions import Copy, Run
 from swarmlet.build.mounting import Caches, Mounter
 from swarmlet.build.plan import SCRATCH, Plan, Stage
-from swarmlet.build.reading import Instruction
 from swarmlet.build.recipes import Recipes
 from swarmlet.build.request import EMPTY_WARNING, HOST_NETWORK, HOST_WARNING, INSECURE, BuildRequest
 from swarmlet.build.running import USUAL_HOSTNAME, command, config_of, placed
@@ -107,7 +106,7 @@ class Solver:
         """Raises BuildError, ImageError."""
         # The trigger of a base may take from a stage that was not needed so far.
         while new := [one for one in self._plan.needed if one.number not in self._evaluated]:
-            await self._find_images(new)
+            await find_images(self._bases, self._plan, new)
             for stage in new:
                 await self._evaluate(stage)
         await self._show_plan()
@@ -176,41 +175,6 @@ class Solver:
         return done.created
 
     # Before the first step.
-
-    async def _find_images(self, stages: Sequence[Stage]) -> None:
-        wanted: dict[tuple[str, Platform, bool], tuple[Stage, Instruction]] = {}
-        for stage in stages:
-            if stage.image and stage.image != SCRATCH:
-                key = (stage.image, stage.platform, True)
-                wanted.setdefault(key, (stage, stage.source.source))
-            for instruction in stage.instructions:
-                for origin in origins_of(instruction):
-                    if origin != SCRATCH and self._plan.find(origin, stage.number) is None:
-                        key = (origin, self._plan.platform, False)
-                        wanted.setdefault(key, (stage, instruction))
-        async with trio.open_nursery() as nursery:
-            for (name, platform, is_base), (stage, asking) in wanted.items():
-                if is_base or (name, platform, True) not in wanted:
-                    find = partial(self._find_image, name, stage, asking, is_base=is_base)
-                    nursery.start_soon(find)
-
-    async def _find_image(
-        self, name: str, stage: Stage, asking: Instruction | None = None, *, is_base: bool = False
-    ) -> None:
-        """*asking*: the instruction that names it, if that is not the one of *stage*."""
-        # As in Docker, `--from=IMAGE` is for the result, also in a stage for another platform.
-        platform = stage.platform if is_base else self._plan.platform
-        try:
-            await self._bases.find(name, platform, is_base=is_base)
-        except ImageError as error:
-            source = asking or stage.source.source
-            text = str(error) if name in str(error) else f"{name}: {error}"
-            stages = [one.name for one in self._plan.stages[: stage.number] if one.name]
-            if name.lower() in (one.name for one in self._plan.stages[stage.number + 1 :]):
-                text += f"; if you mean the stage {name}, move it above this one"
-            elif near := get_close_matches(name.lower(), stages, n=1):
-                text += f"; or did you mean the stage {near[0]}?"
-            raise source.fail(text, source.place_of(name)) from error
 
     async def _evaluate(self, stage: Stage) -> None:
         arguments: Mapping[str, str] = {}
@@ -314,7 +278,7 @@ class Solver:
             return self.recipes.of_whole(found.number)
         if name == SCRATCH:
             return SCRATCH
-        await self._find_image(name, stage)
+        await find_image(self._bases, self._plan, name, stage)
         if (folder := self._bases.folder(name)) is not None:
             whole = Transfer(origin=FolderView(str(folder)), sources=(".",), target="/")
             return await self.digest((whole,))
@@ -586,7 +550,7 @@ class Solver:
         elif name == SCRATCH:
             snapshot = Snapshot()
         else:
-            await self._find_image(name, stage)
+            await find_image(self._bases, self._plan, name, stage)
             if (folder := self._bases.folder(name)) is not None:
                 yield FolderView(str(folder))
                 return
