@@ -57,6 +57,8 @@ if TYPE_CHECKING:
 
 #: Part of every key: raise it when steps come to mean something else.
 VERSION = 5
+#: Stages of one build that work at a time: a generated Dockerfile may have hundreds.
+STAGES_AT_ONCE = 16
 
 
 class Solver:
@@ -91,6 +93,7 @@ class Solver:
         self._budget = Budget()
         self._built: dict[int, Snapshot] = {}
         self._ended = {stage.number: trio.Event() for stage in plan.stages}
+        self._working = trio.CapacityLimiter(STAGES_AT_ONCE)
         self._vertices: dict[tuple[int, int], Vertex] = {}
         self._latest = epoch_of(plan)
         self._turns = turns
@@ -308,6 +311,11 @@ class Solver:
     async def _build_stage(self, stage: Stage) -> None:
         for number in stage.needs & self.recipes.known.keys():
             await self._ended[number].wait()
+        async with self._working:
+            self._built[stage.number] = await self._do_steps(stage)
+        self._ended[stage.number].set()
+
+    async def _do_steps(self, stage: Stage) -> Snapshot:
         first = self._vertices[stage.number, 0]
         await self._tell(Began(first.number))
         snapshot = self.start_of(stage) if stage.base is None else self._built[stage.base]
@@ -334,8 +342,7 @@ class Solver:
                     ran = await self._name(stage, step, snapshot.ran)
                 snapshot = replace(snapshot, ran=ran)
             await self._tell(Ended(number, was_cached))
-        self._built[stage.number] = snapshot
-        self._ended[stage.number].set()
+        return snapshot
 
     async def _do(
         self, stage: Stage, step: Step, snapshot: Snapshot, number: int

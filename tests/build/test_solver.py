@@ -188,6 +188,14 @@ async def test_stages_that_do_not_need_each_other_run_at_the_same_time(yard: Yar
     )
 
 
+async def test_only_so_many_stages_work_at_a_time(yard: Yard, monkeypatch) -> None:
+    monkeypatch.setattr("swarmlet.build.solver.STAGES_AT_ONCE", 1)
+    alone = "RUN --mount=type=cache,id=m,target=/m mkdir /m/mine && sleep 0.5 && rmdir /m/mine"
+    text = "".join(f"FROM busybox AS {name}\n{alone} && touch /{name}\n" for name in "ab")
+    with trio.fail_after(60):
+        await yard.build(f"{text}FROM scratch\nCOPY --from=a /a /\nCOPY --from=b /b /\n")
+
+
 async def test_locked_caches_are_taken_in_any_order(yard: Yard) -> None:
     mount = "--mount=type=cache,sharing=locked,id={},target=/{}"
     alone = "mkdir /x/mine && sleep 0.2 && rmdir /x/mine"
