@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import weakref
 from collections import UserDict
+from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
@@ -15,6 +16,8 @@ from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
 from swarmlet.api.backend import Event
 from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.upstream import Broken, Upstream
+from swarmlet.api.host import system
+from swarmlet.waiting import CROWD_AT_ONCE
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api
 
@@ -57,6 +60,23 @@ async def test_events_since_0_are_all_that_are_remembered(api: Api) -> None:
     events.publish(Event(type="node", action="update", id="new", at=NOW))
     assert b'"past"' in await upstream.receive()
     await upstream.aclose()
+
+
+async def test_few_listeners_of_a_crowd_are_served_at_a_time(api: Api, monkeypatch) -> None:
+    monkeypatch.setattr(system, "write_event", written := Mock(wraps=system.write_event))
+    listeners = [Upstream(api.connect()) for _ in range(100)]
+    for listener in listeners:
+        await listener.request("GET", "/events")
+    await wait_all_tasks_blocked()
+    for id_ in "abc":
+        api.fake.nodes[H1].events.publish(Event(type="node", action="update", id=id_, at=NOW))
+    for _ in range(200):
+        before = written.call_count
+        await trio.lowlevel.checkpoint()
+        assert written.call_count - before <= 2 * CROWD_AT_ONCE
+    assert written.call_count == 300
+    for listener in listeners:
+        await listener.aclose()
 
 
 async def test_a_listener_misses_nothing_of_a_burst(api: Api) -> None:

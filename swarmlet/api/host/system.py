@@ -6,6 +6,7 @@ import os
 import platform
 import re
 import time
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any
 
@@ -48,6 +49,7 @@ from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.model import ARCHITECTURES, Role
 from swarmlet.runtime import mounttable
 from swarmlet.runtime.mounttable import read_mountinfo
+from swarmlet.waiting import wait_in_crowd
 
 #: The leader's time to send its counts for `info`, which must answer also without a leader.
 SUMMARY_SECONDS = 2.0
@@ -358,12 +360,14 @@ async def events(call: Call) -> Answer:
 
 async def _next_event(stream: trio.MemoryReceiveChannel[Event], deadline: float) -> Event | None:
     """None if none comes before *deadline*; those that wait come after it, too."""
-    try:
-        with trio.move_on_at(deadline):
-            return await stream.receive()
-        return stream.receive_nowait()
-    except (trio.WouldBlock, trio.EndOfChannel):
-        return None
+    event = None
+    with suppress(trio.WouldBlock, trio.EndOfChannel):
+        if not stream.statistics().current_buffer_used:
+            with trio.move_on_at(deadline):
+                event = await stream.receive()
+        event = event or stream.receive_nowait()
+        await wait_in_crowd()  # each event wakes all listeners
+    return event
 
 
 def _time_nano(event: Event) -> int:
