@@ -429,8 +429,8 @@ class Reconciler:
         wish.operations += operations
         if operations and wish.topology is None:
             self._counts["healed"] += len(operations)
-            if len(operations) == 1 and self._designer.tracks_vxlan and not had_firewall:
-                logger.info("network rules adapted to a new firewall")
+            if len(operations) == 1 and self._designer.tracks_vxlan != had_firewall:
+                logger.info("network rules adapted has_firewall=%s", not had_firewall)
             else:
                 first = describe(operations[0])
                 logger.warning("network healed operations=%d first=%s", len(operations), first)

@@ -289,6 +289,7 @@ async def test_a_new_firewall_is_not_damage_and_its_lists_stay_unread(
             run_in(host.namespace, "nft", "delete table ip firewall")
         await rest(host)
         assert replace.call_args.kwargs == {"refill": False}
+        assert "healed" not in caplog.text, "nor is its end"
 
 
 async def test_a_name_that_a_stranger_has_is_reported_and_not_taken(tmp_path: Path) -> None:
