@@ -71,7 +71,7 @@ def usable_host(host: HostView) -> HostView:
 
 def _network(text: str) -> IPNetwork | None:
     try:
-        return ipaddress.ip_network(text)
+        return parse_subnet(text)
     except ValueError:
         return None
 
