@@ -236,7 +236,8 @@ class Control:
         changed = await self._write(write, bytes_max=STEP_BYTES_MAX)
         if not known or changed.ports != known.ports:
             self.warnings += [fault.advice for fault in port_faults(self.view, changed, ())]
-        logger.info("service updated id=%s spec_version=%d", service, changed.spec_version)
+        if changed != known:
+            logger.info("service updated id=%s spec_version=%d", service, changed.spec_version)
         return changed
 
     async def remove_service(self, service: ServiceId) -> None:

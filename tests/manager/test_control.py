@@ -392,7 +392,8 @@ async def test_a_look_for_newer_images_that_finds_none_is_no_update() -> None:
         assert (web.previous_spec is not None, web.registry_auth) == (is_update, image)
 
 
-async def test_such_a_look_with_the_same_login_writes_nothing() -> None:
+async def test_such_a_look_with_the_same_login_writes_nothing(caplog) -> None:
+    caplog.set_level("INFO")
     control = control_of(leadership := lead(World(1)))
     web = await control.create_service(service_spec(), registry_auth="login")
     before = leadership.store.state
@@ -401,6 +402,7 @@ async def test_such_a_look_with_the_same_login_writes_nothing() -> None:
         once = control.asked_by(f"request {login}")
         assert await once.update_service(web.id, service_spec(), **asked) == web
     assert leadership.store.state is before
+    assert "service updated" not in caplog.text
     leadership.store._unsettled = leadership.term  # an update that timed out may still come
     await control.update_service(web.id, service_spec(), **asked)
     assert leadership.store.state is not before
