@@ -242,6 +242,10 @@ class Pass:
         found = {v: self._saved.unrouted(v, will_forward=on, ours=ours) for v, on in wanted.items()}
         return {version: links for version, links in found.items() if links is not None}
 
+    def reserve_ports(self, topology: Topology) -> None:
+        self._visits.enter(HOST)
+        self._saved.reserve({port for _, port in topology.ports})
+
     def can_copy(self) -> bool:
         """Whether this machine can copy packets, for the default bridge."""
         try:

@@ -145,6 +145,7 @@ class Reconciler:
         self._leeway = Leeway(run_dir / "leeway")
         self._topology: Topology | None = None
         self._remembered: Topology | None = None  # the one that the kernel's flows are of
+        self._reserved: frozenset[tuple[str, int]] = frozenset()
         self._announcer = Announcer(self._directory)
         self._reopenings = Reopenings(self._directory, self._naming, self._look_at)
         self._designer = Designer(self._naming)
@@ -470,6 +471,9 @@ class Reconciler:
             self._designer.tracks_vxlan = await self._in_thread(self._has_firewall)
         if looks_at_host or (topology.forwards_ipv6 and 6 not in self._designer.unrouted):
             self._designer.unrouted = await self._in_kernel(lambda k: k.mind_forwarding(topology))
+        if looks_at_host or topology.ports != self._reserved:
+            await self._in_kernel(lambda kernel: kernel.reserve_ports(topology))
+            self._reserved = topology.ports
         known, unsure = self._desired, self._unsure
         # Runs in a worker thread while the loop waits for it: with many tasks it takes a while, in
         # which the daemon must not miss its heartbeats.

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from overlay import nftables
+from overlay import nftables, reservedports
 from overlay.desired import FORWARDING, FORWARDING_6
 
 logger = logging.getLogger(__name__)
@@ -33,6 +33,11 @@ class SavedSettings:
 
     def __init__(self, run_dir: Path) -> None:
         self._path = run_dir / "sysctls"
+        self._reserved = run_dir / "reserved-ports"
+
+    def reserve(self, ports: Collection[int]) -> None:
+        """Keep Linux from drawing *ports* for the host's programs, until restore()."""
+        reservedports.reserve(ports, self._reserved)
 
     def keep(self, name: str, *, ours: Container[str] = ()) -> None:
         """Remember what *name* is, which is about to be changed, but not for the links *ours*."""
@@ -67,6 +72,7 @@ class SavedSettings:
         Forwarding stays where another program needs it. A Docker that has found it switched on
         does not look again, and its containers would be cut off.
         """
+        self.reserve(())
         saved = self._read()
         needed = _masqueraded() if saved else set()
         owed = {name: saved.pop(name) for name in [*saved] if name.split("/")[0] in needed}
