@@ -10,6 +10,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -37,6 +38,8 @@ SNAPSHOT_ENTRIES: Final = 20_000
 SNAPSHOT_FACTOR: Final = 4
 #: ... so many bytes (thesis section 5.1).
 SNAPSHOT_BYTES_MIN: Final = 4 << 20
+#: Seconds until one that met a full disk is tried again. Each try fills the disk for a moment.
+SNAPSHOT_RETRY: Final = 300.0
 #: How much log stays behind a snapshot, so that followers that lag a little need no snapshot: such
 #: a part of the entries between two snapshots, ...
 TRAILING_PART: Final = 4
@@ -133,6 +136,7 @@ class Applier:
         self._snapshot_due = trio.Event()
         self._taking = trio.Lock()
         self._replace = False
+        self._had_no_room = False
 
     def submit(self, entries: tuple[Entry, ...]) -> None:
         """Apply *entries*: at once if few and nothing is before them, else soon."""
@@ -292,7 +296,8 @@ class Applier:
     async def take_snapshots(self) -> None:
         """Take a snapshot whenever one is due, until cancelled."""
         while True:
-            await self._snapshot_due.wait()
+            with trio.move_on_after(SNAPSHOT_RETRY if self._had_no_room else math.inf):
+                await self._snapshot_due.wait()
             self._snapshot_due = trio.Event()
             await self.take_snapshot()
 
@@ -326,7 +331,7 @@ class Applier:
         """Write one of the state as it is now; False if there was no need, or no room."""
         index, term = self.applied, self._applied_term
         configuration, configuration_index = self._configuration()
-        replace, self._replace = self._replace, False
+        replace, self._replace, self._had_no_room = self._replace, False, False
         least = self.snapshot_index + (0 if replace else 1)
         if index < least or index < configuration_index or not self._applied_term:
             return False  # nothing new, or a leader's snapshot is on its way in
@@ -340,6 +345,7 @@ class Applier:
             await self._offload(self.snapshots.keep, snapshot, made)
         except DiskFull as exc:
             logger.warning("snapshot not written index=%d error=%s", index, exc.strerror)
+            self._replace, self._had_no_room = self._replace or replace, True
             return False
         await self._offload(self.snapshots.retain, self._held_names())
         newest = self._storage.snapshot()
