@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import random
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
 from functools import cached_property, partial
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -29,9 +30,11 @@ from swarmlet.api.backend import (
     LocalStatus,
     TaskContainer,
 )
-from swarmlet.api.server import client_context, make_router, serve_tcp, serve_unix
+from swarmlet.api.calls.listening import serve_local
+from swarmlet.api.server import client_context, make_router, serve_tcp
 from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.daemon import hostdown
+from swarmlet.daemon.apisocket import lasting_listener
 from swarmlet.daemon.collecting import collect_images
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
 from swarmlet.daemon.events import EventBus, TaskEvents
@@ -128,10 +131,13 @@ class Daemon:
             self.network.surroundings.let_yield,
             self.settings.state_dir / "local" / "registry-port-taken",
         )
-        async with trio.open_nursery() as foundation:
+        async with trio.open_nursery() as foundation, AsyncExitStack() as stack:
             async with trio.open_nursery() as both:  # the zygote is a process that starts, too
                 both.start_soon(foundation.start, self.images.run)
                 both.start_soon(foundation.start, self.supervisor.run)
+            # Before any container is started: it may mount the socket.
+            listening = lasting_listener(self.settings.socket_path, self.supervisor.table.deposit)
+            listener = await stack.enter_async_context(listening)
             await foundation.start(self.network.run)
             renamed = self.standalone.amendments.name_of
             of_tasks = TaskEvents(
@@ -157,7 +163,7 @@ class Daemon:
                 self._nursery = work
                 await self._resume()
                 self.network.open()
-                await work.start(serve_unix, self.settings.socket_path, self._respond)
+                work.start_soon(serve_local, listener, self._respond)
                 await work.start(self.registry.run)
                 if self.settings.listen_api:
                     await work.start(self._serve_tcp)

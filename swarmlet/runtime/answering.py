@@ -68,6 +68,8 @@ class Clients:
         self._operation = operation
         self._connections: dict[int, Connection] = {}
         self._accepted = 0
+        #: Is called with the number of a connection that has ended.
+        self.hung_up: Callable[[int], None] = lambda _: None
         listener.setblocking(False)
         poller.watch(listener.fileno(), select.EPOLLIN, lambda _: self._accept())
 
@@ -109,6 +111,7 @@ class Clients:
             connection.sock.close()
             while connection.unsent:
                 connection.drop_first()
+            self.hung_up(connection.number)
 
     def _receive(self, connection: Connection) -> None:
         descriptors: list[int] = []

@@ -34,6 +34,8 @@ ANSWER_BYTES_MAX = 4 * MESSAGE_BYTES_MAX
 #: Messages that are read in one turn of the daemon's loop. When hundreds of containers end, turns
 #: are long, and with one message in each an answer would wait behind all of their ends.
 MESSAGES_A_TURN = 64
+#: The first version of the zygote that keeps the socket of the API.
+LISTENER_SINCE = 24
 _BOOTSTRAP = (
     "import sys; sys.path.insert(0, sys.argv[1]); "
     "from swarmlet.runtime.zygote import main; sys.exit(main(sys.argv[2]))"
@@ -256,10 +258,11 @@ def _open_interpreter() -> int:
     return program
 
 
-async def greet(client: Client) -> int:
+async def greet(client: Client, rescue: Callable[[Client], Awaitable[None]] | None = None) -> int:
     """Return the zygote's pid; end one of another version, which raises ZygoteLost.
 
-    `hello`, `hold` and `stop` are what every version understands.
+    `hello`, `hold` and `stop` are what every version understands. *rescue* is called before one is
+    ended that understands `listener`, too.
     """
     with trio.move_on_after(START_TIMEOUT):
         answer = await client.request("hello")
@@ -267,6 +270,8 @@ async def greet(client: Client) -> int:
         if found != (VERSION, PYTHON):
             # Its containers run on: the next zygote adopts them.
             logger.info("zygote of another version ended version=%s python=%s", *found)
+            if rescue is not None and (found[0] or 0) >= LISTENER_SINCE:
+                await rescue(client)
             await client.request("stop")  # answered by the end of the connection
         return int(answer.fields["pid"])
     raise ZygoteLost("", f"the zygote does not answer in {START_TIMEOUT} s")

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
 
 from swarmlet.runtime.client import Client
 from swarmlet.runtime.failures import ZygoteLost
@@ -26,6 +28,8 @@ class Deposit:
     def __init__(self) -> None:
         self._client: Client | None = None
         self._kept: dict[str, tuple[socket.socket, ...]] = {}
+        self._listener: tuple[Callable[[], int], Path, Path] | None = None
+        self._rescued: socket.socket | None = None
 
     async def connect(self, client: Client) -> None:
         """Use *client* from now on, and give its zygote what the last one had."""
@@ -33,6 +37,32 @@ class Deposit:
         for name, sockets in list(self._kept.items()):
             if all(sock.fileno() >= 0 for sock in sockets):
                 await self.keep(name, sockets)
+        if self._listener is not None:
+            await self.keep_listener(*self._listener)
+
+    async def rescue(self, client: Client) -> None:
+        """Take the listener from a zygote that is about to be replaced, as after an upgrade."""
+        if self._listener is None:
+            self._client = client
+            self._rescued = await self.take_listener()
+
+    async def take_listener(self) -> socket.socket | None:
+        """Return the one that the last daemon has given to keep_listener(), if it is still open."""
+        if self._rescued is not None:
+            rescued, self._rescued = self._rescued, None
+            return rescued
+        answer = await self._ask("listener")
+        return socket.socket(fileno=answer[1][0]) if answer and answer[1] else None
+
+    async def keep_listener(self, fileno: Callable[[], int], path: Path, aside: Path) -> None:
+        """Keep a listener open: at *path* while this daemon is connected, and else *aside*."""
+        self._listener = fileno, path, aside
+        if (fd := fileno()) >= 0:
+            await self._ask("listen", [fd], path=str(path), aside=str(aside))
+        # Only now: if we were killed before, nobody would take it away again.
+        if fileno() >= 0:
+            with suppress(FileNotFoundError):
+                aside.rename(path)  # noqa: ASYNC240 (in memory)
 
     async def names(self) -> Collection[str]:
         answer = await self._ask("kept")

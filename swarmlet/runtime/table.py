@@ -213,7 +213,7 @@ class ContainerTable:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._listen, client, nursery.cancel_scope)
                     await self._hold_all(client)
-                    self.zygote_pid = await greet(client)
+                    self.zygote_pid = await greet(client, self.deposit.rescue)
                     await self.deposit.connect(client)
                     # What is removed from now on, this one has to forget.
                     self.client = client

@@ -27,6 +27,8 @@ One request a SEQPACKET message, JSON, with descriptors beside it; the answer be
 | keep | name; descriptors, of sockets | keeps them in the place of those that it had by the name |
 | kept | | items: the names, in parts |
 | take | name | duplicates of the descriptors |
+| listen | path, aside; a listener | keeps it; renames it to `aside` when this client has gone |
+| listener | | a duplicate of it, if there is one |
 | stop | | none: the zygote ends, its containers go on |
 
 "The streams" are stdin (whether it has one), stdout, stderr (paths of FIFOs), terminal, log (its
@@ -71,6 +73,7 @@ from swarmlet.runtime.child import GO, MASTER, READY
 from swarmlet.runtime.cloning import PLAIN_CLONE, bear, make_namespace
 from swarmlet.runtime.compressing import Compressions
 from swarmlet.runtime.exits import Exits
+from swarmlet.runtime.keeping import Kept
 from swarmlet.runtime.pids import start_ticks
 from swarmlet.runtime.pump import Poller
 
@@ -78,7 +81,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 23
+VERSION = 24
 #: An upgrade of the system removes the last Python, and with it what a zygote loads late.
 PYTHON = "{}.{}".format(*sys.version_info)
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"
@@ -98,13 +101,14 @@ class Zygote:
         self.containers: dict[tuple[str, str], Container] = {}
         self.by_pid: dict[int, Container] = {}
         self.stopping = False
-        self._kept: dict[str, list[int]] = {}  # for the next daemon (deposit.py)
+        self._kept = Kept(self.poller)
         self._compressions = Compressions()
         self._exits = Exits(self.poller)
         self._retries: dict[tuple[str, str], int] = {}
         # Dead, with output that is not in the log yet: how and when they ended.
         self._ending: list[tuple[Container, int | None, float]] = []
         self._clients = Clients(listener, self.poller, lambda name: getattr(self, f"_do_{name}"))
+        self._clients.hung_up = self._kept.hung_up
         self._wake, self._waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         # Wakes the loop: a handler in Python would run at any line of it.
         signal.set_wakeup_fd(self._waker, warn_on_full_buffer=False)
@@ -323,17 +327,22 @@ class Zygote:
         self._clients.answer(reply, {})
 
     def _do_keep(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:
-        for fd in self._kept.pop(request["name"], ()):
-            os.close(fd)
-        if fds:
-            self._kept[request["name"]] = [os.dup(fd) for fd in fds]
+        self._kept.keep(request["name"], fds)
         self._clients.answer(reply, {})
 
     def _do_kept(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
-        self._answer_items(list(self._kept), reply)
+        self._answer_items(list(self._kept.named), reply)
 
     def _do_take(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
-        self._clients.answer(reply, {}, self._kept.get(request["name"], []))
+        self._clients.answer(reply, {}, self._kept.named.get(request["name"], []))
+
+    def _do_listen(self, request: dict[str, Any], fds: list[int], reply: Reply) -> None:
+        self._kept.keep_listener(fds[0], request["path"], request["aside"], reply.connection)
+        self._clients.answer(reply, {})
+
+    def _do_listener(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
+        listener = self._kept.listener
+        self._clients.answer(reply, {}, [listener.fileno()] if listener else [])
 
     def _do_stop(self, request: dict[str, Any], _: list[int], reply: Reply) -> None:
         self.stopping = True

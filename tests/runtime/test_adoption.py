@@ -203,9 +203,9 @@ async def test_zygote_of_another_version_is_replaced(
         pid = first.containers["c"].pid
     monkeypatch.setattr(client, what, next_)
 
-    async def greet_once(connection: client.Client) -> int:
+    async def greet_once(connection, rescue):
         try:
-            return await real_greet(connection)
+            return await real_greet(connection, rescue)
         finally:
             monkeypatch.setattr(client, what, getattr(zygote, what))
 

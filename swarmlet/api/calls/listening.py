@@ -75,6 +75,15 @@ async def serve_unix(
 ) -> None:
     """Serve clients on the Unix socket *path* until cancelled. Raises OSError if it cannot."""
     listener = unix_listener(path)
+    try:
+        task_status.started(path)
+        await serve_local(listener, respond)
+    finally:
+        _remove(path)
+
+
+async def serve_local(listener: trio.SocketListener, respond: Respond) -> None:
+    """Serve the clients of a Unix socket until cancelled; then it is closed."""
     clients, entrance = Clients(), Entrance()
 
     async def serve(stream: trio.SocketStream) -> None:
@@ -87,11 +96,7 @@ async def serve_unix(
             clients, f"uid {uid}", stream, respond, has_tunnels=True, may_pause=True
         )
 
-    try:
-        task_status.started(path)
-        await _accept_forever(listener, serve)
-    finally:
-        _remove(path)
+    await _accept_forever(listener, serve)
 
 
 async def serve_tcp(
@@ -296,6 +301,25 @@ def unix_listener(path: Path) -> trio.SocketListener:
 
     Raises OSError.
     """
+    clear_way(path)
+    # Created with mode 0600: with chmod alone any user could connect for a moment.
+    before = os.umask(stat.S_IXUSR | stat.S_IRWXG | stat.S_IRWXO)
+    try:
+        bound = socket.socket(socket.AF_UNIX)
+        try:
+            bound.bind(str(path))
+        except OSError:
+            bound.close()
+            raise
+    finally:
+        os.umask(before)
+    open_to_group(path)
+    bound.listen(CLIENTS_MAX)
+    return trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+
+
+def clear_way(path: Path) -> None:
+    """Remove a socket that no process serves. Raises OSError if something else is there."""
     if path.is_socket():
         with socket.socket(socket.AF_UNIX) as probe:
             try:
@@ -309,24 +333,16 @@ def unix_listener(path: Path) -> trio.SocketListener:
                     "another --run-dir",
                     str(path),
                 )
+    elif path.is_dir() and not any(path.iterdir()):
+        path.rmdir()  # `run -v` makes one for a source that is missing
     elif path.exists():
         raise OSError(errno.EEXIST, "is in the way of the API's socket; remove it", str(path))
-    # Created with mode 0600: with chmod alone any user could connect for a moment.
-    before = os.umask(stat.S_IXUSR | stat.S_IRWXG | stat.S_IRWXO)
-    try:
-        bound = socket.socket(socket.AF_UNIX)
-        try:
-            bound.bind(str(path))
-        except OSError:
-            bound.close()
-            raise
-    finally:
-        os.umask(before)
-    if (group := _socket_group()) is not None:
-        os.chown(path, -1, group)
+
+
+def open_to_group(path: Path) -> None:
+    group = _socket_group()
+    os.chown(path, -1, os.getegid() if group is None else group)
     path.chmod(SOCKET_MODE)
-    bound.listen(CLIENTS_MAX)
-    return trio.SocketListener(trio.socket.from_stdlib_socket(bound))
 
 
 def _remove(path: Path) -> None:

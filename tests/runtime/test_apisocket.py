@@ -1,0 +1,63 @@
+"""The socket of the API stays the same for those who have it mounted."""
+
+from __future__ import annotations
+
+import os
+import socket
+
+import pytest
+
+from swarmlet.daemon.apisocket import lasting_listener
+from swarmlet.runtime import client, table, zygote
+from tests.runtime.lab import Lab
+
+pytestmark = pytest.mark.level4
+
+
+def connected(mounted: int) -> socket.socket:
+    """By the file and not by its name, as a container has it."""
+    sock = socket.socket(socket.AF_UNIX)
+    sock.settimeout(60)
+    sock.connect(f"/proc/self/fd/{mounted}")
+    return sock
+
+
+async def test_it_turns_clients_away_between_daemons_and_lasts_through_an_upgrade(
+    lab: Lab, tmp_path, monkeypatch
+):
+    path = tmp_path / "s"
+    path.mkdir()  # as `run -v` has left it
+    async with lab.supervisor() as first, lasting_listener(path, first.table.deposit):
+        mounted = os.open(path, os.O_PATH)
+    try:
+        assert not path.exists()
+        with connected(mounted) as early:
+            assert early.recv(1) == b""
+
+        async def greet_once(connection, rescue):
+            monkeypatch.setattr(table, "greet", client.greet)
+            with monkeypatch.context() as newer:
+                newer.setattr(client, "VERSION", zygote.VERSION + 1)
+                return await client.greet(connection, rescue)
+
+        monkeypatch.setattr(table, "greet", greet_once)
+        for _ in range(2):
+            async with lab.supervisor() as later:
+                assert later.table.zygote_pid != first.table.zygote_pid
+                async with lasting_listener(path, later.table.deposit) as listener:
+                    assert path.stat().st_ino == os.fstat(mounted).st_ino
+                    with connected(mounted):
+                        await (await listener.accept()).aclose()
+    finally:
+        os.close(mounted)
+
+
+async def test_a_second_daemon_does_not_take_it(lab: Lab, tmp_path):
+    path = tmp_path / "s"
+    async with lab.supervisor() as first, lasting_listener(path, first.table.deposit):
+        async with lab.supervisor() as second:
+            with pytest.raises(OSError, match="another daemon serves"):
+                async with lasting_listener(path, second.table.deposit):
+                    pass
+        await first.table.deposit.names()  # the zygote has seen the second one go
+        assert path.is_socket()
