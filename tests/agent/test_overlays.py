@@ -160,6 +160,23 @@ async def test_a_network_that_is_gone_is_asked_for_once(
     assert len(host.asked) == 1
 
 
+@pytest.mark.parametrize("is_from_disk", [True, False])
+async def test_one_that_booted_into_a_removed_network_joins_its_namesake(
+    autojump_clock, is_from_disk
+):
+    host = Host()
+    host.tell(ENDPOINT)
+    host.assignment = replace(host.assignment, remembered=is_from_disk)
+    overlays, table = on_shop(host, up=True)
+    await overlays.join(table[DB].record)
+    host.tell()
+    host.refusals = [NoSuch("network", "shop")]
+    with trio.move_on_after(1):
+        await overlays.run(reconnect := AsyncMock(), AsyncMock())
+    asked = [call.args[1].config.attachments[0] for call in reconnect.call_args_list]
+    assert [(one.name, one.address) for one in asked] == [("shop", "")] * is_from_disk
+
+
 async def test_a_container_waits_until_its_host_knows_its_swarm_again(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

@@ -102,6 +102,9 @@ class Overlays:
         self._swarm = swarm
         self._left: set[str] = set()  # given back, though this node may not have been told so yet
         self._gone: set[str] = set()  # networks that were removed under containers
+        self._presumed: set[str] = (
+            set()
+        )  # endpoints taken from the disk, before a manager was heard
 
     async def find(self, references: Iterable[str]) -> dict[str, Attachment]:
         """Return those of *references* that are networks of the swarm. Raises Refused."""
@@ -128,6 +131,8 @@ class Overlays:
         id_, names = endpoint_id(owner, asked.network), _dns_names(record, asked)
         known = self._told.get(id_)
         if known is not None and _grants(known, asked):
+            if self._host.assignment.remembered:
+                self._presumed.add(id_)
             if known.names != names:
                 await self._tell_names(owner, _with_address(asked, known), names)
             return _with_address(asked, known)
@@ -246,6 +251,9 @@ class Overlays:
                 with trio.move_on_after(TOLD_PATIENCE):
                     await self._host.wait_endpoint(id_, mac)
             except NoSuch:
+                if id_ in self._presumed and await self._join_namesake(record, lost, move):
+                    return False  # *record* is out of date
+                logger.warning("network of container is gone id=%s name=%s", record.id, lost.name)
                 self._gone.add(lost.network)  # the container finds another one when it is restarted
             except LocalError as exc:
                 logger.warning("managers not told of container id=%s reason=%s", record.id, exc)
@@ -253,6 +261,21 @@ class Overlays:
                     with suppress(LocalError, NetworkFailed):  # as one that was chosen with --ip
                         await move(_without_address(record, lost))
                 return False
+        return True
+
+    async def _join_namesake(
+        self,
+        record: ContainerRecord,
+        lost: Attachment,
+        move: Callable[[ContainerRecord], Awaitable[None]],
+    ) -> bool:
+        """Do what its start would have done, had a manager been heard; False if there is none."""
+        try:
+            await move(_without_address(record, lost))
+        except NoSuch:
+            return False
+        except (LocalError, NetworkFailed) as exc:
+            logger.warning("container not on new network id=%s reason=%s", record.id, exc)
         return True
 
     async def _give_back(self, ids: list[str]) -> bool:
