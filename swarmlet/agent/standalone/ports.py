@@ -6,6 +6,7 @@ import ipaddress
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from overlay.topology import HostPort, IPNetwork, Opening, Protocol, SandboxId
@@ -70,6 +71,13 @@ def uses_of(record: ContainerRecord) -> Iterator[Use]:
         yield Use(port.protocol, port.address, port.port, f"container {record.name}")
 
 
+def wishes_of(record: ContainerRecord) -> Iterator[Use]:
+    """The ports without which it cannot start."""
+    for request in record.config.ports:
+        if len(_choices(request)) == 1:
+            yield Use(request.protocol, request.address, request.first, f"container {record.name}")
+
+
 def terms_of(
     record: ContainerRecord, networks: Mapping[str, LocalNetwork]
 ) -> tuple[str, list[int]] | None:
@@ -87,15 +95,22 @@ def publish(
     check_address: Callable[[str], None],
     binding: str = "",
     routed: Sequence[int] = (),
+    *,
+    wished: Sequence[Use] = (),
 ) -> tuple[PublishedPort, ...]:
     """Return the ports of the host that lead to *record*: those that were asked for.
 
     *uses* are what else answers on this host, *binding* the address of ports that name none. In
-    the versions of IP that are *routed* the container needs none.
+    the versions of IP that are *routed* the container needs none. The ports that others have
+    *wished* for, which are about to start, are left to them if there is a choice.
 
     Raises:
         Taken: a port is in use, or what *check_address* raises for an address of no card here.
     """
+    if wished:
+        uses = list(uses)
+        with suppress(Taken):
+            return publish(record, (*uses, *wished), check_address, binding, routed)
     requests = _requests(record)
     if binding:
         requests = [r if r.address else replace(r, address=binding) for r in requests]

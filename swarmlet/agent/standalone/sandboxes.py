@@ -14,6 +14,7 @@ from dataclasses import replace
 import trio
 
 from overlay.drafts import Drafts
+from swarmlet.agent.causes import WITH_HOST, read_cause
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.netadmin import manages_network
 from swarmlet.agent.network import HostNetwork
@@ -26,7 +27,7 @@ from swarmlet.agent.standalone.lifecycle import Stage, Tie, ended_with
 from swarmlet.agent.standalone.links import links_of
 from swarmlet.agent.standalone.nettable import NetworkTable
 from swarmlet.agent.standalone.overlays import Overlays
-from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
+from swarmlet.agent.standalone.records import DEFAULT_NETWORK, HOST_NETWORK, ContainerRecord
 from swarmlet.agent.standalone.starting import check_address
 from swarmlet.agent.standalone.table import Table
 from swarmlet.agent.standalone.uses import uses_of_assignment, uses_of_programs
@@ -58,6 +59,7 @@ class Sandboxes:
         self._drafts = Drafts()
         self._dropped: set[str] = set()  # containers that wait for their last sandbox to go
         self._is_shown = True
+        self._has_links = False  # whether those that networks name were waited for
 
     def adopt(self) -> None:
         """Find out which networks are in use by what outlived the last daemon."""
@@ -85,6 +87,12 @@ class Sandboxes:
             if (owner := self._managed_by(container)) is not None:
                 self.show()  # before it can change anything there
                 await self._host.wait_attached(owner.id)
+            elif container.record.config.network == HOST_NETWORK and not self._has_links:
+                # At boot: its program may listen at the gateway of a bridge with a name.
+                if self._host.local.networks:
+                    with trio.move_on_after(LINK_PATIENCE):
+                        await self._host.wait_pass()
+                self._has_links = True
             return
         async with AsyncExitStack() as stack:
             group = "builds" if container.record.config.of_build else ""
@@ -168,7 +176,12 @@ class Sandboxes:
         uses = [use for other in self._networks.others(record.id) for use in ports.uses_of(other)]
         uses += uses_of_assignment(self._host.assignment, self._host.attached)
         uses += uses_of_programs(self._host.surroundings.programs_now())
-        record = record.changed(ports=ports.publish(record, uses, self._check_address, *terms))
+        coming = [one.record for one in self._table.values() if one.stage in COMING]
+        wished = [
+            use for other in coming if other.id != record.id for use in ports.wishes_of(other)
+        ]
+        found = ports.publish(record, uses, self._check_address, *terms, wished=wished)
+        record = record.changed(ports=found)
         try:
             check_protocols((port.target, port.protocol) for port in record.ports)
         except UnusableTemplate as exc:
@@ -243,9 +256,14 @@ class Sandboxes:
                 continue
             if container.runs and _is_cut(container, other, kind):
                 found = Tie.CUT
-            elif container.stage is Stage.RESTING and ended_with(container.record, other.record):
+            elif container.stage is Stage.RESTING and self._ended_with(container, other):
                 found = Tie.LOST
         return found
+
+    def _ended_with(self, container: Container, other: Container) -> bool:
+        """Not if the host has shut down: then its own policy says whether it comes back."""
+        is_together = ended_with(container.record, other.record)
+        return is_together and read_cause(self._supervisor, container.id) != WITH_HOST
 
     def _awaits_link(self, container: Container) -> bool:
         """Whether one that it links to is to start. Not in a cycle: the start says why."""
