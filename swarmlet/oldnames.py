@@ -91,6 +91,7 @@ MOVES = (
     ("api.host.disk", "api.host.building", "prune_builds"),
     ("api.host.images", "api.host.progress", "JSON_STREAM DRAIN_SECONDS"),
     ("api.host.images", "api.host.searching", "search_images"),
+    ("api.host.images", "api.host.transfers", "create_image push_image"),
     ("api.host.networks", "api.cluster.networks", "CREATE PRUNE REMOVE"),
     ("api.neighbours", "api.gossipstate", "* Neighbourhood=GossipState"),
     ("api.server", "api.firstrelease", "ROUTES"),

@@ -25,6 +25,7 @@ from swarmlet.api.host import (
     networks,
     searching,
     system,
+    transfers,
     volumes,
 )
 
@@ -54,6 +55,7 @@ EARLY_ROUTES: tuple[Route, ...] = (
     *building.ROUTES,
     *volumes.ROUTES,
     *searching.ROUTES,  # before the images, one of which may be called so
+    *transfers.ROUTES,
     *images.ROUTES,
     *manifests.ROUTES,
 )
