@@ -438,7 +438,8 @@ class Images:
         if registry_auth is None:
             raise ImageNotFound("no other node has it, and `--pull never` leaves out its registry")
         # Imported late: most nodes at the edge never speak to a registry.
-        from swarmlet.images.registry import decode_credentials_untrusted, open_sources
+        from swarmlet.images.credentials import decode_credentials_untrusted
+        from swarmlet.images.registry import open_sources
 
         reference = parse_reference(f"{name}@{digest}")
         credentials = decode_credentials_untrusted(registry_auth)

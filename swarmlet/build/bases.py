@@ -89,13 +89,8 @@ class Bases:
             found = await (self._find_own(name) if is_own else self._find_for(name, platform))
             if found is not None:
                 return await self._check(name, found, platform)
-        from swarmlet.images.registry import (
-            check_registry,
-            decode_credentials_untrusted,
-            open_sources,
-            pull,
-            resolve_by_first,
-        )
+        from swarmlet.images.credentials import decode_credentials_untrusted
+        from swarmlet.images.registry import check_registry, open_sources, pull, resolve_by_first
 
         reference = parse_reference(name)
         await self._site.note(f"Pulling {reference.familiar}")

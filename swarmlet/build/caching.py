@@ -26,6 +26,7 @@ from swarmlet.build.request import BuildRequest, CachePlace
 from swarmlet.build.site import Site
 from swarmlet.build.snapshot import Snapshot
 from swarmlet.images.builds import Done
+from swarmlet.images.credentials import decode_credentials_untrusted
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document
 from swarmlet.images.errors import BlobNotFound, ImageError, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import (
@@ -39,7 +40,7 @@ from swarmlet.images.manifest import (
     select_platform,
 )
 from swarmlet.images.reference import Digest, digest_of, parse_reference
-from swarmlet.images.registry import Registry, decode_credentials_untrusted
+from swarmlet.images.registry import Registry
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import BlobSource
 from swarmlet.quickclass import dataclass

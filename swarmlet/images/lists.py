@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from swarmlet.images.credentials import Credentials
 from swarmlet.images.document import read_document
 from swarmlet.images.errors import BadManifest, BlobNotFound, RegistryError
 from swarmlet.images.lookup import read_first
@@ -29,13 +30,7 @@ from swarmlet.images.parcel import Document, Parcel, Piece
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.pushing import send_parcel
 from swarmlet.images.reference import Digest, Reference, digest_of
-from swarmlet.images.registry import (
-    Credentials,
-    Registry,
-    check_registry,
-    open_sources,
-    resolve_by_first,
-)
+from swarmlet.images.registry import Registry, check_registry, open_sources, resolve_by_first
 from swarmlet.images.store import ImageStore
 from swarmlet.quickclass import dataclass
 

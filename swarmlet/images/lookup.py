@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import decode_config_untrusted
+from swarmlet.images.credentials import decode_credentials_untrusted
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, RegistryError
 from swarmlet.images.manifest import (
@@ -23,12 +24,7 @@ from swarmlet.images.manifest import (
 )
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Reference, digest_of
-from swarmlet.images.registry import (
-    check_registry,
-    decode_credentials_untrusted,
-    open_sources,
-    resolve_by_first,
-)
+from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
 from swarmlet.images.transfer import BlobSource
 
 

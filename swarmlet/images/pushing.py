@@ -26,6 +26,7 @@ from typing import TypeAlias
 from urllib.parse import urlencode
 
 from swarmlet.images.answers import read_refusal
+from swarmlet.images.credentials import Credentials
 from swarmlet.images.errors import (
     ImageNotFound,
     RegistryDenied,
@@ -37,7 +38,7 @@ from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.parcel import Document, Parcel, Piece, open_piece, pack
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import NO_REGISTRY, Digest, Reference
-from swarmlet.images.registry import Credentials, Registry
+from swarmlet.images.registry import Registry
 from swarmlet.images.store import ImageStore
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import for_each

@@ -19,18 +19,16 @@ import re
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
-from dataclasses import field
 from typing import TypeVar
 from urllib.parse import urlencode
 
 import trio
 
-from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
-from swarmlet.fields.reader import Fields
 from swarmlet.images.answers import ANSWER_BYTES_MAX, read_count, seconds_until, words_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.challenges import read_challenges_untrusted
+from swarmlet.images.credentials import Credentials
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document
 from swarmlet.images.errors import (
     BadManifest,
@@ -62,7 +60,6 @@ from swarmlet.images.reference import (
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import STALL, BlobStream
 from swarmlet.images.trust import Trust
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import is_loopback, without_port
 
 logger = logging.getLogger(__name__)
@@ -95,37 +92,6 @@ TAGS_MAX = 1000
 #: Repositories of a registry that are looked at for a name.
 REPOSITORIES_MAX = 100_000
 NEXT_PAGE = re.compile(r'<([^<>]+)>; *rel="?next"?')
-
-
-@dataclass(frozen=True, slots=True)
-class Credentials:
-    """What `docker login` keeps: a password, or a token in its place."""
-
-    username: str = ""
-    password: str = field(default="", repr=False)
-    identity_token: str = field(default="", repr=False)
-    registry_token: str = field(default="", repr=False)
-
-
-def decode_credentials_untrusted(header: str) -> Credentials | None:
-    """Return what a client's `X-Registry-Auth` holds, None when it holds no login.
-
-    Raises:
-        RegistryDenied: It is a login, but its fields are not text.
-    """
-    try:
-        text = header.translate(str.maketrans("-_", "+/")) + "=" * (-len(header) % 4)
-        data = base64.b64decode(text, validate=True)
-        fields = Fields(read_document(data, what="X-Registry-Auth").value)
-    except (ValueError, BadManifest):
-        # Docker once asked for the header, so clients fill it: "null", "{}", "placeholder".
-        return None
-    try:
-        names = ("username", "password", "identitytoken", "registrytoken")
-        found = Credentials(*map(fields.text, names))
-    except SpecError as error:
-        raise RegistryDenied(f"the registry's credentials cannot be read: {error}") from None
-    return found if found != Credentials() else None
 
 
 class Registry:

@@ -6,10 +6,11 @@ from typing import Any
 from urllib.parse import urlencode
 
 from swarmlet.fields.jsontext import parse_json
+from swarmlet.images.credentials import Credentials
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY, Reference
-from swarmlet.images.registry import Credentials, Registry
+from swarmlet.images.registry import Registry
 from swarmlet.quickclass import dataclass
 
 #: Where the public registry is searched. Others only list all that they have.

@@ -49,9 +49,10 @@ class Tags:
             ImageNotFound, RegistryError: Why the registry does not say it.
         """
         from swarmlet.images import registry
+        from swarmlet.images.credentials import decode_credentials_untrusted
 
         registry.check_registry(reference)
-        credentials = registry.decode_credentials_untrusted(registry_auth)
+        credentials = decode_credentials_untrusted(registry_auth)
         connects = registry.ATTEMPTS_MAX if insists else 1
         began = trio.current_time()
         self._silent = {host: seen for host, seen in self._silent.items() if seen.until > began}

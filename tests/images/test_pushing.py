@@ -14,6 +14,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 import trio
 
+from swarmlet.images.credentials import Credentials
 from swarmlet.images.errors import (
     BadManifest,
     ImageNotFound,
@@ -32,7 +33,7 @@ from swarmlet.images.manifest import (
 )
 from swarmlet.images.pushing import Departures, Pushed, find_address, find_names, push
 from swarmlet.images.reference import Reference, parse_reference
-from swarmlet.images.registry import Credentials, pull
+from swarmlet.images.registry import pull
 from swarmlet.images.store import ImageStore
 from swarmlet.waiting import for_each
 from tests.images.making import (

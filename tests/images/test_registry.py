@@ -18,6 +18,7 @@ import pytest
 import trio
 
 from swarmlet.images import pushing, searching
+from swarmlet.images.credentials import Credentials, decode_credentials_untrusted
 from swarmlet.images.errors import (
     BlobNotFound,
     ImageNotFound,
@@ -32,12 +33,7 @@ from swarmlet.images.lookup import look_up
 from swarmlet.images.manifest import FOREIGN_LAYER, OCI_INDEX, OCI_LAYER, Platform
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Reference, parse_reference
-from swarmlet.images.registry import (
-    Credentials,
-    Registry,
-    decode_credentials_untrusted,
-    pull,
-)
+from swarmlet.images.registry import Registry, pull
 from swarmlet.images.store import ImageStore
 from swarmlet.images.tags import Tags
 from tests.images.making import digest_of, make_image, make_index, oci_archive, tar_of

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from swarmlet.codec import unpack_untrusted
-from swarmlet.images.registry import decode_credentials_untrusted
+from swarmlet.images.credentials import decode_credentials_untrusted
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.control import Control
 from swarmlet.model import NodeId

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.images.registry import decode_credentials_untrusted
+from swarmlet.images.credentials import decode_credentials_untrusted
 from tests.images.making import tar_of
 from tests.lab import eventually
 from tests.standalone.box import box

@@ -223,7 +223,7 @@ def _registry_auth(call: Call) -> str:
         return ""
     if len(header) > REGISTRY_AUTH_CHARACTERS_MAX:
         raise ApiError(400, f"X-Registry-Auth: longer than {REGISTRY_AUTH_CHARACTERS_MAX}")
-    from swarmlet.images.registry import decode_credentials_untrusted
+    from swarmlet.images.credentials import decode_credentials_untrusted
 
     return header if decode_credentials_untrusted(header) is not None else ""
 

@@ -339,7 +339,8 @@ async def _save(
 async def check_login(call: Call) -> Answer:
     """`docker login`: whether a registry takes a user and a password. Nothing is kept here."""
     fields = Fields(await call.request.body.json())
-    from swarmlet.images.registry import Credentials, Registry
+    from swarmlet.images.credentials import Credentials
+    from swarmlet.images.registry import Registry
 
     credentials = Credentials(
         fields.text("username"), fields.text("password"), fields.text("identitytoken")

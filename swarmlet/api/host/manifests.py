@@ -31,8 +31,8 @@ def _policy(call: Call, name: Reference) -> RegistryPolicy:
 
 
 async def read_manifest(call: Call) -> Answer:
+    from swarmlet.images.credentials import decode_credentials_untrusted
     from swarmlet.images.lists import read_images
-    from swarmlet.images.registry import decode_credentials_untrusted
 
     name = parse_reference(call.params["name"])
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
@@ -53,8 +53,8 @@ def _write(one: Listed) -> dict[str, Any]:
 
 async def push_manifests(call: Call) -> Answer:
     """Make a list of images that the registry has, and give it a name there."""
+    from swarmlet.images.credentials import decode_credentials_untrusted
     from swarmlet.images.lists import push_list
-    from swarmlet.images.registry import decode_credentials_untrusted
 
     name = parse_reference(call.params["name"])
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))

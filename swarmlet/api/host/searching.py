@@ -21,7 +21,7 @@ async def search_images(call: Call) -> Answer:
     if not 1 <= limit <= SEARCH_MAX:
         raise ApiError(400, f"limit: {limit} is outside the range of [1, {SEARCH_MAX}]")
     # Loaded when it is used: it brings TLS and much else with it.
-    from swarmlet.images.registry import decode_credentials_untrusted
+    from swarmlet.images.credentials import decode_credentials_untrusted
     from swarmlet.images.searching import search
 
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))

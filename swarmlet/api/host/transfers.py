@@ -79,7 +79,8 @@ def _pull(call: Call) -> Answer:
     platform = read_asked_platform(call)
     reference = parse_reference(with_tag(name, tag))
     # Loaded when it is used: it brings TLS and much else with it.
-    from swarmlet.images.registry import decode_credentials_untrusted, pull, tags_of
+    from swarmlet.images.credentials import decode_credentials_untrusted
+    from swarmlet.images.registry import pull, tags_of
 
     store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
@@ -163,7 +164,7 @@ async def push_image(call: Call) -> Answer:
         raise ApiError(400, "cannot push a digest reference; give the image a tag")
     all_tags = not tag and ":" not in name.rpartition("/")[2]
     from swarmlet.images import pushing
-    from swarmlet.images.registry import decode_credentials_untrusted
+    from swarmlet.images.credentials import decode_credentials_untrusted
 
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     departures, store = pushing.Departures(), call.node.images

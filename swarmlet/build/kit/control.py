@@ -299,8 +299,8 @@ class Control:
 
         Older versions of buildx then push it once more by itself, which finds everything there.
         """
+        from swarmlet.images.credentials import decode_credentials_untrusted
         from swarmlet.images.pushing import push
-        from swarmlet.images.registry import decode_credentials_untrusted
 
         client, steps = await self.sessions.find(solving.session), Steps(f"{solving.ref} {name}")
         credentials = decode_credentials_untrusted(await client.find_login(name.registry))
