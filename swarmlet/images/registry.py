@@ -74,6 +74,8 @@ ATTEMPTS_MAX = 4
 MIRROR_PATIENCE = 4.0
 #: A blob that breaks off is asked for so often without getting further; its beginning is kept.
 RESUMES_MAX = 8
+#: Seconds for which a registry is tried that went away in the middle of a blob.
+RETURN_PATIENCE = 45.0
 PAUSE = 0.5
 PAUSE_MAX = 30.0
 TOO_MANY = 429
@@ -243,10 +245,21 @@ class Registry:
                         raise
                 await stack.aclose()
                 await self.pause(failures)
-                again = self.ask("GET", path, {"range": f"bytes={at}-"})
-                response = await stack.enter_async_context(again)
+                response = await self._ask_again(stack, path, at)
                 if response.status != 206:
                     raise RegistryUnavailable(f"{self._host} cannot go on in the middle of a blob")
+
+    async def _ask_again(self, stack: AsyncExitStack, path: str, at: int) -> Response:
+        """It has just answered, so it is waited for: a mobile line takes a while to come back."""
+        until = trio.current_time() + RETURN_PATIENCE
+        while True:
+            try:
+                again = self.ask("GET", path, {"range": f"bytes={at}-"})
+                return await stack.enter_async_context(again)
+            except RegistryUnavailable:
+                if trio.current_time() >= until:
+                    raise
+            await self.pause(1)
 
     async def tags(self) -> list[str]:
         """Return the tags that the repository has now. Raises as resolve()."""

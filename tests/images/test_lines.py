@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -15,7 +15,7 @@ import trio
 from trio.testing import MockClock, lockstep_stream_pair
 
 from swarmlet.images.blobs import SEND_BYTES
-from swarmlet.images.errors import BlobNotFound
+from swarmlet.images.errors import BlobNotFound, RegistryUnavailable
 from swarmlet.images.http import HttpClient, Origin, Upload, _Connection
 from swarmlet.images.manifest import OCI_LAYER, Descriptor
 from swarmlet.images.reference import digest_of, parse_reference
@@ -114,6 +114,23 @@ async def test_a_download_that_gets_no_further_is_given_up_with_its_reason(
     line.breaks_after, line.falls_silent = 0, falls_silent
     with pytest.raises(BlobNotFound, match="localhost broke off"):
         await fetch(tmp_path)
+
+
+@pytest.mark.parametrize("away", [30, math.inf])
+async def test_a_registry_that_goes_away_midway_is_waited_for_a_while(
+    autojump_clock, line, tmp_path, monkeypatch, away
+):
+    connect, line.breaks_after = HttpClient._connect, 15_000
+
+    async def refusing(*given, **options):
+        if 0 < trio.current_time() < away:
+            raise RegistryUnavailable("Connection refused")
+        return await connect(*given, **options)
+
+    monkeypatch.setattr(HttpClient, "_connect", refusing)
+    with pytest.raises(BlobNotFound, match="refused") if away > 60 else nullcontext():
+        await fetch(tmp_path)
+    assert 30 <= trio.current_time() < 60
 
 
 async def test_a_token_that_ends_between_two_tries_is_renewed(
