@@ -6,7 +6,7 @@ import base64
 import dataclasses
 from dataclasses import replace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -561,3 +561,24 @@ async def test_an_id_that_costs_the_user_namespace_is_warned_of(
     changed = await api.call("POST", f"/services/web/update?{version=}", spec)
     for reply in made, changed:
         assert ("without a user namespace" in str(reply.json["Warnings"])) is warns
+
+
+@pytest.mark.parametrize(
+    ("at_create", "at_update", "asks"),
+    [(True, False, True), (True, True, False), (False, False, False)],
+)
+async def test_the_stored_login_asks_a_registry_that_dockers_client_could_not(
+    api, monkeypatch, at_create, at_update, asks
+):
+    login = ("X-Registry-Auth", base64.b64encode(b'{"username":"a","password":"b"}').decode())
+    await create(api)
+    draft = Draft(api.fake.cluster.state)
+    (service,) = draft.state.services.values()
+    draft.put(replace(service, registry_auth=login[1] * at_create))
+    api.fake.cluster.commit(draft)
+    version = (await api.call("GET", "/services/web")).json["Version"]["Index"]
+    update = AsyncMock(wraps=api.fake.cluster.update_service)
+    monkeypatch.setattr(type(api.fake.cluster), "update_service", update)
+    headers = ("User-Agent", "Docker-Client/28.2.2"), *(login,) * at_update
+    await api.call("POST", f"/services/web/update?version={version}", SPEC, headers=headers)
+    assert update.call_args.kwargs["ask_registry"] is asks

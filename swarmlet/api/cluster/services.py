@@ -43,6 +43,7 @@ from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
 from swarmlet.manager.hosts import port_faults
+from swarmlet.manager.logins import login_of
 from swarmlet.manager.placement import may_start
 from swarmlet.manager.places import tried_again_at
 from swarmlet.manager.view import View
@@ -178,7 +179,7 @@ async def update_service(call: Call) -> Sequence[str]:
         autoscaled=query.flag("autoscaled"),  # ours, for the gateway of functions
         if_changed=query.flag("ifChanged"),  # ours, for `stack deploy`
         registry_auth=_registry_auth(call),
-        ask_registry=_asks_registry(call, spec),
+        ask_registry=_asks_registry(call, spec, login_of(service, spec.task)),
         awaits_images=not call.request.is_of_own_cli,
     )
     warnings = [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
@@ -204,13 +205,14 @@ def _drops_swap(call: Call) -> bool:
     return call.request.is_before(1, 50) or bool(re.match(r"Docker-Client/2[0-8]\.", name))
 
 
-def _asks_registry(call: Call, spec: ServiceSpec) -> bool:
+def _asks_registry(call: Call, spec: ServiceSpec, stored_login: str = "") -> bool:
     """Whether the image's registry says what its tag means; `--no-resolve-image` of our client.
 
     Docker's client asks it through /distribution and sends the digest. Without a digest the client
-    was told not to ask, or got no answer.
+    was told not to ask, or got no answer. It gets none from a private registry without
+    `--with-registry-auth`, where the service's *stored_login* does.
     """
-    if call.request.is_of_docker_cli:
+    if call.request.is_of_docker_cli and (_registry_auth(call) or not stored_login):
         return False
     asks = call.request.query.flag("queryRegistry", default=True)
     return asks and spec.task.container.pull_policy != "never"
