@@ -325,6 +325,7 @@ class Images:
             try:
                 with telling(self.store.arrivals, name, partial(self._got_on, digest, tell)):
                     await self._fetch(name, digest, registry_auth)
+                self.store.arrivals.came(name, digest)
             except ImageNotFound as exc:
                 round_.failure = str(exc)
                 raise

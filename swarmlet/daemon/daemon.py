@@ -99,6 +99,9 @@ class Daemon:
             boundary=boundary,
         )
         self.events = EventBus(boundary)
+        self.images.arrivals.came = lambda name, digest: self.events.tell(
+            "image", "pull", f"{name}@{digest}", {"name": name}
+        )
         self.standalone = Engine(
             supervisor=self.supervisor,
             images=self.images,

@@ -221,6 +221,8 @@ class Arrivals:
         self._bytes: dict[Digest, int] = {}
         self._listeners: dict[str, Callable[[], None]] = {}
         self._fetches: Counter[str] = Counter()
+        #: Is called with the name and the digest of an image that has come for a task.
+        self.came: Callable[[str, str], None] = lambda *_: None
 
     @contextmanager
     def heard_by(self, listener: Callable[[], None], name: str) -> Iterator[None]:
