@@ -190,7 +190,9 @@ def save(app: App, images: tuple[str, ...], file: str, platforms: tuple[str, ...
 @format_option
 @quiet_option
 @no_trunc_option
-@option("-a", "--all", "all_", is_flag=True, hidden=True)
+@option(
+    "-a", "--all", "all_", is_flag=True, help="Also show old indexes of images that have a tag."
+)
 @option("--tree", is_flag=True, help="Show the platforms of each image.")
 @option("--digests", is_flag=True, help="Show the digests of images.")
 @argument("name", metavar="[NAME]", default="")
@@ -213,7 +215,8 @@ def ls(
     query = filters_query(filters) or {}
     if name:
         query.setdefault("reference", []).append(name)
-    images = app.client.get("/images/json", filters=query or None, manifests=tree or None)
+    asked = {"filters": query or None, "manifests": tree or None, "all": all_ or None}
+    images = app.client.get("/images/json", **asked)
     if tree:
         if quiet or digests:
             raise Misuse("--tree cannot be combined with --quiet or --digests")

@@ -282,7 +282,12 @@ class Catalog:
         if not image.has_id(text) or image.names_meant(text):
             return [image]
         twins = self._having(image.id)
-        return (twins if force else [one for one in twins if not one.references][:1]) or [image]
+        untagged = [] if force else [one for one in twins if not one.references]
+        return untagged[:1] or twins or [image]
+
+    def has_tagged_twin(self, image: ImageRecord) -> bool:
+        """Whether *image* has no tag, but its id has: `rmi -f` of that would take the tag."""
+        return not image.references and any(one.references for one in self._having(image.id))
 
     def named(self, text: str) -> list[tuple[ImageRecord, Reference | None]]:
         """Return what `docker save` means by *text*, each image with the name that it was asked by.
@@ -508,6 +513,7 @@ def plan_removal(
     """
     gone: list[Reference] = []
     deleted = []
+    tags = [tag for image in images for tag in image.references]
     for image in images:
         names, user = image.names_meant(text), _user_of(image, users)
         if not names and is_pinned(image, running):
@@ -515,10 +521,10 @@ def plan_removal(
                 f"conflict: unable to delete {text} (cannot be forced) - image is being used by"
                 f" {user or 'running container'}; remove that first"
             )
-        if not names and len(image.references) > 1 and not force:
+        if not names and len(tags) > 1 and not force:
             raise ImageInUse(
                 f"conflict: unable to delete {text} (must be forced) - image is referenced"
-                f" in multiple repositories, as {', '.join(image.references)};"
+                f" in multiple repositories, as {', '.join(tags)};"
                 " remove those, or use force to remove all"
             )
         gone += names or image.names

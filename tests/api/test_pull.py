@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
+from swarmlet.images.manifest import OCI_INDEX
 from swarmlet.images.policy import RegistryPolicy
 from tests.api.fake import H1
 from tests.api.serving import Api
-from tests.images.making import make_image, oci_archive, tar_of
+from tests.images.making import make_image, make_index, oci_archive, tar_of
 from tests.images.registries import HTPASSWD, free_port, running_registry
 from tests.images.test_registry import patient_with_mirrors as patient_with_mirrors
 from tests.images.test_registry import push
@@ -103,3 +104,37 @@ async def test_credentials_of_the_client_are_used(api: Api, tmp_path: Path) -> N
         assert "error" not in lines[-1]
         headers = (("X-Registry-Auth", "placeholder"),)
         assert (await api.call("POST", target, headers=headers)).text == denied.text
+
+
+async def test_another_platform_in_its_index_makes_an_image_neither_new_nor_dangling(api, tmp_path):
+    other = make_image(tar_of(("a", b"arm")), architecture="arm64")
+    indexes = make_index((IMAGE, "amd64")), make_index((other, "arm64"), (IMAGE, "amd64"))
+    with running_registry(tmp_path / "registry") as registry:
+        name = f"{registry.host}/web"
+
+        async def pull(image, tag, **more):
+            (tmp_path / "image.tar").write_bytes(oci_archive(image, **more))
+            push(tmp_path / "image.tar", f"{name}:{tag}")
+            return told((await api.call("POST", f"/images/create?fromImage={name}:{tag}")).text)
+
+        for index, status in zip(indexes, ("Downloaded newer", "up to date"), strict=True):
+            assert status in (await pull(index, "1", media_type=OCI_INDEX))[-1]["status"]
+        for query, rows in ("", 1), ("all=1", 2), ('filters={"dangling":["true"]}', 0):
+            listed = (await api.call("GET", f"/images/json?{query}")).json
+            assert [row["Id"] for row in listed].count(IMAGE.id) == rows
+        assert (await pull(IMAGE, "amd"))[1]["status"] == "Already exists"
+        assert (await api.call("DELETE", f"/images/{IMAGE.id}")).status == 200, "the old index"
+        refused = await api.call("DELETE", f"/images/{IMAGE.id}")
+        assert (refused.status, f"as {name}:1, {name}:amd;" in refused.message) == (409, True)
+
+
+async def test_a_pull_of_all_tags_says_which_came_and_which_failed(api, tmp_path):
+    with running_registry(tmp_path / "registry") as registry:
+        for tag, image in ("1", IMAGE), ("2", make_image(tar_of(("b", b"2")))):
+            (tmp_path / "image.tar").write_bytes(oci_archive(image))
+            push(tmp_path / "image.tar", f"{registry.host}/web:{tag}")
+        next((tmp_path / "registry").rglob(f"{image.id[7:]}/data")).unlink()
+        lines = told((await api.call("POST", f"/images/create?fromImage={registry.host}/web")).text)
+    assert lines[0] == {"status": "Pulling from web", "id": "1"}
+    assert lines[-3]["status"] == f"Status: Downloaded newer image for {registry.host}/web:1"
+    assert (lines[-2]["id"], "error" in lines[-1]) == ("2", True)

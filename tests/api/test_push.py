@@ -89,11 +89,20 @@ def test_docker_pushes(shell: Shell, registry: RunningRegistry) -> None:
     assert last == f"1: {DIGEST_LINE}"
     code, text = docker(shell, "push", "--all-tags", name)
     assert code == 0, text
-    assert text.count("Layer already exists") == 2
+    assert text.count("Layer already exists") == 4
     assert [line for line in text.splitlines() if "digest" in line] == [
         f"1: {DIGEST_LINE}",
         f"2: {DIGEST_LINE}",
     ]
+    for tag in ("1", "2"):
+        assert (
+            docker(shell, "tag", "shop:1", f"localhost:{registry.host.split(':')[1]}/b:{tag}")[0]
+            == 0
+        )
+    first, second = docker(shell, "push", "-a", f"localhost:{registry.host.split(':')[1]}/b")[
+        1
+    ].split(f"1: {DIGEST_LINE}")
+    assert (first.count(": Pushed"), second.count("Layer already exists")) == (2, 2)
     assert docker(shell, "push", "--quiet", f"{name}:2") == (0, f"{name}:2\n")
     code, text = docker(shell, "push", f"{name}/other")
     assert code == 1

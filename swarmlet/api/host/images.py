@@ -103,7 +103,16 @@ async def list_images(call: Call) -> Answer:
             more |= {"ContentSize": record.size, "DiskUsage": disk_usage_of(record, store.summary)}
         return row | {"Swarmlet": more}
 
-    chosen = await in_turns(chooser(filters, created_at, time.time()), every)
+    choose = chooser(filters, created_at, time.time())
+    by_digest = any("@" in text for text in filters.get("reference", ()))
+    shows_twins = (query.flag("all") or by_digest) and "dangling" not in filters
+
+    def listed(image: ImageSummary) -> ImageSummary | None:
+        """Scripts remove by its id what looks left over, as an index that a pull has replaced."""
+        is_hidden = not shows_twins and catalog.has_tagged_twin(catalog.images[image.digest])
+        return None if is_hidden else choose(image)
+
+    chosen = await in_turns(listed, every)
     rows = await in_turns(write, newest_first(chosen))
     return await json_list_response(rows)
 

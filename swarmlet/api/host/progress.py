@@ -31,17 +31,19 @@ def progress(
     tell: Callable[[], list[dict[str, Any]]] = list,
     *,
     may_refuse: bool = False,
+    said: list[dict[str, Any]] | None = None,
 ) -> Answer:
     """Docker's stream of JSON lines, in which an error is a line as well.
 
     While *take* works, *tell* says how far it is; what has not changed is not sent again.
+    Lines that *take* adds to *said* are sent meanwhile, and before its error.
     With *may_refuse*, an error before any progress is the answer's status: many clients read
     nothing else.
     """
 
     async def produce(send: Send) -> None:
         waiting = [first] if first is not None else []
-        has_begun = not may_refuse
+        has_begun, told = not may_refuse, list[dict[str, Any]]()
         result: list[dict[str, Any]] | ApiError = []
 
         async def send_lines(lines: Iterable[dict[str, Any]]) -> None:
@@ -59,18 +61,25 @@ def progress(
                 await drain(call)
             done.set()
 
+        async def send_news() -> None:
+            nonlocal told
+            now, since = tell(), [*(said or ())]
+            if said:
+                said.clear()
+            news, told = [line for line in (*since, *now) if line not in told], now
+            if news:
+                await send_lines(news)
+
         if has_begun:
             await send_lines(())
-        done, told = trio.Event(), list[dict[str, Any]]()
+        done = trio.Event()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(work, done)
             while not done.is_set():
                 with trio.move_on_after(PROGRESS_SECONDS):
                     await done.wait()
-                now = tell()
-                if news := [line for line in now if line not in told]:
-                    await send_lines(news)
-                told = now
+                await send_news()
+        await send_news()
         if not isinstance(result, ApiError):
             await send_lines(result)
         elif has_begun:

@@ -85,6 +85,7 @@ def _pull(call: Call) -> Answer:
     store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     now = reference  # the one that is on its way
+    said: list[dict[str, Any]] = []
     all_tags = not (tag or reference.digest or ":" in name.rpartition("/")[2])
 
     async def take() -> list[dict[str, Any]]:
@@ -99,41 +100,56 @@ def _pull(call: Call) -> Answer:
 
     async def take_all() -> list[dict[str, Any]]:
         nonlocal now
-        wanted, lines = [reference], []
+        wanted = [reference]
         if all_tags:
             tags = await tags_of(reference, store.registries, credentials)
-            wanted = [replace(reference, tag=one) for one in tags]
+            wanted = [replace(reference, tag=one) for one in sorted(tags)]
         for now in wanted:
-            before = _content_of(store, now)
+            if all_tags:
+                said.append(begin(now))
+            before, had = _parts_of_name(store, now), store.catalog
             image = await pull(store, now, credentials=credentials, platform=platform)
             tell_of_image(call, "pull", now.familiar, now.familiar_name)
-            lines += _write_pulled(now, image, before)
-        return lines
+            said.extend(_write_pulled(now, image, before, had.blobs()))
+        return []
+
+    def begin(one: Reference) -> dict[str, Any]:
+        return {"status": f"Pulling from {one.repository}", "id": one.tag or one.digest or ""}
 
     def tell() -> list[dict[str, Any]]:
-        return [_write_arrival(*row) for row in store.arrivals.of(str(now))]
+        layers = (row for row in store.arrivals.of(str(now)) if "json" not in row[0].media_type)
+        return [_write_arrival(*row) for row in layers]
 
-    which = "" if all_tags else reference.tag or reference.digest or ""
-    first = {"status": f"Pulling from {reference.repository}", "id": which}
-    return progress(call, take, first, tell, may_refuse=True)
+    first = None if all_tags else begin(reference)
+    return progress(call, take, first, tell, may_refuse=True, said=said)
 
 
-def _content_of(store: ImageStore, name: Reference) -> set[Digest]:
-    """Return the blobs of what *name* means here; none if it means nothing."""
+def _parts_of_name(store: ImageStore, name: Reference) -> set[Digest]:
+    """Return the parts of what *name* means here; none if it means nothing."""
     try:
-        return {blob.digest for blob in store.resolve(str(name)).content}
+        return _parts_of(store.resolve(str(name)))
     except ImageNotFound:
         return set()
 
 
-def _write_pulled(name: Reference, image: ImageRecord, before: set[Digest]) -> list[dict[str, Any]]:
-    """The end of a pull in Docker's words, by which scripts know whether to restart anything."""
+def _parts_of(image: ImageRecord) -> set[Digest]:
+    """The ids of its platforms that are here. Not its index, which changes with any other one."""
+    return {one.id for one in image.variants or (image,)}
+
+
+def _write_pulled(
+    name: Reference, image: ImageRecord, before: set[Digest], had: set[Digest]
+) -> list[dict[str, Any]]:
+    """The end of a pull in Docker's words, by which scripts know whether to restart anything.
+
+    *before* are the parts of what *name* meant, *had* the blobs that all images had.
+    """
     digest = {"status": f"Digest: {image.digest}"}
-    if {blob.digest for blob in image.content} <= before:
+    if _parts_of(image) <= before:
         return [digest, {"status": f"Status: Image is up to date for {name.familiar}"}]
     layers: list[dict[str, Any]] = [
         {
-            "status": "Already exists" if layer.digest in before else "Pull complete",
+            "status": "Already exists" if layer.digest in had else "Pull complete",
             "progressDetail": {},
             "id": _short(layer.digest),
         }
@@ -168,9 +184,9 @@ async def push_image(call: Call) -> Answer:
 
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     departures, store = pushing.Departures(), call.node.images
+    said: list[dict[str, Any]] = []
 
     async def take() -> list[dict[str, Any]]:
-        lines: list[dict[str, Any]] = []
         for one in pushing.find_names(store, reference, all_tags=all_tags):
             source = query.text("source") or str(one)  # `swarmlet build --push` names its result
             await complete_image(store, source)
@@ -185,14 +201,15 @@ async def push_image(call: Call) -> Answer:
             tell_of_image(call, "push", one.familiar, one.familiar_name)
             size = f"{done.tag}: digest: {done.digest} size: {done.size}"
             aux = {"Tag": done.tag, "Digest": done.digest, "Size": done.size}
-            lines += [{"status": size}, {"progressDetail": {}, "aux": aux}]
-        return lines
+            said.extend([*tell(), {"status": size}, {"progressDetail": {}, "aux": aux}])
+            departures.layers.clear()
+        return []
 
     def tell() -> list[dict[str, Any]]:
         return [_write_departure(*row) for row in departures.layers.items()]
 
     first = {"status": f"The push refers to repository [{reference.name}]"}
-    return progress(call, take, first, tell)
+    return progress(call, take, first, tell, said=said)
 
 
 def _write_departure(digest: str, layer: Departure) -> dict[str, Any]:
