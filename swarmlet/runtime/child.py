@@ -285,6 +285,9 @@ class Child(Launcher):
                 self.ensure_file(path, mode)
             except FileExistsError:
                 self.ensure_file(self.kernel.realpath(path), mode)  # of a dangling link
+            except OSError as failure:
+                failure.filename = path  # os.mknod() leaves it out
+                raise
 
     def _ensure_parent(self, path: str) -> bool:
         """Return whether it was missing. In /proc nothing can be made, with the same error."""

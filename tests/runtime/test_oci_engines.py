@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import shlex
 import shutil
@@ -165,6 +166,35 @@ def test_podman_shows_limits_and_layers_volumes(podman: Podman, tmp_path: Path) 
     volume = ("--volume", f"{tmp_path}/below:/data:O")
     assert podman(*run, *volume, "busy:1", "sh", "-c", "touch /data/x; ls /data") == "x"
     assert os.listdir(tmp_path / "below") == []
+
+
+def test_podman_sees_the_end_of_a_script_that_cannot_run_and_starts_it_once_mended(
+    podman, tmp_path
+):
+    (script := tmp_path / "e.sh").write_bytes(b"#!/bin/sh\r\necho ok\r\n")
+    script.chmod(0o755)
+    podman("run", "-d", "--name", "c", *LIMITS, "-v", f"{script}:/e.sh", "busy:1", "/e.sh")
+    assert podman("wait", "c") == "127"
+    assert "e.sh" in podman("start", "--attach", "c", code=127)
+    script.write_bytes(b"#!/bin/sh\necho ok\n")
+    assert podman("start", "--attach", "c") == "ok"
+
+
+def test_podman_stops_what_waits_for_its_start_without_killing_it(podman):
+    podman("create", "--name", "c", *LIMITS, "busy:1", "sleep", "1000")
+    podman("init", "c")
+    podman("stop", "--time", "30", "c")
+    assert podman("inspect", "-f", "{{.State.ExitCode}}", "c") == "143"
+
+
+def test_what_podman_passes_on_as_it_was_typed(podman, tmp_path):
+    traced = {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_TRACE"}
+    profile = {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [traced]}
+    (tmp_path / "profile").write_text(json.dumps(profile))
+    odd = "--workdir=/bin/../etc", "--sysctl=net.ipv4.ip_local_reserved_ports=", "--unsetenv-all"
+    run = "run", "--rm", *LIMITS, *odd, f"--security-opt=seccomp={tmp_path}/profile", "busy:1"
+    assert podman(*run, "pwd") == "/etc"
+    assert "Function not implemented" in podman(*run, "mkdir", "/x", code=1)
 
 
 def test_a_privileged_container_can_make_groups_as_an_engine_does(podman: Podman) -> None:

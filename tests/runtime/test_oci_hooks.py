@@ -128,3 +128,9 @@ def test_a_container_whose_hook_hangs_can_be_given_up(bench: Bench, kind: str, h
             run.send_signal(signal.SIGINT)
         assert b"Traceback" not in run.communicate()[1]
     assert not any(bench.picture().values())
+
+
+def test_start_fails_with_a_hook_of_the_start(bench: Bench) -> None:
+    made = document("true") | {"hooks": {"startContainer": shell("exit 3")}}
+    bench.call("create", "-b", str(bench.bundle(made)), "c")
+    assert "startContainer hook /bin/sh: exit 3" in bench.call("start", "c", code=1).stderr

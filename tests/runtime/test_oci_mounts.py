@@ -49,7 +49,11 @@ def test_a_link_of_the_image_leads_no_mount_out_of_it(bench: Bench) -> None:
 def test_binds_have_the_options_of_the_document(bench: Bench) -> None:
     made = document("grep", " /etc/", "/proc/self/mountinfo")
     for option in ("noatime", "strictatime", "nodev"):
-        mount = {"destination": f"/etc/{option}", "source": "/etc", "options": ["bind", option]}
+        mount = {
+            "destination": f"/etc/{option}",
+            "source": "/etc",
+            "options": ["bind", "z", option],
+        }
         made["mounts"].append(mount)
     lines = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout.splitlines()
     options = [line.split()[5] for line in lines]
@@ -331,3 +335,14 @@ def test_proc_has_its_options_in_a_user_namespace(bench: Bench) -> None:
     said = bench.call("run", "-b", str(bench.bundle(made)), "c").stdout
     assert "hidepid=invisible" in said
     assert said.startswith("proc /proc proc ")
+
+
+def test_a_file_that_cannot_be_mounted_is_named(bench: Bench, tmp_path) -> None:
+    (tmp_path / "empty").mkdir()
+    made = document("true")
+    made["mounts"] += [
+        {"destination": "/v", "source": f"{tmp_path}/empty", "options": ["bind", "ro"]},
+        {"destination": "/v/new", "source": "/etc/passwd", "options": ["bind"]},
+    ]
+    said = bench.call("run", "-b", str(bench.bundle(made)), "c", code=1).stderr
+    assert "/v/new: Read-only file system" in said

@@ -11,6 +11,9 @@ There is no zygote to stay connected to: the process that makes the container ex
 | child | `ready` | birth is done: the maker leaves |
 | start | connects, `go` | the child launches |
 | child | a failure, or end of file | that step failed; or execve succeeded |
+
+A child of `create` tells `start` only of a hook that failed. Any other failure is its own end, with
+the reason in its output, as with runc: podman takes one whose `start` failed for still waiting.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ import select
 import stat
 
 from swarmlet.files.memory import memory_file
-from swarmlet.runtime import syscalls
+from swarmlet.runtime import defaults, syscalls
 from swarmlet.runtime.channels import Channel, pair, recv_fd, send_fds
 from swarmlet.runtime.child import READY, Child
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError
@@ -38,6 +41,8 @@ if TYPE_CHECKING:
     from swarmlet.runtime.oci.steps import HookCall
 
 HOOKS = b"hooks"
+#: As shells end for a command that is there, but cannot be executed.
+EXIT_CANNOT_RUN = 126
 #: How much of the end of a hook's output its failure tells.
 OUTPUT_BYTES_MAX = 1024
 
@@ -49,18 +54,37 @@ class HookFailure(OSError):
 class BundleChild(Child):
     """*listener* is where `start` connects; -1 for a process that launches at once.
 
-    Descriptors below *kept_above* are left to the command.
+    Descriptors below *kept_above* are left to the command. One that *waits_alone* is started by
+    another call.
     """
 
     adds_own_group = False  # config.json says all groups
 
-    def __init__(self, *arguments: Any, listener: int, kept_above: int, **more: Any) -> None:
+    def __init__(
+        self,
+        *arguments: Any,
+        listener: int,
+        kept_above: int,
+        waits_alone: bool = False,
+        **more: Any,
+    ) -> None:
         super().__init__(*arguments, **more)
         self.listener = listener
         self.kept_above = kept_above
+        self._waits_alone = waits_alone
+        self._speaks_for_itself = False
         self.state = b"{}"
         self._root_folder = -1
         self.of_sockets: dict[str, str] = {}
+
+    def report(self, step: int, code: int, text: str, path: str) -> None:
+        if not self._speaks_for_itself:
+            super().report(step, code, text, path)
+        try:
+            where = f": {path}" if path and path not in text else ""
+            os.write(2, f"swarmlet-oci: {text}{where}\n".encode(errors="replace"))
+        finally:
+            os._exit(EXIT_FAILED if code == errno.ENOENT else EXIT_CANNOT_RUN)
 
     def synchronize(self) -> None:
         self.channel.send(HOOKS)
@@ -87,8 +111,10 @@ class BundleChild(Child):
                     os._exit(EXIT_FAILED)
             return pid
 
+        self._speaks_for_itself = False
         for hook in hooks:
             call_hook("startContainer", hook, self.state, spawn)
+        self._speaks_for_itself = self._waits_alone
 
     def enter_mounts(self, path: str) -> None:
         fd = self.kernel.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -235,7 +261,7 @@ class BundleChild(Child):
     def check_command(self, args: list[str], env: list[str]) -> None:
         variables = dict(entry.split("=", 1) for entry in env)
         command = args[0]
-        path = self._find(command, variables.get("PATH", ""))
+        path = self._find(command, variables.get("PATH", defaults.PATH))
         try:
             mode = self.kernel.stat(path).st_mode
         except FileNotFoundError:
@@ -254,6 +280,9 @@ class BundleChild(Child):
         return self.of_sockets | super()._variables(env)
 
     def wait_for_start(self) -> None:
+        # The first process of a PID namespace gets only the signals that it handles.
+        for number in signal.SIGTERM, signal.SIGINT, signal.SIGQUIT:
+            signal.signal(number, lambda got, _: os._exit(128 + got))
         self.channel.send(READY)
         with Channel(fileno=self.listener) as listener:
             while True:
@@ -263,7 +292,7 @@ class BundleChild(Child):
                     break
                 channel.close()
         self.channel.close()
-        self.channel = channel
+        self.channel, self._speaks_for_itself = channel, self._waits_alone
         # For the hooks of the start (runtime.md, "State").
         self.state = self.state.replace(b'"status": "creating"', b'"status": "created"', 1)
 

@@ -151,7 +151,7 @@ class Command:
 
     def do_create(self, words: list[str]) -> int:
         options, container_id = self._one(words, CREATE)
-        self.maker.create(container_id, bundle_of(options), wishes_of(options))
+        self.maker.create(container_id, bundle_of(options), wishes_of(options, waits_alone=True))
         return 0
 
     def do_run(self, words: list[str]) -> int:
@@ -375,7 +375,9 @@ def bundle_of(options: Options) -> str:
     return os.path.abspath(options.get("bundle", "."))
 
 
-def wishes_of(options: Options, on_master: Callable[[int], None] | None = None) -> Wishes:
+def wishes_of(
+    options: Options, on_master: Callable[[int], None] | None = None, *, waits_alone: bool = False
+) -> Wishes:
     from swarmlet.runtime.oci.creation import Wishes
 
     preserved = options.number("preserve-fds", 0)
@@ -395,6 +397,7 @@ def wishes_of(options: Options, on_master: Callable[[int], None] | None = None) 
         ignore_paused=options.flag("ignore-paused"),
         on_master=on_master,
         notify=on_master is not None and bool(os.environ.get("NOTIFY_SOCKET")),
+        waits_alone=waits_alone,
     )
 
 

@@ -7,6 +7,8 @@ and never passed over.
 
 from __future__ import annotations
 
+import posixpath
+
 from swarmlet.fields.reader import AnyCase, Field
 from swarmlet.plainjson import dumps
 from swarmlet.runtime import defaults
@@ -129,7 +131,8 @@ def read_config(document: object, bundle: str) -> Config:
     uids, gids = (read_mappings(linux[name]) for name in ("uidMappings", "gidMappings"))
     if namespaces.user == "private" and not (uids and gids):
         linux["uidMappings"].refuse("a new user namespace needs uidMappings and gidMappings")
-    sysctls = linux["sysctl"].text_map()
+    # To write nothing changes nothing.
+    sysctls = {name: value for name, value in linux["sysctl"].text_map().items() if value}
     validate_sysctls(sysctls, namespaces, "linux.sysctl")
     propagation = linux["rootfsPropagation"].text("")
     word = propagation.removeprefix("r")
@@ -187,7 +190,7 @@ def read_process(node: Field) -> Process:
     process = Process(
         args=node["args"].texts(),
         env=node["env"].texts(),
-        cwd=node["cwd"].absolute_path(),
+        cwd=plain_folder(node["cwd"].absolute_path()),
         user=User(
             user=str(read_id(user["uid"])),
             group=str(read_id(user["gid"])),
@@ -364,3 +367,8 @@ def _hooks(node: Field) -> Iterator[Hook]:
             if "=" not in entry:
                 Field(entry, f"{item.path}.env[{index}]").refuse("must be NAME=VALUE")
         yield Hook(item["path"].absolute_path(), item["args"].texts(), env, timeout or 0)
+
+
+def plain_folder(path: str) -> str:
+    """Engines pass on `-w /app/..` as it was typed."""
+    return posixpath.normpath(path) if ".." in path.split("/") else path

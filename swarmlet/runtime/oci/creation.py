@@ -81,6 +81,8 @@ class Wishes:
     on_master: Callable[[int], None] | None = None
     #: we stay in the foreground, and our caller listens to sd_notify
     notify: bool = False
+    #: another call will start it
+    waits_alone: bool = False
 
 
 def load(bundle: str) -> object:
@@ -347,7 +349,9 @@ def conversation(
 
     def kind(*values: Any, **named: Any) -> BundleChild:
         above = 3 + wishes.preserve_fds
-        return BundleChild(*values, listener=listener, kept_above=above, **named)
+        return BundleChild(
+            *values, listener=listener, kept_above=above, waits_alone=wishes.waits_alone, **named
+        )
 
     above = (*kept, *([listener] if listener >= 0 else []))
     try:

@@ -87,7 +87,7 @@ class Runtime:
     # Life.
 
     def start(self, container_id: str) -> None:
-        """Let the created container execute its command; return when execve succeeded."""
+        """Let the created container execute its command; return when it has, or has ended."""
         with self.store.locked(container_id):
             record = self.store.read(container_id)
             status = self.store.status(record)

@@ -32,6 +32,8 @@ RECURSIVE = frozenset(
 ) | {"rrelatime", "rnorelatime"}
 #: Words that mean nothing here, and harm nothing.
 IGNORED = frozenset({"defaults", "norro"})
+#: Words for a bind that buildah has seen to, and leaves in the bundle.
+OF_ENGINES = frozenset({"z", "Z", "U", "cached", "delegated", "consistent", "copy", "nocopy"})
 #: File systems of which a user namespace gets a view of its own, made before the pivot.
 VIEWS = frozenset({"proc", "sysfs"})
 
@@ -110,7 +112,8 @@ def read_mount(
             covered = [one for one in earlier if one.target.rstrip("/") == target.rstrip("/")]
         elif word not in IGNORED:
             data.append(word)
-    bind = bind or fstype == "bind"
+    if bind := bind or fstype == "bind":
+        data = [word for word in data if word not in OF_ENGINES]
     if covered:
         # Any other file system may be the host's as well.
         is_tmpfs = covered[-1].fstype == "tmpfs" and not (bind or covered[-1].bind)
