@@ -175,8 +175,10 @@ def mount_refusal(host: Host, source: str, fstype: str = "", mountinfo: str = ""
         source = os.path.realpath(source)
         mountinfo = mountinfo or read_mountinfo()
         found = {source: file_system_of(source, mountinfo), **mounts_below(source, mountinfo)}
+    # In /proc or /sys owners matter little. But the namespaces in /run leave all of it unmapped.
+    passing = KERNELS_OWN if found[source] in KERNELS_OWN else ()
     for place, kind in found.items():
-        if host.kernel < MOUNTS_MAPPED_SINCE.get(kind, (999, 0)) and kind not in KERNELS_OWN:
+        if host.kernel < MOUNTS_MAPPED_SINCE.get(kind, (999, 0)) and kind not in passing:
             shown = place.encode(errors="replace").decode()  # a name need not be UTF-8
             return f"{shown} is on {kind}, whose owners this kernel cannot map"
     return ""

@@ -73,6 +73,8 @@ class Volumes:
 
     def recover(self) -> None:
         """Finish the removals that were cut off, and find what an earlier daemon has mounted."""
+        with contextlib.suppress(OSError):  # for agents that mount it, before there is a volume
+            self.folder.mkdir(mode=0o711, parents=True, exist_ok=True)
         if self.folder.is_dir():
             self.note_mounts()
             for path in self.folder.glob(f"*{GOING}"):

@@ -30,7 +30,8 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.besidetasks import with_tasks_found
+from swarmlet.api.containers.besidetasks import check_not_of_task, with_tasks_found
+from swarmlet.api.containers.copies import forget_given_macs
 from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.found import Found, all_containers, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
@@ -77,6 +78,8 @@ async def _read_config(call: Call, body: object) -> ContainerConfig:
 async def create_container(call: Call) -> Answer:
     query = call.request.query
     body = await call.request.body.json()
+    forget_given_macs(call.node, body)
+    check_not_of_task(call.node, query.text("name"))
     config = with_tasks_found(call.node, await _read_config(call, body))
     if not call.request.is_of_own_cli:  # whose containers look like those of `docker run`
         config = with_empty_as_sent(config, body)
@@ -325,6 +328,7 @@ async def rename_container(call: Call) -> Answer:
         raise ApiError(400, "Neither old nor new names may be empty")
     found = find_container(call.node, call.params["id"])
     if found.standalone is not None:
+        check_not_of_task(call.node, name)
         await call.node.standalone.rename(found.standalone, name)
     else:
         await _rename_task(call, found, name.removeprefix("/"))

@@ -154,6 +154,7 @@ def write_container(
     """What `docker inspect` shows."""
     record, config = container.record, container.config
     folder = log_path.rpartition("/")[0] if container.state is not None else ""
+    has_log = folder or record.started_at  # else a bind of it would put a folder in its place
     host = write_host_config(record)
     return {
         "Id": record.id,
@@ -165,7 +166,7 @@ def write_container(
         "ResolvConfPath": folder and f"{folder}/resolv.conf",
         "HostnamePath": folder and f"{folder}/hostname",
         "HostsPath": folder and f"{folder}/hosts",
-        "LogPath": log_path if config.log_driver in ("", "json-file") else "",
+        "LogPath": log_path if has_log and config.log_driver in ("", "json-file") else "",
         "Name": f"/{record.name}",
         "RestartCount": record.restarts,
         "Driver": "overlayfs",

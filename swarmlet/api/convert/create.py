@@ -483,7 +483,7 @@ def read_endpoint(network: str, fields: Fields) -> Attachment:
         address, address_ipv6 = _own_address(ipam, 4), _own_address(ipam, 6)
         link_local = tuple(dict.fromkeys(_link_local(ipam)))
     aliases, mac = fields.texts("Aliases"), fields.text("MacAddress")
-    if network == DEFAULT_NETWORK and _is_mac_of_address(mac, fields):
+    if _is_mac_of_address(mac, fields):
         mac = ""  # a copy from `inspect`; the next container at that address gets this one
     options = read_driver_options(fields)
     fields.ignore(

@@ -45,6 +45,7 @@ from swarmlet.api.calls.filters import (
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
+from swarmlet.api.containers.copies import forget_given_macs
 from swarmlet.api.containers.found import Found, connected_containers, find_container
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import mac_on_bridge
@@ -388,7 +389,8 @@ async def remove_network(call: Call) -> Answer:
 
 
 async def connect_network(call: Call) -> Answer:
-    fields = Fields(await call.request.body.json())
+    forget_given_macs(call.node, body := await call.request.body.json())
+    fields = Fields(body)
     reference = fields.text("Container")
     endpoint = fields.child("EndpointConfig") or Fields({}, "EndpointConfig")
     network = name_of_built_in(call.params["id"])
