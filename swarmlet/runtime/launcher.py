@@ -308,7 +308,8 @@ class Launcher:
     def become_init(self, seccomp: bytes | None = None) -> None:
         # Blocked before the fork: none is lost, and the init takes each when it waits for one.
         self.kernel.pthread_sigmask(signal.SIG_SETMASK, ALL_SIGNALS)
-        syscalls.set_process_title("init")  # before the command can look
+        # Before the command can look. By the name `init`, Ansible would believe in systemd.
+        syscalls.set_process_title("init", comm="docker-init")
         pid = self.kernel.fork()
         if pid:
             # As execve leaves them: only root keeps any.

@@ -418,14 +418,14 @@ def prctl(option: int, argument: int = 0, second: int = 0) -> None:
 _title: tuple[int, int] | None = None  # where this process keeps its arguments
 
 
-def set_process_title(name: str) -> None:
-    """Set what ps and top show, both the name (of which the kernel keeps 15 bytes) and the command.
+def set_process_title(name: str, *, comm: str = "") -> None:
+    """Set what ps and top show: the command, and the name (15 bytes of it) unless that is *comm*.
 
     The command is read from the process's own memory (proc_pid_cmdline(5)); a clone has it at the
     same place, and need not be able to look it up.
     """
     global _title
-    raw = ctypes.create_string_buffer(name.encode()[:15])
+    raw = ctypes.create_string_buffer((comm or name).encode()[:15])
     if _prctl(PR_SET_NAME, ctypes.addressof(raw), 0, 0, 0) < 0:
         _fail("prctl PR_SET_NAME")
     if _title is None:

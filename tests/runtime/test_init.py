@@ -74,7 +74,7 @@ async def test_orphans_are_reaped(lab: Lab) -> None:
                 if ") Z " not in text:
                     break
                 await trio.sleep(0.05)
-        assert "(init)" in text
+        assert "(docker-init)" in text
         await supervisor.remove("c", force=True)
 
 
@@ -115,9 +115,9 @@ async def test_no_file_can_be_made_beside_its_streams(lab: Lab, terminal: bool) 
 
 async def test_it_shows_nothing_of_the_host(lab: Lab) -> None:
     async with lab.supervisor() as supervisor:
-        script = "tr '\\0' ' ' < /proc/1/cmdline"
+        script = "tr '\\0' ' ' < /proc/1/cmdline; cat /proc/1/comm"
         _, said = await run(supervisor, lab.spec("sh", "-c", script, init=True))
-        assert said.split() == ["init"]
+        assert said.split() == ["init", "docker-init"]
         # Its program is the host's Python, for who may look at it (CAP_SYS_PTRACE).
         program = os.open(f"/proc/{supervisor.table.zygote_pid}/exe", os.O_RDONLY)
         try:
