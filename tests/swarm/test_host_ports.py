@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -141,3 +142,25 @@ async def test_a_card_with_the_addresses_of_a_network_is_told() -> None:
         await h1.run("swarmlet", "network", "create", "-d", "overlay", "--subnet", subnet, "twin")
         await s.create("web", "--network", "twin")
         assert f"{subnet} (network twin)" in (await h1.run("swarmlet", "network", "ls")).stderr
+
+
+async def test_a_reboot_leaves_each_port_with_whoever_had_it():
+    async with swarm(1, 0) as s:
+        (h1,) = s.hosts
+        run = "swarmlet", "run", "-d", "--restart=always", "--stop-timeout=0"
+        serve = "busybox", "httpd", "-f", "-h", "/var/www"
+        await h1.run(*run, "--name=replaced", "-p", "8080:80", *serve)
+        await h1.run("swarmlet", "stop", "replaced")
+        await h1.run(*run, "--name=keeper", "-p", "8081:80", *serve)
+        await s.create("web", "-p", "8080:80", "-p", "8081:80", command=SERVE_NAME)
+        await h1.run("swarmlet", "restart", "keeper")
+        await h1.reboot()
+        await h1.start_daemon()
+        await h1.wait_ready()
+        error = partial(h1.run, "swarmlet", "inspect", "-f", "{{.State.Error}}", "replaced")
+        await eventually(error, until=lambda said: "used by service web" in said.stdout)
+        kept = partial(h1.run, "curl", "-sm5", f"{h1.address}:8081")
+        await eventually(kept, until=lambda said: said.stdout.strip() == "It works.")
+        await h1.run("swarmlet", "stop", "keeper")
+        refused = await h1.run("swarmlet", "start", "keeper", check=False)
+        assert "used by service web" in refused.stderr

@@ -12,7 +12,7 @@ import trio
 from swarmlet.agent.health import HealthLog
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.lifecycle import FOLLOWING, Stage, Streak
-from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.agent.standalone.records import ContainerRecord, PublishedPort
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import File
 from swarmlet.runtime.state import ContainerState
@@ -95,6 +95,8 @@ class Container:
     restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set
     stays_until: float = 0.0  # before that its end is noted only for a call that changes it
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
+    #: Those of a run that only a boot or a restart has cut off: no service takes them meanwhile.
+    had_ports: tuple[PublishedPort, ...] = ()
     exits: int = 0
     next_exit: Exit = field(default_factory=Exit)
     oom_kills_told: int = 0  # of this run

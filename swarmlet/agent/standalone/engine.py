@@ -254,9 +254,14 @@ class Engine(Holdings):
         """Stop it if it runs, and start it."""
         self.loops.refuse_if_halted()  # stopped by hand, it might not come back after the boot
         with container.restarted():
+            had = container.record.ports or container.had_ports
             with container.returning():
                 await self.stop(container, signal=signal, grace=grace)
-            await self.start(container)
+            container.had_ports = had
+            try:
+                await self.start(container)
+            finally:
+                container.had_ports = ()
         self.tell(container, "restart")
 
     async def kill(self, container: Container, signal: str) -> None:

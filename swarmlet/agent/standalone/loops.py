@@ -216,6 +216,7 @@ class Loops:
             if failure is exc or failure is None:
                 raise
             raise failure from exc
+        container.had_ports = ()
         container.move(Stage.RUNNING)
         self._own.sandboxes.tell_partners(container)
         logger.info("local container started id=%s name=%s", container.id, container.name)
@@ -367,6 +368,7 @@ class Loops:
         follows = _after_boot(record, FAILED if with_host else last)
         if record.wanted:
             at = end.finished_at if end is not None else time.time()
+            container.had_ports = record.ports
             record = nets.detach(record).changed(
                 wanted=False, ended=Ended(code=code, at=at), started_at=record.started_at or at
             )
@@ -453,7 +455,7 @@ class Loops:
         """Let it rest, until a user starts it. The caller has the lock."""
         await self._own.sandboxes.disconnect(container)
         await self._own.overlays.leave(container)
-        container.record = container.record.changed(wanted=False)
+        container.record, container.had_ports = container.record.changed(wanted=False), ()
         await self._own.starter.store(container.record, asked=container.record.stopped)
         await self._own.supervisor.table.remove_groups(container.id)
         container.move(Stage.RESTING)

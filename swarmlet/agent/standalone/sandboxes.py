@@ -97,6 +97,8 @@ class Sandboxes:
         async with AsyncExitStack() as stack:
             group = "builds" if container.record.config.of_build else ""
             await stack.enter_async_context(self._host.turns.take(group))
+            if container.record.config.ports or container.record.config.publish_all:
+                await self._host.wait_open()  # only then are the swarm's ports known
             self._give_place(container)
             record = container.record
             if record.config.userns == "private":
@@ -174,7 +176,9 @@ class Sandboxes:
         if record.ports and before is not None and ports.terms_of(before, table) == terms:
             return record
         uses = [use for other in self._networks.others(record.id) for use in ports.uses_of(other)]
-        uses += uses_of_assignment(self._host.assignment, self._host.attached)
+        had = container.had_ports if (container := self._table.get(record.id)) else ()
+        kept = {(port.protocol, port.port) for port in had}
+        uses += uses_of_assignment(self._host.assignment, self._host.attached, kept)
         uses += uses_of_programs(self._host.surroundings.programs_now())
         coming = [one.record for one in self._table.values() if one.stage in COMING]
         wished = [

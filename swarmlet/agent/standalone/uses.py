@@ -11,14 +11,18 @@ from swarmlet.model import Desired
 from swarmlet.session import ClusterView, Kind, ServiceView, TaskAssignment
 
 
-def uses_of_assignment(assignment: Assignment, attached: Container[str] = ()) -> Iterator[Use]:
+def uses_of_assignment(
+    assignment: Assignment, attached: Container[str] = (), kept: Container[tuple[str, int]] = ()
+) -> Iterator[Use]:
     """The mesh's ports, which every node answers, those of tasks of this node, and the swarm's.
 
     A task that is to stop has its ports while it is *attached*. It stays assigned for its log.
+    The mesh leaves out what a container has *kept* from before: (protocol, port).
     """
     for service in assignment.all(Kind.SERVICE, ServiceView):
         for port in service.ports:
-            yield Use(port.protocol.value, "", port.published, f"service {service.name}")
+            if (port.protocol.value, port.published) not in kept:
+                yield Use(port.protocol.value, "", port.published, f"service {service.name}")
     for task in assignment.all(Kind.TASK, TaskAssignment):
         if task.desired <= Desired.RUNNING or task.id in attached:
             for port in task.ports:
