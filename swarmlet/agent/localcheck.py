@@ -44,18 +44,23 @@ NO_PINGS = {
 
 
 def lost_addresses(
-    assignment: Assignment, records: Iterable[ContainerRecord], only: str
+    assignment: Assignment,
+    records: Iterable[ContainerRecord],
+    only: str,
+    why: Callable[[ContainerRecord, str], str],
 ) -> Iterator[Fault]:
-    """Of containers that run with an address of the swarm that the managers do not give them."""
+    """Of containers that run with an address of the swarm that the managers do not give them.
+
+    *why* tells their reason, for a container and a network.
+    """
     for record in () if assignment.remembered else records:
         for has in record.config.attachments:
             id_ = endpoint_id(record.id, has.network)
             is_meant = has.swarm and only in ("", has.name, has.network)
             if is_meant and has.address and id_ not in assignment.endpoints_by_hand:
-                advice = (
-                    f"it is off the network: the managers do not know it at {has.address}. If "
-                    "another container has that address now, give one of them another `--ip`"
-                )
+                advice = f"it is off the network: the managers do not know it at {has.address}"
+                if reason := why(record, has.network):
+                    advice += f", and say: {reason}. Mend that, or use `network disconnect`"
                 yield Fault(has.name, record.name, "address", advice)
 
 

@@ -34,7 +34,7 @@ from swarmlet.agent.cards import is_unplugged, source_toward, way_to
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.encryption import BEGINS
 from swarmlet.agent.errands import ErrandFailed, run_errand
-from swarmlet.agent.localcheck import LocalCheck, lost_addresses
+from swarmlet.agent.localcheck import LocalCheck
 from swarmlet.agent.localways import default_bridge, segments
 from swarmlet.agent.netprobes import (
     AT_ONCE,
@@ -103,7 +103,6 @@ class NetCheck:
         self._unheard: set[str] = set()
 
     async def run(self, attached: Collection[str] = ()) -> Checked:
-        self._faults += lost_addresses(self._host.assignment, self._records, self._only)
         await self._check_kernel()
         self._check_routes()
         self._check_tunnels()
@@ -586,7 +585,7 @@ async def check(
     if only not in ("", DEFAULT_NETWORK) and not any(
         only in (n.name, n.id) for n in topology.networks
     ):
-        return Checked(0, tuple(lost_addresses(host.assignment, records, only)))  # none is on it
+        return Checked(0, ())  # none is on it
     return await NetCheck(host, topology, only, records).run(attached)
 
 

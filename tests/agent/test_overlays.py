@@ -149,32 +149,33 @@ async def test_a_task_keeps_its_address_and_gets_it_back_for_as_long_as_it_is_a_
     assert host.asked[1:] == [f"leave {ENDPOINT}"]
 
 
-async def test_a_network_that_is_gone_is_asked_for_once(
-    autojump_clock: trio.testing.MockClock,
-) -> None:
+async def test_a_network_that_is_gone_is_looked_for_by_its_name_now_and_then(autojump_clock):
     host = Host()
-    host.refusals = [NoSuch("network", "shop")]
-    overlays, _ = on_shop(host, up=True)
-    with trio.move_on_after(60):
-        await overlays.run(AsyncMock(), AsyncMock())
-    assert len(host.asked) == 1
-
-
-@pytest.mark.parametrize("is_from_disk", [True, False])
-async def test_one_that_booted_into_a_removed_network_joins_its_namesake(
-    autojump_clock, is_from_disk
-):
-    host = Host()
-    host.tell(ENDPOINT)
-    host.assignment = replace(host.assignment, remembered=is_from_disk)
+    host.refusals = [NoSuch("network", SHOP)] * 9
     overlays, table = on_shop(host, up=True)
-    await overlays.join(table[DB].record)
-    host.tell()
-    host.refusals = [NoSuch("network", "shop")]
-    with trio.move_on_after(1):
-        await overlays.run(reconnect := AsyncMock(), AsyncMock())
+    reconnect = AsyncMock(side_effect=NoSuch("network", "shop"))
+    with trio.move_on_after(25):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(overlays.run, reconnect, AsyncMock())
+            while True:  # a busy node
+                await trio.sleep(1)
+                host.poke()
     asked = [call.args[1].config.attachments[0] for call in reconnect.call_args_list]
-    assert [(one.name, one.address) for one in asked] == [("shop", "")] * is_from_disk
+    assert [(one.name, one.address) for one in asked] == [("shop", "")] * 3
+    assert overlays.why_lost(table[DB].record, SHOP) == "network shop not found"
+
+
+async def test_a_network_that_refuses_keeps_a_container_off_no_other(autojump_clock):
+    host = Host()
+    host.refusals = [Refused("not attachable", 403)]
+    overlays, table = on_shop(host, up=True)
+    record = table[DB].record
+    (shop,) = record.config.attachments
+    both = replace(shop, network="closed"), shop
+    table[DB].record = record.changed(config=replace(record.config, attachments=both))
+    with trio.move_on_after(1):
+        await overlays.run(AsyncMock(), AsyncMock())
+    assert ENDPOINT in host.assignment.endpoints_by_hand
 
 
 async def test_a_container_waits_until_its_host_knows_its_swarm_again(

@@ -249,7 +249,8 @@ async def test_a_node_that_leaves_gives_the_addresses_of_its_containers_back() -
         check = partial(h2.run, "swarmlet", "net", "check", check=False)
         said = await eventually(check, until=lambda said: "514/udp is not tried" in said.stderr)
         assert "do not know it at 10.9.0.200" in said.stdout
-        assert "do not know it at 10.9.0.200" in (await check("shop")).stdout
+        reason = "do not know it at 10.9.0.200, and say: "
+        await eventually(partial(check, "shop"), until=lambda said: reason in said.stdout)
         await h1.run("swarmlet", "rm", "-f", "db")
         await eventually(check, until=lambda said: "10.9.0.200" not in said.stdout, within=60)
 

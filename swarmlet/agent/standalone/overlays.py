@@ -16,7 +16,6 @@ from __future__ import annotations
 import hashlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeAlias
@@ -47,6 +46,8 @@ RETRY = 10.0
 REST_EACH, REST_MAX = 0.002, 1.0
 #: The status with which the managers refuse an address.
 TAKEN = 400
+#: From this one on, they have not said no.
+UNANSWERED = 500
 
 #: Puts a running container on the networks of a record.
 Reconnect: TypeAlias = Callable[[Container, ContainerRecord], Awaitable[None]]
@@ -101,10 +102,8 @@ class Overlays:
         self._table = table
         self._swarm = swarm
         self._left: set[str] = set()  # given back, though this node may not have been told so yet
-        self._gone: set[str] = set()  # networks that were removed under containers
-        self._presumed: set[str] = (
-            set()
-        )  # endpoints taken from the disk, before a manager was heard
+        #: By the endpoints that the managers will not give back: why, and when to ask again.
+        self._refused: dict[str, tuple[str, float]] = {}
 
     async def find(self, references: Iterable[str]) -> dict[str, Attachment]:
         """Return those of *references* that are networks of the swarm. Raises Refused."""
@@ -131,8 +130,6 @@ class Overlays:
         id_, names = endpoint_id(owner, asked.network), _dns_names(record, asked)
         known = self._told.get(id_)
         if known is not None and _grants(known, asked):
-            if self._host.assignment.remembered:
-                self._presumed.add(id_)
             if known.names != names:
                 await self._tell_names(owner, _with_address(asked, known), names)
             return _with_address(asked, known)
@@ -209,6 +206,8 @@ class Overlays:
                             is_done &= await self._get_back(container.record, move)
             for guest in list(self._guests()):
                 is_done &= await self._get_back(guest, partial(readdress, guest))
+            if is_done:
+                self._refused.clear()
             self._left &= self._host.assignment.endpoints_by_hand.keys()
             with trio.move_on_after(float("inf") if is_done else RETRY):
                 await self._host.wait_wished(wish)
@@ -234,49 +233,45 @@ class Overlays:
                 return False
             return known.names == _dns_names(record, has)
 
-        return [a for a in joined if a.network not in self._gone and not is_known(a)]
+        return [a for a in joined if not is_known(a)]
 
     async def _get_back(
         self, record: ContainerRecord, move: Callable[[ContainerRecord], Awaitable[None]]
     ) -> bool:
         """Have the managers know of its addresses again; False if that is to be tried again.
 
-        Where they have given one away meanwhile, *move* gets the record without it.
+        Where they have given one away meanwhile, or another network has the name now, *move* gets
+        the record without it.
         """
-        owner = _owner(record.id)
+        owner, is_done = _owner(record.id), True
         for lost in self._lost_by(record):
             id_, names = endpoint_id(owner, lost.network), _dns_names(record, lost)
+            said, due = self._refused.get(id_, ("", 0.0))
+            if said and trio.current_time() < due:
+                is_done = False
+                continue
             try:
-                mac = await self._ask_for(owner, _as_held(lost), names)
+                try:
+                    mac = await self._ask_for(owner, _as_held(lost), names)
+                except LocalError as exc:
+                    is_taken = exc.status == TAKEN and id_ not in self._told
+                    if not (is_taken or isinstance(exc, NoSuch)):
+                        raise
+                    await move(_without_address(record, lost))  # fails if it was chosen with --ip
+                    return False  # *record* is out of date
                 with trio.move_on_after(TOLD_PATIENCE):
                     await self._host.wait_endpoint(id_, mac)
-            except NoSuch:
-                if id_ in self._presumed and await self._join_namesake(record, lost, move):
-                    return False  # *record* is out of date
-                logger.warning("network of container is gone id=%s name=%s", record.id, lost.name)
-                self._gone.add(lost.network)  # the container finds another one when it is restarted
-            except LocalError as exc:
-                logger.warning("managers not told of container id=%s reason=%s", record.id, exc)
-                if exc.status == TAKEN and id_ not in self._told:
-                    with suppress(LocalError, NetworkFailed):  # as one that was chosen with --ip
-                        await move(_without_address(record, lost))
-                return False
-        return True
+            except (LocalError, NetworkFailed) as exc:
+                if str(exc) != said:
+                    logger.warning("container off its network id=%s reason=%s", record.id, exc)
+                if isinstance(exc, NetworkFailed) or exc.status >= UNANSWERED:
+                    return False
+                self._refused[id_], is_done = (str(exc), trio.current_time() + RETRY), False
+        return is_done
 
-    async def _join_namesake(
-        self,
-        record: ContainerRecord,
-        lost: Attachment,
-        move: Callable[[ContainerRecord], Awaitable[None]],
-    ) -> bool:
-        """Do what its start would have done, had a manager been heard; False if there is none."""
-        try:
-            await move(_without_address(record, lost))
-        except NoSuch:
-            return False
-        except (LocalError, NetworkFailed) as exc:
-            logger.warning("container not on new network id=%s reason=%s", record.id, exc)
-        return True
+    def why_lost(self, record: ContainerRecord, network: str) -> str:
+        """What the managers have last said against putting it back on *network*; "" if nothing."""
+        return self._refused.get(endpoint_id(_owner(record.id), network), ("", 0.0))[0]
 
     async def _give_back(self, ids: list[str]) -> bool:
         try:

@@ -60,6 +60,7 @@ def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) 
 
 
 async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
+    from swarmlet.agent.localcheck import lost_addresses
     from swarmlet.agent.netcheck import check, check_by_ipv6  # rarely asked for
     from swarmlet.agent.netprobes import Fault, write_checked
 
@@ -72,6 +73,9 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
     records = list(node.standalone.table.records())
     attached = set(asked["attached"].split(","))
     checked = await check(node.standalone.network, asked["network"], records, attached)
+    assignment, why = node.standalone.network.assignment, node.standalone.overlays.why_lost
+    lost = lost_addresses(assignment, records, asked["network"], why)
+    checked = replace(checked, faults=(*lost, *checked.faults))
     if checked.faults and node.standalone.network.surroundings.view.lacks_address:
         # Nothing from other hosts arrives then, and each way would blame a firewall.
         cause = Fault("", "this host", "underlay", advice_for_lost(node.status.address))
