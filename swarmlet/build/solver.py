@@ -212,9 +212,13 @@ class Solver:
                     "--platform=$BUILDPLATFORM and copy what it makes"
                 )
         self._evaluated[stage.number] = evaluated
-        taken = {number for step in evaluated.steps for number in self.recipes.taken(stage, step)}
-        for number in taken - stage.needs:
+        for number in self._taken_by(stage) - stage.needs:
             self._plan = self._plan.needing(self._plan.stages[number])
+
+    def _taken_by(self, stage: Stage) -> set[int]:
+        """The stages that it takes files from, also by a trigger of its base."""
+        steps = self._evaluated[stage.number].steps
+        return {number for step in steps for number in self.recipes.taken(stage, step)}
 
     async def _show_plan(self) -> None:
         vertices: list[Vertex] = []
@@ -309,7 +313,8 @@ class Solver:
             await self._tell(Ended(number, cached=place > 0))
 
     async def _build_stage(self, stage: Stage) -> None:
-        for number in stage.needs & self.recipes.known.keys():
+        # All of them first: they may need the place that it would wait in.
+        for number in (stage.needs | self._taken_by(stage)) & self.recipes.known.keys():
             await self._ended[number].wait()
         async with self._working:
             self._built[stage.number] = await self._do_steps(stage)

@@ -279,14 +279,16 @@ async def test_triggers_of_a_base_take_files_from_other_images(yard: Yard) -> No
 
 
 async def test_triggers_of_a_base_take_files_from_stages_that_nothing_else_needs(
-    yard: Yard,
+    yard: Yard, monkeypatch
 ) -> None:
+    monkeypatch.setattr("swarmlet.build.solver.STAGES_AT_ONCE", 1)  # none may wait in that place
     await yard.build(
         "FROM busybox\nONBUILD COPY --from=made /a /b\n", names=(parse_reference("base"),)
     )
     text = "FROM scratch AS first\nCOPY a /a\nFROM first AS made\nFROM base\n"
     for content in ("1", "1", "2"):
-        assert await yard.files(await yard.build(text, {"a": content})) == {"b": content}
+        with trio.fail_after(60):
+            assert await yard.files(await yard.build(text, {"a": content})) == {"b": content}
 
 
 async def test_command_that_fails_is_shown_with_its_place_and_last_words(yard: Yard) -> None:
