@@ -13,6 +13,7 @@ from pathlib import Path
 import trio
 
 from swarmlet.api.calls.listening import clear_way, open_to_group, unix_listener
+from swarmlet.files.trees import remove_all
 from swarmlet.runtime.deposit import Deposit
 
 #: Added to its name while no daemon serves it.
@@ -32,7 +33,7 @@ async def lasting_listener(path: Path, deposit: Deposit) -> AsyncIterator[trio.S
             open_to_group(aside)  # which may be new
             listener = trio.SocketListener(trio.socket.from_stdlib_socket(kept))
         else:
-            aside.unlink(missing_ok=True)
+            _discard(aside)
             listener = unix_listener(path)
         stack.enter_context(listener.socket)
         try:
@@ -41,3 +42,11 @@ async def lasting_listener(path: Path, deposit: Deposit) -> AsyncIterator[trio.S
         finally:
             with suppress(OSError):  # somebody has removed it
                 path.rename(aside)
+
+
+def _discard(aside: Path) -> None:
+    """It may be a folder: one that `run -v` made where somebody had removed the socket."""
+    try:
+        aside.unlink(missing_ok=True)
+    except IsADirectoryError:
+        remove_all(aside)

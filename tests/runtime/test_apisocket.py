@@ -27,6 +27,7 @@ async def test_it_turns_clients_away_between_daemons_and_lasts_through_an_upgrad
 ):
     path = tmp_path / "s"
     path.mkdir()  # as `run -v` has left it
+    (tmp_path / "s.resting").mkdir()  # and as a daemon has moved such a one
     async with lab.supervisor() as first, lasting_listener(path, first.table.deposit):
         mounted = os.open(path, os.O_PATH)
     try:
