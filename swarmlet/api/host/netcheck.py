@@ -72,9 +72,9 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
         return write_checked(await check_by_ipv6(node.standalone.network, address))
     records = list(node.standalone.table.records())
     attached = set(asked["attached"].split(","))
-    checked = await check(node.standalone.network, asked["network"], records, attached)
     assignment, why = node.standalone.network.assignment, node.standalone.overlays.why_lost
-    lost = lost_addresses(assignment, records, asked["network"], why)
+    lost = tuple(lost_addresses(assignment, records, asked["network"], why))  # of the same moment
+    checked = await check(node.standalone.network, asked["network"], records, attached)
     checked = replace(checked, faults=(*lost, *checked.faults))
     if checked.faults and node.standalone.network.surroundings.view.lacks_address:
         # Nothing from other hosts arrives then, and each way would blame a firewall.
