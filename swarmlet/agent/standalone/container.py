@@ -95,7 +95,7 @@ class Container:
     restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set
     stays_until: float = 0.0  # before that its end is noted only for a call that changes it
     is_up: bool = False  # its network is made: for itself, or for another one that shares it
-    #: Those of a run that only a boot or a restart has cut off: no service takes them meanwhile.
+    #: Of a run that only a boot or a restart has cut off. The next has them ahead of the mesh.
     had_ports: tuple[PublishedPort, ...] = ()
     exits: int = 0
     next_exit: Exit = field(default_factory=Exit)
