@@ -218,19 +218,37 @@ def owner_of(namespace: int) -> int:
 def make_namespace(kind: str, uid_map: str, gid_map: str) -> int:
     """Return a descriptor of a new user namespace, or ("net") of a network that one owns."""
     ours, theirs = channels.pair()
-    flags = syscalls.CLONE_NEWUSER | (syscalls.CLONE_NEWNET if kind == "net" else 0)
     try:
-        pid, pidfd = syscalls.clone3(flags)
+        pid, pidfd = syscalls.clone3(syscalls.CLONE_NEWUSER)
         if pid == 0:
             ours.close()
-            theirs.recv(1)  # until the zygote has opened the namespace
-            os._exit(0)
+            _hold_namespaces(theirs)
         os.close(pidfd)
+        theirs.close()
         os.close(_give_ids(pid, uid_map, gid_map))
+        if kind == "net":
+            # Only now: the files in /proc/net belong to whoever is root when it is made.
+            ours.send(child.MAPPED)
+            if code := int(ours.recv(16) or errno.ESRCH):
+                raise OSError(code, f"no network namespace: {os.strerror(code)}")
         return os.open(f"/proc/{pid}/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC)
     finally:
         ours.close()
         theirs.close()
+
+
+def _hold_namespaces(channel: channels.Channel) -> None:
+    """Make a network if that is asked for, and end when the zygote has opened the namespace."""
+    try:
+        while channel.recv(16):
+            try:
+                syscalls.unshare(syscalls.CLONE_NEWNET)
+            except OSError as failure:
+                channel.send(str(failure.errno).encode())
+            else:
+                channel.send(b"0")
+    finally:
+        os._exit(0)
 
 
 def _open_namespace(name: str, path: str) -> int:

@@ -411,6 +411,7 @@ async def test_network_of_its_own_users(lab: Lab, tmp_path: Path) -> None:
             netns.run_in_thread(lambda: netns.create(path, descriptor))
         namespaces = Namespaces(user="network", network=str(path))
         script = "ip link set lo up && ping -c 1 127.0.0.1 && ls /sys/class/net"
+        script = f"[ $(stat -c %u /proc/net/route) = 0 ] && {script}"  # some only root may read
         may = Capabilities.adjusted(add=["NET_ADMIN"])
         spec = lab.spec("sh", "-c", script, namespaces=namespaces, capabilities=may)
         await supervisor.create("c", spec)
