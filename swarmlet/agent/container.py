@@ -278,6 +278,11 @@ def users_of(template: TaskTemplate, refused: str) -> Users:
         return "host"
     words = (name for container in template.containers for name in container.capabilities_add)
     added = {name.upper().removeprefix("CAP_") for name in words}
+    binds = [one for c in template.containers for one in c.mounts if one.source.startswith("/")]
+    if any(one.propagation.endswith(("slave", "shared")) for one in binds):
+        return "host"  # what the host mounts there later is not id-mapped
+    if "SYS_PTRACE" in added and any(plain_path(one.source) == "/proc" for one in binds):
+        return "host"  # it is to look into the host's processes
     return "host" if refused or added & HOST_CAPABILITIES else "private"
 
 

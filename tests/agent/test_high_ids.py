@@ -1,4 +1,4 @@
-"""A task that names an id beyond a user namespace has the host's users."""
+"""A task has the host's users if its ids or its binds need them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from swarmlet.agent.container import users_of
-from swarmlet.model import ContainerTemplate, FileReference, TaskTemplate
+from swarmlet.model import ContainerTemplate, FileReference, Mount, MountType, TaskTemplate
 
 
 @pytest.mark.parametrize(
@@ -24,3 +24,19 @@ from swarmlet.model import ContainerTemplate, FileReference, TaskTemplate
 def test_users(settings: dict[str, Any], users: str) -> None:
     template = TaskTemplate(container=ContainerTemplate(image="a", **settings))
     assert users_of(template, "") == users
+
+
+@pytest.mark.parametrize(
+    ("source", "propagation", "added", "users"),
+    [
+        ("/mnt", "rslave", (), "host"),
+        ("/mnt", "shared", (), "host"),
+        ("/mnt", "rprivate", ("SYS_PTRACE",), "private"),
+        ("/proc/", "", ("CAP_SYS_PTRACE",), "host"),
+        ("/proc", "", (), "private"),
+    ],
+)
+def test_binds_that_only_the_hosts_users_can_use(source, propagation, added, users):
+    bind = Mount(type=MountType.BIND, source=source, target="/b", propagation=propagation)
+    container = ContainerTemplate(image="a", mounts=(bind,), capabilities_add=added)
+    assert users_of(TaskTemplate(container=container), "") == users
