@@ -179,6 +179,7 @@ async def test_counting_kills_for_memory(
 ) -> None:
     for name in ("make_router", "NodeRegistry", "TaskEvents", "LateNames"):
         monkeypatch.setattr(daemon, name, lambda *_: Mock(run=idle))
+    monkeypatch.setattr(daemon, "lasting_listener", lambda *_: nullcontext())
     monkeypatch.setattr(daemon, "watch_oom_kills", broken)
     host = Mock(boundary=boundary, settings=MagicMock())
     host.images = host.supervisor = host.network = host.standalone = Mock(run=idle, load=idle)

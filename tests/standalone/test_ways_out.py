@@ -55,7 +55,7 @@ def engine(tmp_path: Path) -> Engine:
     engine.networks.table = {one.id: one for one in NETWORKS}
     engine.networks.prepare = AsyncMock()
     engine.network.turns = Mock(take=nullcontext)
-    engine.network.wait_attached = AsyncMock()
+    engine.network.wait_attached = engine.network.wait_open = AsyncMock()
     engine.network.gateway_address_of = lambda _: None
     engine.network.surroundings.programs_now = list
     engine.starter.store = AsyncMock()

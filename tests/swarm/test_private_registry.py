@@ -77,6 +77,8 @@ async def test_a_login_lets_every_node_of_a_service_pull(tmp_path: Path) -> None
         # Docker's client finds the login, too, and no node but the registry has the image.
         await h1.run("docker", "service", "create", "--with-registry-auth", *create[2:])
         assert await s.hosts_of("web") == ["h2"]
+        pulls = "--since=0", "--until=0s", "-fevent=pull", "--format={{.Actor.Attributes.name}}"
+        assert (await h2.run("docker", "events", *pulls)).stdout == f"{image}\n"
         shown = (await h1.run("swarmlet", "service", "inspect", "web")).stdout
         assert "hunter2" not in shown
         assert "Downloaded" in (await h1.run("swarmlet", "image", "pull", image)).stdout
@@ -87,11 +89,10 @@ async def test_a_login_lets_every_node_of_a_service_pull(tmp_path: Path) -> None
         await h1.run("swarmlet", "image", "save", "-o", archive, "busybox")
         await h1.run(*copy)
         update = ["service", "update", "--update-monitor", "1s", "--image", image]
-        updated = await h1.run("swarmlet", *update, "web")
-        assert updated.stderr == ""
+        await h1.run("docker", *update, "web")  # whose own look-up has no login
         (task,) = await s.running("web")
         assert (await h1.run("swarmlet", "exec", "web.1", "sh", "-c", "echo $V")).stdout == "2\n"
-        await h1.run("docker", *update, "web")
+        assert (await h1.run("swarmlet", *update, "web")).stderr == ""
         assert [t["ID"] for t in await s.running("web")] == [task["ID"]], "it is that version"
         await serving.kill()
         updated = await h1.run("swarmlet", *update, "web")

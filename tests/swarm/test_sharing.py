@@ -160,14 +160,6 @@ async def test_dockers_client_deploys_before_the_image_is_there() -> None:
         await h1.run("docker", "tag", "busybox", "localhost/late:1")
         (first,) = await s.wait_running("web", 1)
         assert (await h2.run("docker", "ps", "-q")).stdout, "it has fetched the image from h1"
-        pulls = (
-            "events",
-            "--since=0",
-            "--until=0s",
-            "-fevent=pull",
-            "--format={{.Actor.Attributes.name}}",
-        )
-        assert (await h2.run("docker", *pulls)).stdout == "localhost/late:1\n"
 
         # A name that never gets a digest: the node's own image of that name does not count.
         await h2.run("docker", "tag", first["Spec"]["ContainerSpec"]["Image"], "scratch")
