@@ -317,7 +317,8 @@ class Belonging:
             return None
         from swarmlet.manager.view import remember
 
-        return remember(node.manager.store.state, node.gossip.alive(), time.time()), reason
+        state, gossip = node.manager.store.state, node.gossip
+        return remember(state, gossip.alive(), time.time(), gossip.serving), reason
 
     async def catch_up(self) -> bool:
         manager = self.node.manager if self.node is not None else None

@@ -305,11 +305,16 @@ class NodeGossip:
         """The nodes whose hosts are silent, and those in doubt whose daemons may hang."""
         return self._silent | self._answering
 
+    @property
+    def serving(self) -> set[NodeId]:
+        """The nodes whose tasks get requests: also those whose hosts answer without a daemon."""
+        alive = {NodeId(m) for m, view in self.members.items() if view.state <= State.SUSPECT}
+        return (alive | self._answering) - self._silent
+
     def _mask(self) -> None:
         """Take hosts that do not answer out of the load balancers."""
         self._answering = {node for node in self._answering if self._is_doubted(node)}
-        alive = {NodeId(m) for m, view in self.members.items() if view.state <= State.SUSPECT}
-        self._serve((alive | self._answering) - self._silent, self._silent)
+        self._serve(self.serving, self._silent)
 
     async def _keep_asking(self, node: NodeId) -> None:
         try:

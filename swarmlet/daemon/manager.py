@@ -132,7 +132,9 @@ class Manager:
         missing_quorum: Callable[[], str] = str,
         is_after_boot: Callable[[], bool] = bool,
         look_up_image: LookUp = unknown,
+        on_lead: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_lead = on_lead
         self._look_up_image = look_up_image
         self._is_after_boot = is_after_boot
         self._missing_quorum = missing_quorum
@@ -266,6 +268,7 @@ class Manager:
             await nursery.start(dispatcher.run)
             rivals = Rivals(self._silent_managers, self._dial_api)
             self.term = Term(leadership, control, dispatcher, rivals)
+            self._on_lead()
             logger.info("leadership began term=%d index=%d", status.term, self.store.state.index)
             if leadership.after_boot and len(self.store.state.nodes) > 1:
                 logger.info("first leader after a boot, other hosts may be booting")

@@ -74,6 +74,8 @@ class View:
     #: by digest, the architectures that run an image: none if that could not be found out.
     #: None if nobody looks images up (survey.py)
     runs_on: Mapping[str, frozenset[str]] | None = None
+    #: without a leader, the nodes whose tasks go on though their daemons may be away; else None
+    serving: frozenset[NodeId] | None = None
 
     def for_node(self, node: NodeId) -> View:
         """What *node* may know as a worker: the services that it has tasks of, ended ones too, and
@@ -237,8 +239,13 @@ class View:
         return row is not None and row.state is NodeState.READY
 
 
-def remember(state: ClusterState, alive: Collection[NodeId], now: float) -> View:
-    """What a manager can say without a leader: its own copy, and which nodes answer it."""
+def remember(
+    state: ClusterState, alive: Collection[NodeId], now: float, serving: Collection[NodeId] = ()
+) -> View:
+    """What a manager can say without a leader: its own copy, and which nodes answer it.
+
+    The hosts of those that are *serving* answer, with a daemon or without.
+    """
     nodes: Mapping[str, Any] = {
         node.id: node
         if node.id in alive
@@ -250,6 +257,7 @@ def remember(state: ClusterState, alive: Collection[NodeId], now: float) -> View
         connections={id_: Connection.READY for id_ in state.nodes if id_ in alive},
         now=now,
         led_from=state.index + 1,
+        serving=frozenset(serving),
     )
 
 

@@ -582,3 +582,15 @@ async def test_the_stored_login_asks_a_registry_that_dockers_client_could_not(
     headers = ("User-Agent", "Docker-Client/28.2.2"), *(login,) * at_update
     await api.call("POST", f"/services/web/update?version={version}", SPEC, headers=headers)
     assert update.call_args.kwargs["ask_registry"] is asks
+
+
+@pytest.mark.parametrize("after_boot", [False, True])
+async def test_the_first_leader_after_a_boot_hears_its_nodes_before_it_lists_tasks(
+    api, monkeypatch, after_boot
+):
+    cluster = api.fake.cluster
+    view = replace(cluster.view, after_boot=after_boot)
+    monkeypatch.setattr(type(cluster), "view", view)
+    monkeypatch.setattr(type(cluster), "hear_nodes", heard := AsyncMock(), raising=False)
+    assert (await api.call("GET", "/tasks")).status == 200
+    assert heard.await_count == after_boot

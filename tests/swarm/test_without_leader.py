@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 from functools import partial
 
@@ -67,6 +68,27 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
             assert "yard" in said.stdout
             assert ("networks stay" in said.stderr) == (host is h1)
         await h4.run("docker", "network", "rm", "--force", "yard")
+
+
+async def test_without_a_leader_tasks_are_shown_as_running_while_their_host_answers():
+    async with swarm(3, 0) as s:
+        h1, h2, h3 = s.hosts
+        await s.create("far", "--constraint", "node.hostname==h2")
+
+        async def states():
+            answer = await h1.api("GET", "/tasks")
+            assert answer.status == 200
+            return [task["Status"]["State"] for task in json.loads(answer.body)]
+
+        await h2.stop_daemon()
+        await h3.stop_daemon()
+        nodes = partial(h1.run, "swarmlet", "node", "ls", "--format", "{{.Status}}")
+        await eventually(nodes, until=lambda done: done.stdout == "Ready\nDown\nDown\n")
+        assert await states() == ["running"]
+        await h2.kill()
+        ps = partial(h1.run, "swarmlet", "service", "ps", "--no-trunc", "far")
+        await eventually(ps, until=lambda done: "without a leader nothing is" in done.stdout)
+        assert await states() == ["orphaned"]
 
 
 async def test_dockers_client_follows_a_log_while_the_leader_hands_over() -> None:

@@ -155,7 +155,9 @@ def _seen(view: View, task: Task, siblings: list[Task], *, masked: bool) -> Obse
                 return dataclasses.replace(seen, error=error)
         return seen
     node = view.state.nodes.get(task.node)
-    if node is not None and node.state is NodeState.DOWN:
+    # Proxies send requests to what is shown as running, and it does run.
+    goes_on = task.node in (view.serving or ()) and task.desired <= Desired.RUNNING
+    if node is not None and node.state is NodeState.DOWN and not goes_on:
         return _away(view, task, node, siblings)
     if task.desired > Desired.RUNNING or seen.state.is_terminal:
         return seen
@@ -195,6 +197,8 @@ def _away(view: View, task: Task, node: Node, siblings: Sequence[Task]) -> Obser
         error += ", which is down"
     elif is_replaced:
         error = f"node {name} is down; another task will replace this one"
+    elif due is not None and view.serving is not None:
+        error = f"node {name} does not answer; without a leader nothing is started elsewhere"
     elif due is not None:
         error = f"node {name} is down; started elsewhere {_in_time(due - view.now)}"
     else:
