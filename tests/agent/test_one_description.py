@@ -171,7 +171,7 @@ SAME = [
     ("--dns-search shop.lan", ""),
     ("--dns-option ndots:2", ""),
     ("--mount type=volume,source=data,target=/data,readonly", ""),
-    ("--mount type=bind,source=/etc,target=/there,bind-propagation=rslave", ""),
+    ("--mount type=bind,source=/etc,target=/there,bind-propagation=private", ""),
     ("--mount type=bind,source=/etc,target=/there,bind-nonrecursive", ""),
     ("--mount type=tmpfs,target=/t,tmpfs-size=5000,tmpfs-mode=700", ""),
     ("--security-opt seccomp=unconfined", ""),
