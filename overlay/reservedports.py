@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Set
-from itertools import groupby
 from pathlib import Path
+
+from overlay.publishing import runs
 
 logger = logging.getLogger(__name__)
 
@@ -40,9 +41,9 @@ def read_list(text: str) -> set[int]:
 
 def write_list(ports: Iterable[int]) -> str:
     """The reverse of read_list(). Pure."""
-    runs = (list(run) for _, run in groupby(enumerate(sorted(ports)), lambda it: it[1] - it[0]))
-    ends = ((run[0][1], run[-1][1]) for run in runs)
-    return ",".join(f"{first}-{last}" if last > first else str(first) for first, last in ends)
+    return ",".join(
+        f"{first}-{last}" if last > first else str(first) for first, last in runs(ports)
+    )
 
 
 def reserve(published: Collection[int], note: Path) -> None:

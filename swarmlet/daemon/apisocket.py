@@ -33,7 +33,7 @@ async def lasting_listener(path: Path, deposit: Deposit) -> AsyncIterator[trio.S
             open_to_group(aside)  # which may be new
             listener = trio.SocketListener(trio.socket.from_stdlib_socket(kept))
         else:
-            _discard(aside)
+            remove_all(aside)  # also a folder, which `run -v` made where the socket was removed
             listener = unix_listener(path)
         stack.enter_context(listener.socket)
         try:
@@ -42,11 +42,3 @@ async def lasting_listener(path: Path, deposit: Deposit) -> AsyncIterator[trio.S
         finally:
             with suppress(OSError):  # somebody has removed it
                 path.rename(aside)
-
-
-def _discard(aside: Path) -> None:
-    """It may be a folder: one that `run -v` made where somebody had removed the socket."""
-    try:
-        aside.unlink(missing_ok=True)
-    except IsADirectoryError:
-        remove_all(aside)

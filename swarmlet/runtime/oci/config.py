@@ -7,8 +7,7 @@ and never passed over.
 
 from __future__ import annotations
 
-import posixpath
-
+from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import AnyCase, Field
 from swarmlet.plainjson import dumps
 from swarmlet.runtime import defaults
@@ -190,7 +189,7 @@ def read_process(node: Field) -> Process:
     process = Process(
         args=node["args"].texts(),
         env=node["env"].texts(),
-        cwd=plain_folder(node["cwd"].absolute_path()),
+        cwd=plain_path(node["cwd"].absolute_path()),  # engines pass on `-w /app/..` as typed
         user=User(
             user=str(read_id(user["uid"])),
             group=str(read_id(user["gid"])),
@@ -367,8 +366,3 @@ def _hooks(node: Field) -> Iterator[Hook]:
             if "=" not in entry:
                 Field(entry, f"{item.path}.env[{index}]").refuse("must be NAME=VALUE")
         yield Hook(item["path"].absolute_path(), item["args"].texts(), env, timeout or 0)
-
-
-def plain_folder(path: str) -> str:
-    """Engines pass on `-w /app/..` as it was typed."""
-    return posixpath.normpath(path) if ".." in path.split("/") else path

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Field
 from swarmlet.runtime import defaults
 from swarmlet.runtime.oci.arguments import Options, UsageError
-from swarmlet.runtime.oci.config import Config, plain_folder, read_process
+from swarmlet.runtime.oci.config import Config, read_process
 from swarmlet.runtime.parts import Process
 from swarmlet.runtime.validation import validate_process
 from swarmlet.runtime.values import changed
@@ -43,7 +44,7 @@ def process_of(
         base,
         args=args or base.args,
         env=(*base.env, *options.all("env")),
-        cwd=plain_folder(options.get("cwd", base.cwd)),
+        cwd=plain_path(options.get("cwd", base.cwd)),
         user=changed(user, additional_groups=groups),
         capabilities=capabilities,
         terminal=base.terminal or options.flag("tty"),
