@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -145,3 +146,13 @@ async def test_a_refused_upload_may_go_on_for_a_moment_before_the_output_ends(
     with pytest.raises(trio.TooSlowError), trio.fail_after(http.LINGER_SECONDS / 2):
         await wire.read_all()
     assert await wire.read_all() == b""
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="gives a folder to another group")
+async def test_without_its_groups_the_socket_has_that_of_a_setgid_folder(
+    tmp_path, monkeypatch, nursery
+):
+    monkeypatch.setattr("swarmlet.api.calls.listening.SOCKET_GROUPS", ())
+    os.chown(tmp_path, -1, 4242)
+    tmp_path.chmod(0o2770)
+    assert (await nursery.start(serve_unix, tmp_path / "s", echo)).stat().st_gid == 4242

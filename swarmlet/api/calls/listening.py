@@ -340,8 +340,8 @@ def clear_way(path: Path) -> None:
 
 
 def open_to_group(path: Path) -> None:
-    group = _socket_group()
-    os.chown(path, -1, os.getegid() if group is None else group)
+    if (group := _socket_group()) is not None:
+        os.chown(path, -1, group)
     path.chmod(SOCKET_MODE)
 
 
