@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -38,7 +39,7 @@ from swarmlet.api.convert.images import (
 from swarmlet.api.host.departing import wait_departed
 from swarmlet.api.host.imagefilters import IMAGE_FILTERS, chooser, newest_first
 from swarmlet.api.host.imageusers import in_words, users_in_the_way
-from swarmlet.api.host.progress import progress
+from swarmlet.api.host.progress import Say, progress
 from swarmlet.api.host.turns import in_turns
 from swarmlet.api.sharing import write_shared
 from swarmlet.fields.jsontext import parse_json
@@ -188,10 +189,10 @@ async def load_images(call: Call) -> Answer:
     """An archive of `docker save`, or an OCI layout."""
     platforms = _read_platforms(call)
     is_old = call.request.is_before(1, 23)  # such a client reads only the status
-    return progress(call, lambda: _load(call, platforms), may_refuse=is_old)
+    return progress(call, partial(_load, call, platforms), may_refuse=is_old)
 
 
-async def _load(call: Call, platforms: Sequence[Platform]) -> list[dict[str, Any]]:
+async def _load(call: Call, platforms: Sequence[Platform], say: Say) -> None:
     before = call.node.images.catalog
     async with aclosing(call.request.body.pieces()) as body:
         names = await call.node.images.load(body, platforms)
@@ -203,7 +204,7 @@ async def _load(call: Call, platforms: Sequence[Platform]) -> list[dict[str, Any
                 lines.append(f"The image {name} already exists; the old one, {old}, loses the name")
         # Docker's words: what has no name is told by its id.
         lines.append(f"Loaded image ID: {name}" if is_digest(name) else f"Loaded image: {name}")
-    return [{"stream": f"{line}\n"} for line in lines]
+    say({"stream": f"{line}\n"} for line in lines)
 
 
 def read_asked_name(call: Call) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any
+from typing import Any, TypeAlias
 
 import trio
 
@@ -18,6 +18,9 @@ PROGRESS_SECONDS = 0.25
 #: How long the rest of a refused upload is read.
 DRAIN_SECONDS = 30.0
 
+#: Takes lines for the client.
+Say: TypeAlias = Callable[[Iterable[dict[str, Any]]], None]
+
 
 def json_line(line: dict[str, Any]) -> bytes:
     """One message of Docker's streams."""
@@ -26,25 +29,26 @@ def json_line(line: dict[str, Any]) -> bytes:
 
 def progress(
     call: Call,
-    take: Callable[[], Awaitable[list[dict[str, Any]]]],
+    take: Callable[[Say], Awaitable[None]],
     first: dict[str, Any] | None = None,
     tell: Callable[[], list[dict[str, Any]]] = list,
     *,
     may_refuse: bool = False,
-    said: list[dict[str, Any]] | None = None,
 ) -> Answer:
     """Docker's stream of JSON lines, in which an error is a line as well.
 
     While *take* works, *tell* says how far it is; what has not changed is not sent again.
-    Lines that *take* adds to *said* are sent meanwhile, and before its error.
+    What *take* says itself is sent meanwhile, too, and before its error.
     With *may_refuse*, an error before any progress is the answer's status: many clients read
     nothing else.
     """
 
     async def produce(send: Send) -> None:
         waiting = [first] if first is not None else []
-        has_begun, told = not may_refuse, list[dict[str, Any]]()
-        result: list[dict[str, Any]] | ApiError = []
+        has_begun = not may_refuse
+        said: list[dict[str, Any]] = []
+        told: list[dict[str, Any]] = []
+        error: ApiError | None = None
 
         async def send_lines(lines: Iterable[dict[str, Any]]) -> None:
             nonlocal waiting, has_begun
@@ -53,20 +57,19 @@ def progress(
                 await send(json_line(line))
 
         async def work(done: trio.Event) -> None:
-            nonlocal result
+            nonlocal error
             try:
-                result = await take()
+                await take(said.extend)
             except Exception as exc:
-                result = as_api_error(exc, call.request)
+                error = as_api_error(exc, call.request)
                 await drain(call)
             done.set()
 
         async def send_news() -> None:
             nonlocal told
-            now, since = tell(), [*(said or ())]
-            if said:
-                said.clear()
-            news, told = [line for line in (*since, *now) if line not in told], now
+            now = tell()
+            news, told = [line for line in (*said, *now) if line not in told], now
+            said.clear()
             if news:
                 await send_lines(news)
 
@@ -80,12 +83,12 @@ def progress(
                     await done.wait()
                 await send_news()
         await send_news()
-        if not isinstance(result, ApiError):
-            await send_lines(result)
+        if error is None:
+            await send_lines(())  # the first line, if nothing else was said
         elif has_begun:
-            await send_lines([{"errorDetail": {"message": str(result)}, "error": str(result)}])
+            await send_lines([{"errorDetail": {"message": str(error)}, "error": str(error)}])
         else:
-            raise result
+            raise error
 
     # The head waits for the first line, as Docker's: some clients stop sending when it comes.
     return Streamed(200, produce, JSON_STREAM, reads_body=True, may_refuse=True)

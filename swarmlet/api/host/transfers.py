@@ -14,7 +14,7 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.host.images import read_asked_name, read_asked_platform, tell_of_image
-from swarmlet.api.host.progress import progress
+from swarmlet.api.host.progress import Say, progress
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import (
     ImageNotFound,
@@ -46,7 +46,7 @@ async def create_image(call: Call) -> Answer:
     changes = [part for change in query.all("changes") for part in change.split("\n") if part]
     platform = read_asked_platform(call)
 
-    async def take() -> list[dict[str, Any]]:
+    async def take(say: Say) -> None:
         async with _open_source(call, query.text("fromSrc")) as body:
             image = await call.node.images.import_rootfs(
                 body,
@@ -58,7 +58,7 @@ async def create_image(call: Call) -> Answer:
         if name:
             tell_of_image(call, "tag", image.id, name)
         tell_of_image(call, "import", image.id)
-        return [{"status": image.id}]
+        say([{"status": image.id}])
 
     return progress(call, take, may_refuse=True)
 
@@ -85,12 +85,11 @@ def _pull(call: Call) -> Answer:
     store = call.node.images
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     now = reference  # the one that is on its way
-    said: list[dict[str, Any]] = []
     all_tags = not (tag or reference.digest or ":" in name.rpartition("/")[2])
 
-    async def take() -> list[dict[str, Any]]:
+    async def take(say: Say) -> None:
         try:
-            return await take_all()
+            await take_all(say)
         except RegistryDenied as exc:
             # Registries refuse what they do not have, too: clients take this for a missing image.
             denied = f"pull access denied for {reference.familiar_name}, repository does not exist"
@@ -98,7 +97,7 @@ def _pull(call: Call) -> Answer:
         except RegistryUnavailable as exc:
             raise ApiError(500, str(exc)) from exc  # with 503 clients blame the swarm
 
-    async def take_all() -> list[dict[str, Any]]:
+    async def take_all(say: Say) -> None:
         nonlocal now
         wanted = [reference]
         if all_tags:
@@ -106,12 +105,11 @@ def _pull(call: Call) -> Answer:
             wanted = [replace(reference, tag=one) for one in sorted(tags)]
         for now in wanted:
             if all_tags:
-                said.append(begin(now))
+                say([begin(now)])
             before, had = _parts_of_name(store, now), store.catalog
             image = await pull(store, now, credentials=credentials, platform=platform)
             tell_of_image(call, "pull", now.familiar, now.familiar_name)
-            said.extend(_write_pulled(now, image, before, had.blobs()))
-        return []
+            say(_write_pulled(now, image, before, had.blobs()))
 
     def begin(one: Reference) -> dict[str, Any]:
         return {"status": f"Pulling from {one.repository}", "id": one.tag or one.digest or ""}
@@ -121,7 +119,7 @@ def _pull(call: Call) -> Answer:
         return [_write_arrival(*row) for row in layers]
 
     first = None if all_tags else begin(reference)
-    return progress(call, take, first, tell, may_refuse=True, said=said)
+    return progress(call, take, first, tell, may_refuse=True)
 
 
 def _parts_of_name(store: ImageStore, name: Reference) -> set[Digest]:
@@ -184,9 +182,8 @@ async def push_image(call: Call) -> Answer:
 
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     departures, store = pushing.Departures(), call.node.images
-    said: list[dict[str, Any]] = []
 
-    async def take() -> list[dict[str, Any]]:
+    async def take(say: Say) -> None:
         for one in pushing.find_names(store, reference, all_tags=all_tags):
             source = query.text("source") or str(one)  # `swarmlet build --push` names its result
             await complete_image(store, source)
@@ -201,15 +198,14 @@ async def push_image(call: Call) -> Answer:
             tell_of_image(call, "push", one.familiar, one.familiar_name)
             size = f"{done.tag}: digest: {done.digest} size: {done.size}"
             aux = {"Tag": done.tag, "Digest": done.digest, "Size": done.size}
-            said.extend([*tell(), {"status": size}, {"progressDetail": {}, "aux": aux}])
+            say([*tell(), {"status": size}, {"progressDetail": {}, "aux": aux}])
             departures.layers.clear()
-        return []
 
     def tell() -> list[dict[str, Any]]:
         return [_write_departure(*row) for row in departures.layers.items()]
 
     first = {"status": f"The push refers to repository [{reference.name}]"}
-    return progress(call, take, first, tell, said=said)
+    return progress(call, take, first, tell)
 
 
 def _write_departure(digest: str, layer: Departure) -> dict[str, Any]:
