@@ -18,6 +18,7 @@ from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.manager.view import View
 from swarmlet.model import (
+    Connection,
     GlobalJob,
     NodeId,
     NodeState,
@@ -589,7 +590,7 @@ async def test_the_first_leader_after_a_boot_hears_its_nodes_before_it_lists_tas
     api, monkeypatch, after_boot
 ):
     cluster = api.fake.cluster
-    view = replace(cluster.view, after_boot=after_boot)
+    view = replace(cluster.view, after_boot=after_boot, connections={H2: Connection.UNKNOWN})
     monkeypatch.setattr(type(cluster), "view", view)
     monkeypatch.setattr(type(cluster), "hear_nodes", heard := AsyncMock(), raising=False)
     assert (await api.call("GET", "/tasks")).status == 200

@@ -50,9 +50,10 @@ async def list_tasks(call: Call) -> Answer:
         if state not in DESIRED_STATES:
             known = ", ".join(DESIRED_STATES)
             raise ApiError(400, f"filters.desired-state: {state[:60]!r} is not one of {known}")
-    if call.view.after_boot and call.node.control is not None:
-        await call.node.control.hear_nodes(until=bool)  # or proxies would drop what does run
     view = call.view
+    if view.after_boot and view.awaits_nodes():  # or proxies would drop what does run
+        await call.control.hear_nodes(until=lambda: False)
+        view = call.view
     filters = _resolve(filters, view.state)
     view = await _with_first_task(call, view, filters)
     is_awaited = wants_true(filters, "_up-to-date") and call.request.is_of_docker_cli
