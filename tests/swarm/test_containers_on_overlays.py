@@ -260,3 +260,21 @@ async def test_a_node_that_leaves_gives_the_addresses_of_its_containers_back() -
 
 async def is_named(host: Host, cause: str) -> bool:
     return cause in (await host.run("swarmlet", "net", "check", check=False, within=80)).stdout
+
+
+async def test_the_encrypted_networks_of_a_stack_share_one_tunnel(tmp_path):
+    service = {"image": "busybox", "init": True, "command": SERVE_NAME, "networks": ["a", "b"]}
+    stack = {
+        "services": {"web": service | {"deploy": {"mode": "global"}}},
+        "networks": {name: {"driver_opts": {"encrypted": ""}} for name in "ab"},
+    }
+    (tmp_path / "stack.yml").write_text(json.dumps(stack).replace("$", "$$"))
+    async with swarm(1, 1) as s:
+        h1, h2 = s.hosts
+        await h1.run("docker", "stack", "deploy", "-c", str(tmp_path / "stack.yml"), "shop")
+        await s.wait_running("shop_web", 2)
+        here, there = [(await host.run("docker", "ps", "-q")).stdout.strip() for host in s.hosts]
+        for network in "shop_a", "shop_b":
+            address = await address_of(h2, there, network)
+            await eventually(partial(fetch, h1, here, address), until=there.__eq__)
+        assert [await count_tunnels(host) for host in s.hosts] == [1, 1]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 import time
+from functools import partial
 
 import pytest
 
@@ -44,6 +45,13 @@ async def test_one_host_takes_all_tasks_at_once() -> None:
         tasks = await s.tasks("many")
         assert len(tasks) == TASKS, "some have failed on the way"
         assert host.daemon is not None
+        assert host.daemon.code is None
+
+        await host.reboot()  # all of them start at once again
+        await host.start_daemon(command=[*more, *argv])
+        await host.wait_ready()
+        running = partial(host.run, "swarmlet", "ps", "--quiet")
+        await eventually(running, until=lambda ps: len(ps.stdout.split()) == TASKS, within=SECONDS)
         assert host.daemon.code is None
 
 
