@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.images.tarstream import DEPTH_MAX
+from tests.images.making import tar_of
 from tests.lab import eventually
 from tests.standalone.box import both_clients, box
 
@@ -349,6 +350,19 @@ async def test_who_only_looks_at_a_created_container_changes_nothing_in_it(tmp_p
         # A name that an image cannot hold is refused, and not taken for a deletion.
         await b.docker("run", "--name", "two", "busybox", "touch", "/etc/.wh.passwd")
         assert "/etc/.wh.passwd: in an image" in await b.refused("commit", "two", "image")
+        # The files that a start brings are there before it, also if the image has no /etc.
+        (tmp_path / "bare.tar").write_bytes(tar_of(("a", b"a")))
+        await b.docker("import", str(tmp_path / "bare.tar"), "bare")
+        await b.docker("create", "--name", "bare", "bare", "/a")
+        await b.docker("cp", "bare:/etc", str(tmp_path))
+        found = {path.name: path.read_text() for path in (tmp_path / "etc").iterdir()}
+        assert found == {"hostname": "", "hosts": "", "resolv.conf": ""}
+        assert await b.out("diff", "bare") == ""
+        await b.docker("cp", str(tmp_path / "f"), "bare:/g")
+        assert await b.out("diff", "bare") == "A /g"
+        await b.docker("cp", str(tmp_path / "f"), "bare:/etc/hosts")
+        await b.docker("cp", "bare:/etc/hosts", str(tmp_path))
+        assert (tmp_path / "hosts").read_text() == "x"
 
 
 @both_clients

@@ -43,6 +43,8 @@ PATH_DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 READ_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 #: openat2(2): EAGAIN when a rename raced with a "..".
 RACES_MAX = 16
+#: What a start mounts. As in Docker they are there before it: empty, if the image lacks them.
+START_FILES = ("/etc/hostname", "/etc/hosts", "/etc/resolv.conf")
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -86,6 +88,7 @@ class Stored:
     read_only: bool = False
     whole: bool = True
     directory: str = ""  # the working directory, while no start has made it yet
+    awaits_start: bool = False  # nor the places of START_FILES
 
     @property
     def owners(self) -> Owners:
@@ -238,6 +241,9 @@ def _look_stored[T](view: Stored, work: Callable[[int], T], writes: bool) -> T:
     try:
         with suppress(OSError):  # a file is in its way: a start says so
             make_folders(root, real_path(root, view.directory))
+        for path in START_FILES if view.awaits_start else ():
+            with suppress(OSError):  # as above
+                _make_target(root, path, is_folder=False)
         for bind in view.binds:
             if not os.path.exists(bind.source):  # asked here, in a thread: a server may be silent
                 continue
@@ -268,7 +274,7 @@ def mount_root(view: Stored, writes: bool) -> str:
             # While its container runs the kernel warns of that in its log: a file that is changed
             # meanwhile may be read as it was (overlayfs.rst, "Changes to underlying filesystems").
             layers.insert(0, view.upper)
-        if view.binds or view.directory:
+        if view.binds or view.directory or view.awaits_start:
             # The image may lack these places: they are made in memory.
             place, upper, at_work = _make_scratch(view.place, like=layers[0])
     # By descriptor: mount(2) takes one page of options, and a path may hold ':' and ','.

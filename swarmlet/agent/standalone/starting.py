@@ -349,8 +349,9 @@ class Starter:
         record, state = container.record, container.state
         disk = self._disk(record, layers)
         mounts = [mount_of(point, str(self._volumes.folder)) for point in points]
-        directory = "" if record.started_at else record.config.directory
-        seen = replace(disk, read_only=record.config.read_only, directory=directory)
+        seen = replace(disk, read_only=record.config.read_only)
+        if not record.started_at:
+            seen = replace(seen, directory=record.config.directory, awaits_start=True)
         rest = self._at_rest(seen, state, mounts)
         live = _live(state) if container.runs and state is not None else None
         return Subject(live or rest, rest, disk)
