@@ -32,6 +32,7 @@ from swarmlet.runtime.steps import (
     wire_name,
 )
 
+QUOTA_ADVICE = "mount it with prjquota (xfs, or ext4 with the feature project), or give no size"
 #: The kernel refuses an id that the user namespace does not map.
 UNMAPPED = (
     "the container's user namespace has no such user or group (ids end at 65535 by default): "
@@ -70,11 +71,7 @@ ADVICE: tuple[tuple[type[Step] | None, int, str], ...] = (
         errno.EPERM,
         "ask for less, or give the daemon CAP_SYS_RESOURCE and a higher limit",
     ),
-    (
-        LimitFolders,
-        errno.EOPNOTSUPP,
-        "mount it with prjquota (xfs, or ext4 with the feature project), or give no size",
-    ),
+    (LimitFolders, errno.EOPNOTSUPP, QUOTA_ADVICE),
     (BecomeInit, errno.EAGAIN, "an init is a process, too: raise the container's --pids-limit"),
     (BecomeUser, errno.EINVAL, UNMAPPED),
     (WriteSecret, errno.EINVAL, UNMAPPED),

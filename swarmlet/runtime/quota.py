@@ -59,6 +59,23 @@ def limit(folders: Sequence[str], size_bytes: int) -> None:
             os.close(fd)
 
 
+def is_missing(folder: str) -> bool:
+    """Whether the file system of *folder*, be that there or not, surely has no project quota."""
+    try:
+        fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    except FileNotFoundError:
+        return is_missing(os.path.dirname(os.path.abspath(folder)))
+    except OSError:
+        return False
+    try:
+        _files_of(fd, PROJECT_MIN)
+    except OSError as failure:
+        return failure.errno in MISSING
+    finally:
+        os.close(fd)
+    return False
+
+
 def lift(folder: str) -> None:
     """Forget the limit of the project that *folder* belongs to, if it is one of ours."""
     try:
@@ -83,9 +100,16 @@ def _free_project(fd: int, path: str) -> int:
     first = zlib.crc32(path.encode()) >> (32 - PROJECT_BITS)
     for step in range(PROBES_MAX):
         project = PROJECT_MIN + (first + step) % (1 << PROJECT_BITS)
-        if not _quotactl(fd, Q_GETQUOTA, project)[_FILES]:
+        if not _files_of(fd, project):
             return project
     raise OSError(errno.ENOSPC, "no project id is free", path)
+
+
+def _files_of(fd: int, project: int) -> int:
+    try:
+        return _quotactl(fd, Q_GETQUOTA, project)[_FILES]
+    except FileNotFoundError:  # xfs says so of a project that was never used
+        return 0
 
 
 def _attributes(fd: int) -> list[int]:

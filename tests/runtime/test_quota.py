@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.runtime import quota
+from swarmlet.runtime import quota, syscalls
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.spec import Root
 from tests.runtime.lab import Lab, run
@@ -48,6 +50,7 @@ def disk(tmp_path: Path, layer: Path) -> Iterator[Path]:
 
 
 async def test_no_more_is_written_than_the_size(disk: Path, layer: Path) -> None:
+    assert not quota.is_missing(str(disk))
     lab = Lab(disk, layer)
     try:
         async with lab.supervisor() as supervisor:
@@ -68,9 +71,18 @@ async def test_no_more_is_written_than_the_size(disk: Path, layer: Path) -> None
 
 
 @pytest.mark.usefixtures("without_quota")
-async def test_a_file_system_without_quota_says_so(lab: Lab) -> None:
+async def test_a_file_system_without_quota_says_so(lab: Lab, tmp_path: Path) -> None:
+    assert quota.is_missing(str(tmp_path / "not/yet"))
     async with lab.supervisor() as supervisor:
         spec = lab.spec("true", root=Root(layers=(str(lab.layer),), size_bytes=8 << 20))
         with pytest.raises(RuntimeFailure, match=r"has no project quota; mount it with prjquota"):
             await supervisor.create("c", spec)
         assert supervisor.containers == {}
+
+
+def test_a_project_that_xfs_does_not_know_is_free(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(syscalls, "quotactl", Mock(side_effect=OSError(errno.ENOENT, "unknown")))
+    assert not quota.is_missing(str(tmp_path))
+    assert quota._free_project(-1, "upper") >= quota.PROJECT_MIN

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.runtime import quota
 from tests.images.making import make_image, oci_archive, tar_of
 from tests.standalone.box import Box, box
 
@@ -119,6 +120,9 @@ async def test_images_and_settings_are_taken_as_docker_takes_them() -> None:
         await b.docker("volume", "rm", f"{name}-env")
         sized = await create(b, "sized", HostConfig={"StorageOpt": {"size": "0G"}})
         assert sized["HostConfig"]["StorageOpt"] == {"size": "0G"}
+        if quota.is_missing(str(b.host.state_dir)):
+            said = await b.refused("create", "--storage-opt", "size=1G", "busybox", "true")
+            assert "has no project quota; mount it with prjquota" in said
         assert "name=userns" not in await b.out("info", "-f", "{{.SecurityOptions}}")
 
 

@@ -105,6 +105,7 @@ class Engine(Holdings):
         image = await choose_image(self.images, config.image, platform)
         merged = merge(await with_images_found(self.images, config), image.config)
         await check_sources(merged.mounts)
+        await self.starter.check_storage(merged)
         # The last wait: from the checks on, no other call may come between.
         of_swarm = await self._find_in_swarm(merged)
         if len(self.table) >= CONTAINERS_MAX:

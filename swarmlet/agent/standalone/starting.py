@@ -88,6 +88,7 @@ from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime import quota
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import MACHINE_IMAGE
+from swarmlet.runtime.failures import QUOTA_ADVICE
 from swarmlet.runtime.rootfs import Place, texts, upper_of
 from swarmlet.runtime.state import ContainerState
 from swarmlet.waiting import run_stoppable
@@ -423,6 +424,15 @@ class Starter:
         for target in map(volume_path, config.volumes):
             mounts.setdefault(target, MountPoint(kind=MountKind.VOLUME, target=target))
         return tuple(_named(point, new_name) for point in mounts.values())
+
+    async def check_storage(self, config: ContainerConfig) -> None:
+        """Refuse a size that the disk cannot limit. Raises Invalid."""
+        folder = str(self._folder)
+        if config.storage_bytes and await trio.to_thread.run_sync(quota.is_missing, folder):
+            raise Invalid(
+                f"--storage-opt size: the file system of {folder} has no project quota; "
+                f"{QUOTA_ADVICE}"
+            )
 
     def check(self, record: ContainerRecord) -> None:
         """Refuse what no start could do. Raises LocalError, UnusableTemplate, SpecError."""
