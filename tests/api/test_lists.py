@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from operator import length_hint
 from unittest.mock import AsyncMock
 
@@ -52,3 +53,11 @@ async def test_an_answer_in_pieces_is_the_same(api, monkeypatch, path):
     pieces = await api.call("GET", path)
     assert (pieces.status, pieces.headers.get("transfer-encoding")) == (200, "chunked")
     assert pieces.text == whole.text == exchange.json_response(whole.json).body
+
+
+async def test_a_client_that_is_known_may_list_much_in_its_query(nursery: trio.Nursery) -> None:
+    ours, client = trio.testing.memory_stream_pair()
+    respond = AsyncMock(return_value=Response(200))
+    nursery.start_soon(partial(serve_stream, ours, respond, may_pause=True))
+    await client.send_all(b"GET /a?%s HTTP/1.0\r\n\r\n" % (b"b" * 900_000))
+    assert (await client.receive_some()).startswith(b"HTTP/1.1 200 ")

@@ -313,6 +313,8 @@ async def test_image_is_imported_listed_tagged_saved_and_removed(api: Api) -> No
     reply = await api.call("GET", "/distribution/127.0.0.1:1/box:1/json")
     assert (reply.status, "cannot be reached" in reply.message) == (503, True)
     archive = (await api.call("GET", "/images/box:1/get")).text
+    many = "&names=box" * 5000
+    assert (await api.call("GET", f"/images/get?{many}")).text == archive
     assert (await api.call("GET", '/images/json?filters={"reference":["team/*"]}')).json
     reply = await api.call("DELETE", f"/images/{row['Id']}")
     assert reply.status == 409

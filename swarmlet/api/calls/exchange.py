@@ -45,7 +45,7 @@ LIST_BYTES_AT_ONCE, LIST_DOCUMENTS_AT_ONCE = 64 * 1024, 200
 #: An answer up to this size is sent whole, so that the client sees its length.
 WHOLE_BYTES_MAX = 1 << 20
 #: `docker save` has one for each image.
-QUERY_FIELDS_MAX = 1100
+QUERY_FIELDS_MAX = 8100
 #: The longest text of a refusal.
 MESSAGE_CHARACTERS_MAX = 2000
 

@@ -55,6 +55,8 @@ RespondOrRelay: TypeAlias = Callable[[Request], Awaitable[Answer | Relayed]]
 
 #: Request line and headers together.
 HEAD_BYTES_MAX = 64 * 1024
+#: The same for a client that is known, as in Docker: `docker save` has all its names in the query.
+KNOWN_HEAD_BYTES_MAX = 1 << 20
 #: From the first byte of a head to its last.
 HEAD_SECONDS = 10.0
 #: Between two requests on a connection that is kept.
@@ -101,7 +103,8 @@ async def serve_stream(
 
     *peer* is the node at its other end, as its certificate says; None for a client of this node's
     own API. *on_idle* hears when the connection begins to wait for a request, and when one comes.
-    A client that is known, unlike the public, *may_pause* for long in a body.
+    A client that is known, unlike the public, *may_pause* for long in a body, and may send a
+    longer head.
     """
     connection = _Connection(stream, respond, peer, on_idle, may_pause)
     try:
@@ -142,7 +145,8 @@ class _Connection:
         self._peer = peer
         self._on_idle = on_idle
         self._body_seconds = PAUSE_SECONDS if may_pause else BODY_SECONDS
-        self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        head_bytes = KNOWN_HEAD_BYTES_MAX if may_pause else HEAD_BYTES_MAX
+        self._wire = h11.Connection(h11.SERVER, max_incomplete_event_size=head_bytes)
         self._began = False  # some bytes of a head are here
         self._body_is_late = False
         self._wants_body = True  # an answer to HEAD has none

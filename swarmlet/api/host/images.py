@@ -63,11 +63,13 @@ from swarmlet.images.reference import (
     with_tag,
 )
 from swarmlet.images.summaries import ImageSummary, Removal
+from swarmlet.images.table import ENTRIES_MAX
 from swarmlet.images.tags import REGISTRY_PATIENCE
 from swarmlet.images.whole import complete_image
 
 TAR_STREAM = (("Content-Type", "application/x-tar"),)
-IMAGES_SAVED_MAX = 1000
+#: As many as a node has at most, and as `load` takes.
+IMAGES_SAVED_MAX = ENTRIES_MAX
 
 
 async def list_images(call: Call) -> Answer:
@@ -331,6 +333,7 @@ async def save_built(call: Call) -> Answer:
 async def _save(
     call: Call, names: list[str], *, whole: bool = False, tags: Sequence[Reference] = ()
 ) -> Answer:
+    names = list(dict.fromkeys(names))  # each may stand for thousands of tags
     for name in names:
         await complete_image(call.node.images, name)
     archive = call.node.images.save(names, whole=whole, names=tags, platforms=_read_platforms(call))
