@@ -1,4 +1,4 @@
-"""`import` of an archive that the daemon fetches."""
+"""`import` of an archive, also of one that the daemon fetches."""
 
 from __future__ import annotations
 
@@ -55,3 +55,11 @@ async def test_what_is_not_there_or_not_whole_makes_no_image(api, take):
     assert ("status 401" in refused.message, "wrong" in refused.message) == (True, False)
     assert (await take("/cut.tar")).status >= 400
     assert (await api.call("GET", "/images/json")).json == []
+
+
+@pytest.mark.parametrize(("message", "shown"), [("a%20word", "a word"), ("", "Imported from -")])
+async def test_the_message_is_the_comment_of_the_image_and_its_history(api, message, shown):
+    await api.call("POST", f"/images/create?fromSrc=-&repo=box&message={message}", body=rootfs())
+    assert (await api.call("GET", "/images/box/json")).json["Comment"] == shown
+    (row,) = (await api.call("GET", "/images/box/history")).json
+    assert row["Comment"] == shown
