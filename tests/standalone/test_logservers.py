@@ -40,6 +40,9 @@ async def test_a_server_is_found_again_by_its_name() -> None:
         async def wait_for(*names: bytes) -> None:
             await eventually(heard.read_bytes, until=lambda said: all(n in said for n in names))
 
+        away = "--log-driver=gelf", "--log-opt=gelf-address=tcp://127.0.0.1:7001"
+        done = await b.docker("run", "--rm", *away, "busybox", "true")
+        assert "WARNING: The log's server 127.0.0.1:7001 cannot be reached" in done.stderr
         address = "opt=fluentd-address=sink.invalid:7001"
         with pytest.raises(LabError, match="invalid cannot be found"):
             await run("refused", "driver=fluentd", address)

@@ -15,6 +15,7 @@ import trio
 
 from swarmlet.agent import filling, imagevolumes
 from swarmlet.agent.ids import companion_of, task_of
+from swarmlet.agent.logoptions import SCHEMES
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import NoSuch, name_in_use, not_running
 from swarmlet.agent.standalone.mounting import pinning_notices, propagation_notices
@@ -115,6 +116,10 @@ async def create_container(call: Call) -> Answer:
     warnings += discarded_addresses(body, config.network)
     if (host := Fields(body).child("HostConfig")) is not None:
         warnings += discarded_of_host(host)
+    if f"{container.record.config.log_driver}-address" in SCHEMES:
+        from swarmlet.api.containers.logservers import server_notices  # few containers have one
+
+        warnings += await server_notices(container.record.config)
     return json_response({"Id": container.id, "Warnings": warnings}, 201)
 
 
