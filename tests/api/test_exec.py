@@ -157,6 +157,18 @@ class TestInAContainer:
         waits = "until [ -e /tmp/done ]; do sleep 0.05; done"
         assert (await box.docker("exec", "box", "sh", "-c", waits))[0] == 0
 
+    async def test_a_child_may_write_after_the_answer(
+        self, box: Box, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("swarmlet.api.containers.streams.PIPE_SECONDS", 0.1)
+        monkeypatch.setattr("swarmlet.api.containers.execs.UNHEARD_SECONDS", 60)
+        waits = "until [ -e /tmp/{} ]; do sleep 0.05; done".format
+        child = f"({waits('go')}; echo late; touch /tmp/alive) &"
+        assert await box.docker("exec", "box", "sh", "-c", child) == (0, "", "")
+        assert (await box.docker("exec", "box", "sh", "-c", f"touch /tmp/go; {waits('alive')}"))[
+            0
+        ] == 0
+
     async def test_a_privileged_exec_has_every_capability(self, box: Box) -> None:
         show = ("grep", "CapEff", "/proc/self/status")
         _, plain, _ = await box.docker("exec", "box", *show)

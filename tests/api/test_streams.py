@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import random
 import tracemalloc
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -160,3 +160,22 @@ async def test_output_that_waits_for_a_client_is_kept_once(
         nursery.cancel_scope.cancel()
     chunks = sum(block.size // streams.CHUNK_BYTES for block in blocks)
     assert chunks == streams.UNSENT_BYTES_MIN // streams.CHUNK_BYTES
+
+
+async def test_a_child_in_the_background_is_heard_for_two_seconds(
+    autojump_clock: trio.abc.Clock, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    monkeypatch.setattr(RawStream, "wait_hung_up", staticmethod(trio.sleep_forever))
+    ours, client = trio.testing.memory_stream_pair()
+    pipe, stdout = trio.testing.memory_stream_one_way_pair()
+
+    async def child() -> None:
+        for word in (b"heard", b"too late"):
+            await trio.sleep(1.7)
+            await pipe.send_all(word)
+
+    nursery.start_soon(child)
+    session = Session(stdin=None, stdout=stdout, stderr=None, wait=AsyncMock())
+    async with RawStream(ours) as raw:
+        await carry(raw, session, Wanted(framed=False))
+    assert b"".join([data async for data in client]) == b"heard"

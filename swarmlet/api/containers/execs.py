@@ -57,6 +57,9 @@ from swarmlet.runtime.state import ExitStatus
 #: What a process may write after its client has gone. Then its pipe breaks: `exec box yes | head`
 #: must not keep the daemon busy for ever.
 UNHEARD_BYTES_MAX = 64 << 20
+#: As in Docker, a child in the background may write for so long after the answer has ended. A
+#: server that greets in that time does not die of a broken pipe.
+UNHEARD_SECONDS = 2.0
 #: Steps of a launch that fail for what the client has asked: a user, a folder, a command.
 ASKED_STEPS = ("resolve_user", "change_directory", "execute")
 
@@ -194,7 +197,10 @@ async def start_exec(call: Call) -> Answer:
             _tell(call, exec_, "exec_detach")
             return
         _note_end(call, exec_, end)
-        await _let_go(exec_, session)
+        if session.terminal:
+            await _let_go(exec_, session)
+        else:
+            call.start_soon(_outlast, session)
 
     async def close() -> None:
         exec_.is_starting = False  # its client may have left before the head of the answer
@@ -226,6 +232,15 @@ async def _let_go(exec_: Exec, session: Session) -> None:
     exec_.session = None
     with trio.CancelScope(shield=True):
         await session.aclose()
+
+
+async def _outlast(session: Session) -> None:
+    """Close the pipes of a process that has ended, but not at once if a child of it holds them."""
+    async with session:
+        with trio.move_on_after(UNHEARD_SECONDS):
+            for stream in filter(None, (session.stdout, session.stderr)):
+                if await stream.receive_some(1):
+                    await trio.sleep_forever()
 
 
 async def _drain(call: Call, exec_: Exec, session: Session, bytes_max: float = math.inf) -> None:

@@ -18,9 +18,11 @@ from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.waiting import Bell
 
-#: How long the pipes are waited for after the process has ended, and how much is taken from them
-#: then: a child of it may hold them open, and write on. It is far more than pipes hold.
+#: How long a terminal is waited for after the process has ended, and how much is taken then: a
+#: child of it may hold it open, and write on. It is far more than pipes hold.
 OUTPUT_SECONDS, LATE_BYTES_MAX = 1.0, 8 << 20
+#: The same time for pipes, as in Docker.
+PIPE_SECONDS = 2.0
 #: From one look whether that time is over to the next.
 LOOK_SECONDS = 0.1
 CHUNK_BYTES = 32 * 1024
@@ -156,7 +158,8 @@ class _Carrier:
 
     async def _wait_for_output(self) -> None:
         """The time that a slow client takes does not count: it would lose the end of a backup."""
-        bytes_max, seconds = self._read_bytes + LATE_BYTES_MAX, OUTPUT_SECONDS
+        bytes_max = self._read_bytes + LATE_BYTES_MAX
+        seconds = OUTPUT_SECONDS if self._session.terminal else PIPE_SECONDS
         while seconds > 0 and self._read_bytes < bytes_max:
             with trio.move_on_after(LOOK_SECONDS):
                 await self._all_read.wait()
