@@ -192,24 +192,6 @@ def _git(link: str, folder: Path, environment: Mapping[str, str], words: tuple[s
     return done.stdout
 
 
-def _proxy_of(url: str) -> tuple[str, Mapping[str, str]]:
-    """That of pulls, unless it is one of SOCKS, which urllib cannot use."""
-    from urllib.parse import urlsplit
-
-    from swarmlet.images.proxies import find_proxy
-
-    parts = urlsplit(url)
-    try:
-        port = parts.port or (443 if parts.scheme == "https" else 80)
-    except ValueError:  # which quotes what may be half a password; fetch() says it without
-        return "", {}
-    proxy = find_proxy(parts.scheme, parts.hostname or "", port, os.environ)
-    if proxy is None or proxy.is_socks:
-        return "", {}
-    host = f"[{proxy.host}]" if ":" in proxy.host else proxy.host
-    return f"{host}:{proxy.port}", proxy.headers
-
-
 def download(link: str, folder: Path, checksum: str, target: str) -> str:
     """Write what *link* leads to into *folder*; return its name, the link's own or *target*'s.
 
@@ -219,6 +201,7 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
     import urllib.parse
     from email.utils import parsedate_to_datetime
 
+    from swarmlet.build.proxying import dial_of, proxy_of
     from swarmlet.files.fetching import NotFetched, fetch
 
     if not link.startswith(("http://", "https://")):
@@ -237,9 +220,7 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
 
     try:
         with path.open("xb") as file:
-            modified = fetch(link, write, seconds=PATIENCE, proxy_of=_proxy_of).get(
-                "Last-Modified", ""
-            )
+            headers = fetch(link, write, seconds=PATIENCE, proxy_of=proxy_of, dial_of=dial_of)
     except FileExistsError:
         raise BuildError(f"{link}: another source has the name {name} as well") from None
     except (NotFetched, OSError, ValueError, RegistryError) as error:
@@ -250,6 +231,6 @@ def download(link: str, folder: Path, checksum: str, target: str) -> str:
     path.chmod(0o600)
     moment = 0.0
     with suppress(ValueError, TypeError, OverflowError):
-        moment = parsedate_to_datetime(modified).timestamp()
+        moment = parsedate_to_datetime(headers.get("Last-Modified", "")).timestamp()
     os.utime(path, (moment, moment))
     return name

@@ -8,9 +8,10 @@ The life of a file. Its new text is written beside it, synced, put in its place 
 folder is synced. A reader finds the old text or the new one, whole. A tree is removed
 without following a link, however deep it is and whatever its modes are.
 
-fetching.py brings a file from a web server, whole or not at all. heap.py and tarheads.py make it
-cheaper to move many bytes and many files. urls.py takes the passwords out of what is shown.
-holes.py finds the zeros that need not be written. spares.py keeps room for a full disk.
+fetching.py brings a file from a web server, whole or not at all; nestedtls.py is its way through an
+https:// proxy. heap.py and tarheads.py make it cheaper to move many bytes and many files. urls.py
+takes the passwords out of what is shown. holes.py finds the zeros that need not be written.
+spares.py keeps room for a full disk.
 
 All of it is synchronous and waits for the disk: call it in a worker thread. Standard library alone.
 """

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import socket
+import ssl
 import zlib
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from email.message import Message
+from functools import partial
 from gzip import GzipFile
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection, InvalidURL
+from http.client import HTTPS_PORT, HTTPConnection, HTTPException, HTTPResponse, InvalidURL
 from string import punctuation
 from urllib.error import HTTPError
 from urllib.parse import quote, unquote_to_bytes, urlsplit
@@ -21,6 +24,7 @@ from urllib.request import (
 )
 
 from swarmlet.files.keys import default_context
+from swarmlet.files.nestedtls import NestedTls
 
 PIECE_BYTES = 1 << 16
 #: Answers before the final one, such as 103 Early Hints.
@@ -43,26 +47,49 @@ class FinalResponse(HTTPResponse):
         raise HTTPException(f"more than {INTERIM_MAX} interim answers")
 
 
+#: Connects to a host and a port within so many seconds, in the place of create_connection().
+Dial = Callable[[tuple[str, int], float], socket.socket]
+#: Gives that for a URL; None for a plain connection.
+DialOf = Callable[[str], Dial | None]
+
+
 class _Plain(HTTPConnection):
     response_class = FinalResponse
 
-
-class _Secure(HTTPSConnection):
-    response_class = FinalResponse
-
-
-class _PlainHandler(HTTPHandler):
-    def http_open(self, req: Request) -> HTTPResponse:
-        return self.do_open(_Plain, req)
+    def __init__(self, host: str, *, timeout: float, dial: Dial | None) -> None:
+        super().__init__(host, timeout=timeout)
+        if dial is not None:
+            self._create_connection = lambda address, *_: dial(address, timeout)
 
 
-class _SecureHandler(HTTPSHandler):
-    def __init__(self) -> None:
-        self._trust = default_context()
+class _Secure(_Plain):
+    default_port = HTTPS_PORT
+
+    def __init__(
+        self, host: str, *, timeout: float, dial: Dial | None, trust: ssl.SSLContext, server: str
+    ) -> None:
+        super().__init__(host, timeout=timeout, dial=dial)
+        self._trust, self._server = trust, server
+
+    def connect(self) -> None:
+        super().connect()
+        if isinstance(self.sock, ssl.SSLSocket):
+            self.sock = NestedTls(self.sock, self._trust, self._server)
+        else:
+            self.sock = self._trust.wrap_socket(self.sock, server_hostname=self._server)
+
+
+class _Handler(HTTPHandler, HTTPSHandler):
+    def __init__(self, dial_of: DialOf) -> None:
+        self._trust, self._dial_of = default_context(), dial_of
         super().__init__(context=self._trust)
 
+    def http_open(self, req: Request) -> HTTPResponse:
+        return self.do_open(partial(_Plain, dial=self._dial_of(req.full_url)), req)
+
     def https_open(self, req: Request) -> HTTPResponse:
-        return self.do_open(_Secure, req, context=self._trust)
+        dial, server = self._dial_of(req.full_url), urlsplit(req.full_url).hostname or ""
+        return self.do_open(partial(_Secure, dial=dial, trust=self._trust, server=server), req)
 
 
 #: Gives for a URL the `HOST:PORT` of its proxy, "" for none, and headers for that.
@@ -114,7 +141,12 @@ def _as_sent(url: str) -> str:
 
 
 def fetch(
-    url: str, write: Callable[[bytes], object], *, seconds: float, proxy_of: ProxyOf | None = None
+    url: str,
+    write: Callable[[bytes], object],
+    *,
+    seconds: float,
+    proxy_of: ProxyOf | None = None,
+    dial_of: DialOf = lambda _: None,
 ) -> Message:
     """Give the file to *write* in pieces, and return its headers. Raises NotFetched.
 
@@ -123,7 +155,7 @@ def fetch(
     try:
         request = Request(_as_sent(url), headers={"User-Agent": "swarmlet"})
         proxies = _Proxies(proxy_of) if proxy_of else ProxyHandler()
-        opener = build_opener(proxies, _PlainHandler, _SecureHandler, _Login(url))
+        opener = build_opener(proxies, _Handler(dial_of), _Login(url))
         with opener.open(request, timeout=seconds) as answer:
             # Object stores send a file as it was uploaded, whatever the client accepts.
             is_packed = answer.headers.get("Content-Encoding", "").lower() == "gzip"

@@ -269,10 +269,12 @@ class HttpClient:
                 plain = await trio.open_tcp_stream(at.host, at.port)
                 await self._check_address(plain, at.host)
                 stream: trio.abc.Stream = plain
+                if proxy and proxy.has_tls:
+                    stream = await self._secure_proxy(plain, proxy)
                 if proxy and (origin.scheme == "https" or proxy.is_socks):
-                    await open_tunnel(plain, proxy, origin.host, origin.port)
+                    await open_tunnel(stream, proxy, origin.host, origin.port)
                 if origin.scheme == "https":
-                    stream = await self._secure(plain, origin)
+                    stream = await self._secure(stream, origin)
         except (*FAULTS, trio.TooSlowError, UnicodeError) as error:
             if isinstance(error.__cause__, ssl.SSLCertVerificationError):
                 raise RegistryError(
@@ -295,11 +297,30 @@ class HttpClient:
             await trio.aclose_forcefully(stream)
             raise RegistryError(f"{host} has another address than a moment ago; try again")
 
-    async def _secure(self, stream: trio.SocketStream, origin: Origin) -> trio.abc.Stream:
+    async def _secure_proxy(self, stream: trio.SocketStream, proxy: Proxy) -> trio.abc.Stream:
+        """What is wrong with its TLS must not be taken for the registry's."""
+        try:
+            return await self._secure(stream, Origin("https", proxy.host, proxy.port))
+        except trio.BrokenResourceError as error:
+            if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
+                why = f"the certificate of the {proxy} does not hold: {cause.verify_message}"
+                raise RegistryError(f"{why}; add its CA to those of this host") from error
+            if _is_not_tls(cause):
+                raise RegistryError(f"the {proxy} does not speak TLS; write http://") from error
+            raise
+
+    async def _secure(self, stream: trio.abc.Stream, origin: Origin) -> trio.abc.Stream:
         try:
             # To read the host's CAs takes a tenth of a second.
             context = await trio.to_thread.run_sync(self._tls, origin)
-            secured = _Https(stream, context, server_hostname=origin.host)
+            secured = (
+                _Https(stream, context, server_hostname=origin.host)
+                if isinstance(stream, trio.SocketStream)
+                # Within the TLS to a proxy: ours needs a socket.
+                else trio.SSLStream(
+                    stream, context, server_hostname=origin.host, https_compatible=True
+                )
+            )
             await secured.do_handshake()
         except BaseException:
             await trio.aclose_forcefully(stream)

@@ -21,7 +21,7 @@ from swarmlet.streams.addresses import is_loopback
 
 SETTINGS = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 #: The kinds of proxies, with their usual ports.
-PORTS = {"http": 80, "socks5": 1080, "socks5h": 1080}
+PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +31,7 @@ class Proxy:
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)  # with its password
     is_socks: bool = False
     socks_login: tuple[str, ...] = field(default=(), repr=False)  # user and password
+    has_tls: bool = False  # on the way to the proxy itself
 
     def __str__(self) -> str:
         return f"proxy {self.host}:{self.port}"
@@ -49,13 +50,18 @@ def find_proxy(scheme: str, host: str, port: int, environment: Mapping[str, str]
         parts, found, number = urlsplit(""), None, 0
     if not (found and number and parts.scheme in PORTS):
         raise RegistryError(
-            f"{name} of the daemon is not http://[USER:PASSWORD@]HOST:PORT or socks5://…"
+            f"{name} of the daemon is not http://[USER:PASSWORD@]HOST:PORT, https://… or socks5://…"
         )
-    if parts.scheme != "http":
+    if parts.scheme.startswith("socks"):
         given = (parts.username, parts.password or "") if parts.username else ()
         return Proxy(found, number, is_socks=True, socks_login=tuple(map(unquote, given)))
     login = login_in(parts)
-    return Proxy(found, number, {"proxy-authorization": login} if login else {})
+    headers = {"proxy-authorization": login} if login else {}
+    return Proxy(found, number, headers, has_tls=parts.scheme == "https")
+
+
+def authority(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def setting(name: str, environment: Mapping[str, str]) -> str:

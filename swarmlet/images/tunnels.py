@@ -1,21 +1,16 @@
-"""A connection through a proxy: by HTTP's CONNECT, or by SOCKS 5 (RFC 1928, RFC 1929)."""
+"""A connection through a proxy: by HTTP's CONNECT, or by SOCKS 5."""
 
 from __future__ import annotations
 
-from ipaddress import ip_address
+from contextlib import suppress
 
 import h11
 import trio
 
 from swarmlet.h11stream import ClientStream
+from swarmlet.images import socks
 from swarmlet.images.errors import RegistryError, RegistryUnavailable, TunnelRefused
-from swarmlet.images.proxies import Proxy
-
-SOCKS, CONNECT, NO_LOGIN, PASSWORD, NOT_ALLOWED = 5, 1, 0, 2, 2
-#: The kinds of addresses, and the bytes that those of IP take.
-IPV4, NAME, IPV6 = 1, 3, 4
-LENGTHS = {IPV4: 4, IPV6: 16}
-TEXT_BYTES_MAX = 255
+from swarmlet.images.proxies import Proxy, authority
 
 
 async def open_tunnel(stream: trio.abc.Stream, proxy: Proxy, host: str, port: int) -> None:
@@ -23,14 +18,11 @@ async def open_tunnel(stream: trio.abc.Stream, proxy: Proxy, host: str, port: in
 
     Raises RegistryError, and what the stream raises.
     """
-    target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    target = authority(host, port)
     refusal = f"the {proxy} does not let through to {target}"
     try:
         if proxy.is_socks:
-            await _log_in(stream, proxy)
-            if code := await _connect_by_socks(stream, host, port):
-                kind = TunnelRefused if code == NOT_ALLOWED else RegistryUnavailable
-                raise kind(f"{refusal}: it says {code}, a failure of SOCKS")
+            await _talk(stream, socks.connect(proxy, host, port))
         elif (status := await _connect_by_http(stream, proxy, target)) // 100 != 2:
             if status == 407:  # it would refuse a plain request, too
                 raise RegistryError(f"{refusal}: it says 407, and wants (another) password")
@@ -48,38 +40,12 @@ async def _connect_by_http(stream: trio.abc.Stream, proxy: Proxy, target: str) -
     return getattr(await connection.receive_event(), "status_code", 0)
 
 
-async def _log_in(stream: trio.abc.Stream, proxy: Proxy) -> None:
-    methods = bytes([NO_LOGIN, PASSWORD] if proxy.socks_login else [NO_LOGIN])
-    await stream.send_all(bytes([SOCKS, len(methods)]) + methods)
-    version, method = await _receive(stream, 2)
-    if version != SOCKS:
-        raise RegistryError(f"the {proxy} does not speak SOCKS 5")
-    if method == PASSWORD and proxy.socks_login:
-        await stream.send_all(b"\1" + b"".join(map(_counted, proxy.socks_login)))
-        _, method = await _receive(stream, 2)
-    if method:
-        raise RegistryError(f"the {proxy} wants (another) password")
-
-
-async def _connect_by_socks(stream: trio.abc.Stream, host: str, port: int) -> int:
-    """Return its code, 0 for success. The proxy looks up names: this host may have no DNS."""
-    try:
-        address = ip_address(host)
-        place = bytes([IPV4 if address.version == 4 else IPV6]) + address.packed
-    except ValueError:
-        place = bytes([NAME]) + _counted(host)
-    await stream.send_all(bytes([SOCKS, CONNECT, 0]) + place + port.to_bytes(2))
-    _, code, _, kind = await _receive(stream, 4)
-    if not code:  # its own address and port follow
-        await _receive(stream, (LENGTHS.get(kind) or (await _receive(stream, 1))[0]) + 2)
-    return code
-
-
-def _counted(text: str) -> bytes:
-    data = text.encode()
-    if len(data) > TEXT_BYTES_MAX:
-        raise RegistryError(f"SOCKS takes no name or password of over {TEXT_BYTES_MAX} bytes")
-    return bytes([len(data)]) + data
+async def _talk(stream: trio.abc.Stream, dialogue: socks.Dialogue) -> None:
+    said, count = next(dialogue)
+    with suppress(StopIteration):
+        while True:
+            await stream.send_all(said)
+            said, count = dialogue.send(await _receive(stream, count))
 
 
 async def _receive(stream: trio.abc.Stream, count: int) -> bytes:
