@@ -23,6 +23,10 @@ PATIENCE = 120.0
 ONE_DEEP = "--depth=1"
 #: What Docker calls a file that neither its address nor its target gives a name.
 UNNAMED = "__unnamed__"
+#: The user of a link whose password is the whole value of the header Authorization.
+AS_HEADER = "x-authorization-header"
+#: The secrets with a login for Git, in BuildKit's order, and the user that each is sent as.
+GIT_SECRETS = {"GIT_AUTH_HEADER": AS_HEADER, "GIT_AUTH_TOKEN": "x-access-token"}
 _REFS = {"branch": "refs/heads/", "tag": "refs/tags/"}
 _OPTIONS = ("ref", *_REFS, "subdir", "checksum", "commit", "keep-git-dir", "submodules")
 _ON = ("", "1", "t", "true")
@@ -133,7 +137,19 @@ def _without_login(address: str) -> tuple[str, dict[str, str]]:
         return address, {}
     user, _, password = (unquote(one, errors="surrogateescape") for one in found[2].partition(":"))
     server = found[1] + found[3]
-    return server + address[found.end() :], {
+    plain = server + address[found.end() :]
+    if user == AS_HEADER:
+        if not password.isprintable():
+            raise BuildError("the secret GIT_AUTH_HEADER must be one line, such as `Bearer TOKEN`")
+        return plain, {
+            "GIT_CONFIG_COUNT": "2",
+            "GIT_CONFIG_KEY_0": f"http.{server}.extraHeader",
+            "GIT_CONFIG_VALUE_0": f"Authorization: {password}",
+            # Git would send the header on to whichever host a redirect names.
+            "GIT_CONFIG_KEY_1": f"http.{server}.followRedirects",
+            "GIT_CONFIG_VALUE_1": "false",
+        }
+    return plain, {
         "GIT_CONFIG_COUNT": "1",
         "GIT_CONFIG_KEY_0": f"credential.{server}.helper",
         "GIT_CONFIG_VALUE_0": "!f() { printf '%s' \"$LOGIN\"; }; f",

@@ -11,7 +11,7 @@ from typing import Protocol
 from urllib.parse import quote
 
 from swarmlet.agent.standalone.records import Limits
-from swarmlet.build.downloads import is_repository
+from swarmlet.build.downloads import GIT_SECRETS, is_repository
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.reference import Digest, Reference
@@ -185,15 +185,16 @@ class BuildRequest:
         return found
 
     async def with_token(self, link: str) -> str:
-        """Return the *link* of a repository with the login that the secret GIT_AUTH_TOKEN has."""
+        """Return the *link* of a repository with the login that GIT_AUTH_HEADER or _TOKEN has."""
         whole = f"https://{link}" if link.startswith("github.com/") else link
         found = re.match(r"(https?://)([^/@]+)/", whole)
         if found is None or not is_repository(link):
             return link
-        for id_ in f"GIT_AUTH_TOKEN.{found[2]}", "GIT_AUTH_TOKEN":
-            if token := await self.find_secret(id_):
-                login = f"x-access-token:{quote(token.strip(), safe='')}@"
-                return found[1] + login + whole.removeprefix(found[1])
+        for host in f".{found[2]}", "":
+            for name, user in GIT_SECRETS.items():
+                if token := await self.find_secret(name + host):
+                    login = f"{user}:{quote(token.strip(), safe='')}@"
+                    return found[1] + login + whole.removeprefix(found[1])
         return link
 
     async def find_login(self, registry: str) -> str:

@@ -281,3 +281,14 @@ async def test_the_daemons_proxy_and_a_token_lead_to_a_private_repository(
         await yard.build(text, secrets={"GIT_AUTH_TOKEN": b"wrong"})
     assert "wrong" not in str(refusal.value)
     assert not gate
+
+
+@pytest.mark.usefixtures("gate")
+async def test_a_secret_may_be_the_whole_header(yard: Yard) -> None:
+    text = "FROM busybox\nADD http://far.invalid/whole/.git /\n"
+    secrets = {"GIT_AUTH_HEADER": f"{TOKEN}\n".encode(), "GIT_AUTH_TOKEN": b"wrong"}
+    assert "part/.gitconfig" in await yard.files(await yard.build(text, secrets=secrets))
+    for wrong, complaint in (b"Bearer wrong", "Username"), (b"a\nwrong: b", "must be one line"):
+        with pytest.raises(BuildError, match=complaint) as refusal:
+            await yard.build(text, secrets=secrets | {"GIT_AUTH_HEADER.far.invalid": wrong})
+        assert "wrong" not in str(refusal.value)
