@@ -46,6 +46,21 @@ async def test_refusals_of_containers_images_and_networks() -> None:
             "swarm join --token x 127.0.0.1": "invalid join token",
         }
         assert await lacking(b, expected) == {}
+        # A name with a space arrives with an escape, and is quoted as it was typed.
+        invalid = "Invalid container name (a b), only [a-zA-Z0-9][a-zA-Z0-9_.-] are allowed"
+        for call, status, words in (
+            ("GET /containers/a%20b/json", 404, "No such container: a b"),
+            ("GET /containers/a%20b/logs?stdout=1", 404, "No such container: a b"),
+            ("POST /containers/a%20b/start", 404, "No such container: a b"),
+            ("DELETE /containers/a%20b", 404, "No such container: a b"),
+            ("GET /exec/a%20b/json", 404, "No such exec instance: a b"),
+            ("POST /containers/create?name=a%20b", 400, invalid),
+            ("POST /containers/web/rename?name=a+b", 400, invalid),
+        ):
+            method, target = call.split()
+            body = b'{"Image": "busybox", "Cmd": ["true"]}' if "create" in target else b""
+            answer = await b.host.api(method, target, body)
+            assert (answer.status, words in answer.body.decode()) == (status, True), call
         await b.docker("swarm", "init", "--advertise-addr", b.host.address)
         assert "You are attempting to leave the swarm" in await b.refused("swarm", "leave")
 
