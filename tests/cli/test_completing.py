@@ -12,6 +12,7 @@ import pytest
 
 from swarmlet.cli.completing import BASH
 from tests.cli.world import Shell, open_shell
+from tests.lab.release import write_command
 
 
 @pytest.fixture
@@ -55,10 +56,7 @@ def test_a_daemon_that_is_away_costs_the_proposals_alone(shell: Shell) -> None:
 def test_bash_takes_the_proposals(shell: Shell, tmp_path: Path) -> None:
     shell.type("swarmlet service create -q -d --name web busybox")
     program = tmp_path / "swarmlet"
-    program.write_text(
-        f"#!{sys.executable}\nimport sys\nfrom swarmlet.cli.entry import main\nmain()\n"
-    )
-    program.chmod(0o755)
+    write_command(program, sys.executable)
     environment = {
         **os.environ,
         "PYTHONPATH": ":".join(sys.path),

@@ -10,6 +10,7 @@ import pytest
 
 from tests.clients.test_clients import CLIENTS, HERE, PROGRAMS, ROOT
 from tests.lab import Host, Lab, eventually
+from tests.lab.release import write_command
 from tests.seeds import IS_LONG
 from tests.standalone.box import Box
 
@@ -82,8 +83,7 @@ async def furnish(host: Host) -> None:
     await host.run("mount", "--bind", "-r", f"{ROOT}/swarmlet", f"{FAR}/source/swarmlet")
     await host.run("mount", "--bind", "-r", sys.base_prefix, f"{FAR}/python")
     python = f"{FAR}/python/bin/python3.{sys.version_info.minor}"
-    (far / "users/docker").write_text(f"#!{python}\nfrom swarmlet.cli.entry import main\nmain()\n")
-    (far / "users/docker").chmod(0o755)
+    write_command(far / "users/docker", python)
     (far / "carol/docker").touch()
     await host.run("mount", "--bind", "-r", f"{PROGRAMS}/docker", f"{FAR}/carol/docker")
 

@@ -38,3 +38,9 @@ def install(host: Host, source: Path = ROOT) -> None:
         shutil.rmtree(site / package, ignore_errors=True)
         shutil.copytree(source / package, site / package)
     host.environment["PYTHONPATH"] = str(site)
+
+
+def write_command(path: Path, python: str | Path) -> None:
+    """Write the program `swarmlet` for the interpreter *python*, as pip does."""
+    path.write_text(f"#!{python}\nfrom swarmlet.cli.entry import main\nmain()\n")
+    path.chmod(0o755)

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.lab import Host, eventually
-from tests.lab.release import ROOT, install
+from tests.lab.release import ROOT, install, write_command
 from tests.swarm.cluster import swarm
 from tests.swarm.traffic import WATCHED_SECONDS, Excuses, traffic
 
@@ -58,8 +58,7 @@ def _install_release(release: Path, host: Host) -> None:
     install(host, release)
     program = host.folder / "old/swarmlet"
     program.parent.mkdir()
-    program.write_text(f"#!{OLD_PYTHON}\nfrom swarmlet.cli.entry import main\nmain()\n")
-    program.chmod(0o755)
+    write_command(program, OLD_PYTHON)
     host.environment["PATH"] = f"{program.parent}:{os.environ['PATH']}"
 
 
