@@ -428,7 +428,7 @@ class Solver:
     async def _run(
         self, stage: Stage, step: Step, run: Run, snapshot: Snapshot, number: int
     ) -> tuple[Done, bool]:
-        if not snapshot.layers:
+        if not (snapshot.layers or run.mounts):
             raise BuildError("there is no file to run in an empty image: COPY one first")
         async with AsyncExitStack() as stack:
             mounts = await self._mounter.look(stage, run, stack)

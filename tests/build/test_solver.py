@@ -396,3 +396,12 @@ async def test_given_arguments_need_no_default_and_the_last_stage_is_the_target(
     assert image.config.labels["a"] == "12end"
     with pytest.raises(DockerfileError, match="C: is not set"):
         await yard.build(text, arguments={"A": "1"})
+
+
+async def test_a_mount_brings_the_program_into_an_empty_image(yard: Yard) -> None:
+    run = 'RUN --mount=from=busybox,source=/bin,target=/bin ["/bin/sh", "-c", "{}"]\n'.format
+    text = f"FROM scratch AS bare\n{run('true')}{run('echo 1 > /made')}"
+    image = await yard.build(f"{text}FROM busybox\nCOPY --from=bare / /all\n")
+    assert await yard.files(image) == {"all": "", "all/made": "1\n"}
+    with pytest.raises(BuildError, match="no file to run in an empty image"):
+        await yard.build("FROM scratch\nRUN true\n")
