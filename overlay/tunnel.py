@@ -103,7 +103,8 @@ class Device:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tunnel:
     """What shall be in the *namespace*. Packets leave by the first of *devices*; *gone* has links
-    that are not needed any more. *route* says which packets those are.
+    that are not needed any more. *route* says which packets those are; unless
+    *route_mtu_bytes* is 0, none of them is larger, but for those that measure a path.
 
     Peers with the keys in *again* are removed and added if they have never answered: see greet().
     In a *review* those are whose session has run out: see changes().
@@ -117,6 +118,7 @@ class Tunnel:
     route: str = "default"
     again: tuple[str, ...] = ()
     review: bool = False
+    route_mtu_bytes: int = 0
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))
@@ -414,6 +416,7 @@ def _connect(tunnel: Tunnel) -> None:
             if not has_route:  # another program has flushed it
                 for step in "del", "add":
                     routes.addr(step, index=index, address=device.address, prefixlen=length)
+        metrics = {"metrics": {"mtu": tunnel.route_mtu_bytes}} if tunnel.route_mtu_bytes else {}
         for first in tunnel.devices[:1]:
             routes.route(
                 "replace",
@@ -422,6 +425,7 @@ def _connect(tunnel: Tunnel) -> None:
                 oif=socket.if_nametoindex(first.link),
                 prefsrc=first.address,
                 proto=RTPROT_STATIC,
+                **metrics,
             )
         for device in tunnel.devices:  # after the host has moved, the old one may be another's
             index, own = socket.if_nametoindex(device.link), ip_address(device.address)
@@ -461,6 +465,7 @@ def read(document: Mapping[str, Any]) -> Tunnel:
         route=document["route"],
         again=tuple(document.get("again", ())),  # an older daemon may still run after an upgrade
         review=document.get("review", False),
+        route_mtu_bytes=document.get("route_mtu_bytes", 0),
     )
 
 

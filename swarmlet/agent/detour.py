@@ -28,6 +28,7 @@ from swarmlet.agent.detours import (
     detour_peers,
     is_detour,
     needs_detour,
+    route_mtu_bytes,
 )
 from swarmlet.agent.encryption import (
     LOOK,
@@ -157,7 +158,7 @@ class Detour:
         return True
 
     def _as_tunnel(
-        self, end: DetourEnd, port: int, nodes: Iterable[NodeView], alive: Collection[NodeId]
+        self, end: DetourEnd, port: int, nodes: Collection[NodeView], alive: Collection[NodeId]
     ) -> Tunnel:
         device = Device(
             link=Naming().detour_link,
@@ -172,6 +173,7 @@ class Detour:
             mtu_bytes=DETOUR_MTU_BYTES,
             peers=detour_peers(nodes, self._own, behind=bool(end.card), alive=alive),
             route=str(DETOURS),
+            route_mtu_bytes=route_mtu_bytes(nodes),
         )
 
     # The device.

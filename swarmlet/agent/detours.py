@@ -25,7 +25,7 @@ from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Address, ip_address
 
 from overlay.naming import DETOURS
-from overlay.topology import IPAddress
+from overlay.topology import DETOUR_MTU_BYTES, IPAddress
 from overlay.tunnel import Peer
 from swarmlet.model import NodeId, detour_port
 from swarmlet.session import NodeView
@@ -79,6 +79,16 @@ def vtep_of(node: NodeView) -> str:
 
 def is_detour(address: IPAddress) -> bool:
     return isinstance(address, IPv4Address) and address in DETOURS
+
+
+def route_mtu_bytes(nodes: Iterable[NodeView]) -> int:
+    """Return the most that a packet of the detour may have; 0: as much as the device takes.
+
+    It is what networks are made for. The daemons' own packets fit into 1,280 bytes, but not with
+    WireGuard's around them. The device stays wide, or no ping could find that a line is wide again.
+    """
+    told = (node.underlay_mtu for node in nodes)
+    return min((size for size in told if 0 < size < DETOUR_MTU_BYTES), default=0)
 
 
 def detour_peers(

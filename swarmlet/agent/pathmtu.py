@@ -16,8 +16,9 @@ from functools import partial
 
 import trio
 
-from overlay.topology import IPV6_MTU_BYTES_MIN, IPAddress
+from overlay.topology import IPV6_MTU_BYTES_MIN, WIREGUARD_OVERHEAD_BYTES, IPAddress
 from swarmlet.agent.cards import mtu_toward
+from swarmlet.agent.detours import is_detour
 from swarmlet.agent.echo import Echo, open_echo
 from swarmlet.quickclass import dataclass
 from swarmlet.waiting import Bell, for_each, wait_any
@@ -26,6 +27,8 @@ logger = logging.getLogger(__name__)
 
 #: No path is taken for narrower than IPv6 allows. What loses such pings is a firewall, more likely.
 FLOOR_BYTES = IPV6_MTU_BYTES_MIN
+#: What such a path leaves within the detour.
+DETOUR_FLOOR_BYTES = FLOOR_BYTES - WIREGUARD_OVERHEAD_BYTES
 #: How often a size must arrive while all larger ones are lost. With half of all pings lost, one
 #: search in some thousands ends too low by chance, and the next one puts it right.
 CONFIRMATIONS = 12
@@ -43,8 +46,8 @@ AT_ONCE = 8
 Round = Callable[[Sequence[int]], Awaitable[int]]
 
 
-async def search(ping: Round, top: int, before: int = 0) -> int:
-    """Return the largest size up to *top* that arrives; 0 if nothing does.
+async def search(ping: Round, top: int, before: int = 0, floor: int = FLOOR_BYTES) -> int:
+    """Return the largest size from *floor* to *top* that arrives; 0 if none does.
 
     A path that is as wide as *top*, or as it was *before*, costs one round of up to three pings.
     """
@@ -56,7 +59,7 @@ async def search(ping: Round, top: int, before: int = 0) -> int:
     while low < top and confirmed < CONFIRMATIONS:
         if silent == SILENT_ROUNDS:
             return 0
-        start = low or min(FLOOR_BYTES, top)
+        start = low or min(floor, top)
         # Each round finds the highest bit of what is missing.
         steps = (start + (1 << bit) for bit in range((top - start).bit_length()))
         arrived = await ping(sorted({top, *steps, start}, reverse=True))
@@ -135,9 +138,10 @@ class PathMtus:
         if is_fresh and not last.is_doubted(address):
             return
         believed = mtu_toward(address)
+        floor = DETOUR_FLOOR_BYTES if is_detour(address) else FLOOR_BYTES
         try:
             async with open_echo(address) as echo:
-                found = await search(partial(_round, echo), top, last.narrow_bytes)
+                found = await search(partial(_round, echo), top, last.narrow_bytes, floor)
         except OSError:
             found = 0
         if found:

@@ -114,6 +114,17 @@ async def test_the_narrowest_path_counts_while_it_is_there(
     assert paths.narrowest(1300) == 1500
 
 
+async def test_the_least_line_is_followed_through_the_detour(
+    autojump_clock: MockClock, measuring: Measuring
+) -> None:
+    paths, lines = measuring
+    hidden = ip_address("240.0.0.7")
+    lines[hidden] = Line(1216)  # of 1,280: WireGuard takes 60, and fills up to a multiple of 16
+    paths.want(1500, {hidden: 1420})
+    await trio.sleep(RETRY)
+    assert paths.narrowest(0) == 1216
+
+
 async def test_a_daemon_that_starts_again_tells_nothing_else_meanwhile(
     autojump_clock: MockClock, measuring: Measuring
 ) -> None:

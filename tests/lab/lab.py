@@ -180,7 +180,7 @@ class Lab:
 
     async def narrow(self, host: Host, mtu_bytes: int) -> None:
         """The line to *host* loses all that is larger, whatever its interface says."""
-        await self.network.narrow(host.number, mtu_bytes)
+        await host.network.narrow(host.number, mtu_bytes)
 
     async def delay(
         self, host: Host, round_trip: float, *, bits: float = 0, loss: float = 0

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
-from tests.lab import eventually
-from tests.swarm.cluster import swarm
+from overlay.modules import has_module
+from overlay.tunnel import MISSING
+from tests.lab import Lab, eventually
+from tests.swarm.cluster import Swarm, swarm
 
 pytestmark = pytest.mark.level5
 
@@ -44,3 +48,26 @@ async def test_networks_fit_the_narrowest_line_while_it_is_there() -> None:
         await story.lab.narrow(h2, 1372)
         await h2.run("ip", "route", "add", h1.address, "dev", "eth0", "mtu", "1372")
         await story.wait_mtu("web", 1372 - VXLAN_BYTES, h1, h2)
+
+
+@pytest.mark.costly
+@pytest.mark.skipif(not (has_module("wireguard") or shutil.which("wireguard-go")), reason=MISSING)
+async def test_a_node_behind_a_router_takes_part_by_the_least_line() -> None:
+    async with Lab(2, behind=1) as lab:
+        story, (h1, h2) = Swarm(lab), lab.hosts
+        await lab.narrow(h2, 1280)
+        for host in lab.hosts:
+            await host.start_daemon()
+            await host.wait_ready()
+        await h1.run("swarmlet", "init")
+        await story.join(h2, "worker")
+        await story.load_busybox()
+        await h1.run("swarmlet", "network", "create", "shop")
+        await h1.run("swarmlet", "network", "create", "--opt", "encrypted", "vault")
+        await h1.run("swarmlet", "network", "create", "--ipv6", "six")
+        networks = [f"--network={name}" for name in ("shop", "vault", "six")]
+        await story.create("web", "--mode", "global", *networks, "--update-monitor", "1s")
+        # WireGuard takes 60 bytes, and fills up to a multiple of 16. `exec` goes by the detour.
+        await story.wait_mtu("web", 1216 - VXLAN_BYTES)
+        checked = await eventually(lambda: h1.run("swarmlet", "net", "check"), within=60)
+        assert checked.stderr.count("all work") == 2, checked
