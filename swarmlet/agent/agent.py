@@ -76,10 +76,11 @@ class Agent:
         hear_time: Callable[[float, Peer], None],
         rng: random.Random,
         boundary: Boundary,
+        underlay: Callable[[], str] | None = None,
     ) -> None:
         """*other_managers* are tried beside those that the assignment names; *assigned* is called
         with each assignment, the stored one included; *welcomed* when a session opens, *hear_time*
-        with what time it is by the leader."""
+        with what time it is by the leader. Networks have *underlay*, or else *address*."""
         self._node = node
         self._image_store = images
         self._assigned = assigned
@@ -96,7 +97,7 @@ class Agent:
         self._storing = Storing(journal, self._receiver.current)
         self.images = Images(images, node, dial_sync, distance)
         self.network = network
-        self._address = address
+        self._underlay = underlay or address
         self.worker = Worker(
             supervisor=supervisor,
             images=self.images,
@@ -145,7 +146,7 @@ class Agent:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Carry out the stored assignment, and look for a manager, until cancelled."""
         async with trio.open_nursery() as nursery:
-            self.network.join(self._node, self._address, self.link.poke)
+            self.network.join(self._node, self._underlay, self.link.poke)
             self.network.mesh_servers.send = self.link.report
             self.network.detour.dial_again = self.link.moved
             self._spread(self.assignment)

@@ -544,7 +544,7 @@ class NetCheck:
                     yield partial(self._check_port, node, port)
 
     async def _check_port(self, node: NodeView, port: int) -> None:
-        address = way_to(node.address, self._own)
+        address = way_to(node.address, node.address if node is self._nodes.get(self._own) else "")
         if failure := await connect(address, port, lines=2):  # the task may be on a third
             advice = "no task is ready, or a program there has the port: `swarmlet service ps`"
             if failure != REFUSED:

@@ -40,6 +40,10 @@ DOCKER_PORT = 2377
 ANY_ADDRESS = "0.0.0.0"
 #: How the interfaces begin that we make ourselves (overlay.naming).
 OWN_BRIDGES = b"swl-"
+IF_FORWARDED = (
+    "If a router forwards it to this host, name the address that it is forwarded to as well: "
+    "--listen-addr ADDRESS"
+)
 #: Flags of an address of IPv6 that will go: temporary, and deprecated (linux/if_addr.h).
 PASSING = 0x01 | 0x20
 #: Where tasks have their way out of the host; private, and no default of Docker's.
@@ -158,6 +162,11 @@ class Membership:
     settings: list[str] = field(default_factory=list)  # Settings.where when the above was found
     data_address: str = ""  # as in NodeFacts
     card: str = ""
+    data_card: str = ""  # the host's own address, where a router forwards *data_address* to it
+
+    def underlay(self, address: str) -> str:
+        """The address that networks are told for the node at *address*. A card stands for it."""
+        return self.data_address if self.data_card else address
 
     @property
     def domain(self) -> str:
@@ -197,17 +206,20 @@ class Membership:
             raise TypeError("managers and settings must be lists")
         names = self.cluster, self.node, self.advertise, self.interface, self.data_address
         places = self.listen, *self.managers
-        if not all(isinstance(text, str) for text in (*names, self.card, *places, *self.settings)):
+        cards = self.card, self.data_card
+        if not all(isinstance(text, str) for text in (*names, *cards, *places, *self.settings)):
             raise TypeError("a name or an address is not a text")
         for place in places:
             parse_address(place)
-        if self.card:
-            ipaddress.ip_address(self.card)
+        for card in filter(None, cards):
+            ipaddress.ip_address(card)
+        if self.data_card:
+            ipaddress.ip_address(self.data_address)
         return self
 
     def store(self, state_dir: Path) -> None:
         document = {"swarmlet-node": FORMAT, **asdict(self)}
-        for newer in ("data_address", "card"):
+        for newer in ("data_address", "card", "data_card"):
             if not document[newer]:
                 del document[newer]  # an earlier release would not start with it
         write_atomically(self.path(state_dir), json.dumps(document, indent=1).encode())
@@ -418,10 +430,7 @@ def _advertised(listen: str, host: str, card: str) -> Reach:
     if card and _may_lead_here(card) and (":" in card) == (":" in address):
         return replace(reach, card=card)
     fault = f"{_not_leading(name, address)}; {_it_has()}" if name else _not_own(address)
-    raise ValueError(
-        f"{fault}. If a router forwards it to this host, name the address that it "
-        "is forwarded to as well: --listen-addr ADDRESS"
-    )
+    raise ValueError(f"{fault}. {IF_FORWARDED}")
 
 
 def _takes_place_of_route(listened: str, toward: str | None) -> bool:
@@ -433,14 +442,32 @@ def _takes_place_of_route(listened: str, toward: str | None) -> bool:
     return True
 
 
-def data_address_of(text: str, reach: Reach) -> str:
+def data_card_of(text: str, reach: Reach, *, is_named: bool) -> str:
+    """Return the card that a router forwards the data address *text* to; "" if none does.
+
+    As in reach_of(), it is the one that the node listens at, which tells this from a mistake in
+    typing if it *is_named* beside it. A node that may come to take the detour has none.
+    """
+    card = parse_address(reach.listen)[0]
+    is_other = text != reach.advertise and _is_of_other_lan(text) and not _is_public(text)
+    may_take_detour = reach.follows_address and not reach.interface
+    is_meant = bool(reach.card) or (is_named and not may_take_detour and _may_lead_here(card))
+    return card if is_other and is_meant and (":" in card) == (":" in text) else ""
+
+
+def data_address_of(text: str, reach: Reach, card: str = "") -> str:
     """Return the address for the packets of networks that *text* names; "" for that of *reach*.
+
+    A router forwards it to *card*, if there is one.
 
     Raises ValueError: this host cannot have them there.
     """
     if text in ("", reach.advertise, reach.interface):
         return ""
-    address = text if _is_public(text) else _given(text)
+    is_translated = bool(card) or _is_public(text)
+    if not is_translated and _is_of_other_lan(text):
+        raise ValueError(f"{_not_own(text)}. {IF_FORWARDED}, with --advertise-addr")
+    address = text if is_translated else _given(text)
     if (":" in address) != (":" in reach.advertise):
         raise ValueError(f"{address} and {reach.advertise} must both be of IPv4, or both of IPv6")
     data, advertised = map(ipaddress.ip_address, (address, reach.advertise))

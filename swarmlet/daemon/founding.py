@@ -15,7 +15,7 @@ import trio
 from raft.replica import Replica
 from swarmlet.api.backend import InitRequest
 from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
-from swarmlet.daemon.joining import adopt_identity, find_data_address, find_reach
+from swarmlet.daemon.joining import adopt_identity, find_data_path, find_reach
 from swarmlet.daemon.logkeys import keys_for_raft
 from swarmlet.daemon.manager import cluster_bytes
 from swarmlet.identity import (
@@ -54,7 +54,7 @@ async def found_cluster(
     check_cluster(request.spec)
     spec = settle_gossip(request.spec, ClusterSpec(), read_settings)
     reach = await find_reach(settings, request.listen, request.advertise, None)
-    data_address = await find_data_address(request.data_path, reach)
+    data_address, data_card = await find_data_path(request.data_path, request.listen, reach)
     now = time.time()
     cluster = new_cluster_id()
     authority = CertificateAuthority.create(cluster, now=now)
@@ -86,6 +86,7 @@ async def found_cluster(
         node=node,
         settings=settings.where,
         data_address=data_address,
+        data_card=data_card,
         **asdict(reach),
     )
     return membership, credentials, founding

@@ -29,6 +29,7 @@ from swarmlet.daemon.config import (
     Reach,
     Settings,
     data_address_of,
+    data_card_of,
     parse_address,
     remove_log,
 )
@@ -87,7 +88,7 @@ async def join_cluster(
     if not managers:
         raise BadRequest("name the address of a manager to join: HOST:PORT")
     reach = await find_reach(settings, request.listen, request.advertise, managers[0][0])
-    data_address = await find_data_address(request.data_path, reach)
+    data_address, data_card = await find_data_path(request.data_path, request.listen, reach)
     await _check_port(reach)
     needed = MANAGERS_ROOM_KIB if token.role is Role.MANAGER else ROOM_KIB
     await trio.to_thread.run_sync(_check_room, settings.state_dir, needed)
@@ -112,6 +113,7 @@ async def join_cluster(
         managers=list(dict.fromkeys([*issued.managers, *asked])),
         settings=settings.where,
         data_address=data_address,
+        data_card=data_card,
         **asdict(reach),
     )
     await trio.to_thread.run_sync(membership.store, settings.state_dir)
@@ -141,6 +143,10 @@ async def follow_settings(membership: Membership, settings: Settings) -> Members
             return membership
         logger.info("node settings applied listen=%s advertise=%s", reach.listen, reach.advertise)
         changed = dataclasses.replace(changed, **asdict(reach))
+        if changed.data_card:  # it is where the node listens; without one the address is of no use
+            card = data_card_of(changed.data_address, reach, is_named=True)
+            kept = changed.data_address if card else ""
+            changed = dataclasses.replace(changed, data_address=kept, data_card=card)
     try:
         await trio.to_thread.run_sync(changed.store, settings.state_dir)
     except OSError as exc:  # a full disk: the next start finds it out again
@@ -236,9 +242,11 @@ async def find_reach(settings: Settings, listen: str, advertise: str, toward: st
         raise BadRequest(str(exc)) from exc
 
 
-async def find_data_address(text: str, reach: Reach) -> str:
+async def find_data_path(text: str, listen: str, reach: Reach) -> tuple[str, str]:
+    """Return a Membership's data address and data card. *listen* was given beside *text*."""
+    card = data_card_of(text, reach, is_named=bool(listen))
     try:
-        return await trio.to_thread.run_sync(data_address_of, text, reach)
+        return await trio.to_thread.run_sync(data_address_of, text, reach, card), card
     except ValueError as exc:
         raise BadRequest(f"--data-path-addr: {exc}") from exc
 

@@ -119,7 +119,7 @@ class Node:
         self.id = NodeId(credentials.node)
         self.cluster_id = credentials.cluster
         self._listen = parse_address(membership.listen)
-        network.card = membership.card
+        network.card = membership.data_card or membership.card
         self.journal = open_journal(settings.state_dir, vault)
         self.clock = ClusterClock(
             time.time, float(self.journal.number("floor")), steady=time.monotonic
@@ -183,6 +183,7 @@ class Node:
             supervisor=supervisor,
             images=images,
             address=lambda: self.address,
+            underlay=lambda: self._membership.underlay(self.address),
             facts=self._facts,
             other_managers=self._other_managers,
             connect=self.calls.open_session,

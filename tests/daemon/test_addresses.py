@@ -25,6 +25,8 @@ from swarmlet.daemon.config import (
     present_address,
     reach_of,
 )
+from swarmlet.daemon.joining import find_data_path, follow_settings
+from swarmlet.manager.errors import BadRequest
 from tests.daemon.nodes import founder
 from tests.lab import eventually
 
@@ -56,6 +58,30 @@ def test_an_address_of_another_lan_is_taken_beside_the_one_that_it_is_forwarded_
     assert Membership.load(tmp_path) == membership
     replace(membership, card="").store(tmp_path)
     assert "card" not in Membership.path(tmp_path).read_text(), "0.1.0 would not start"
+
+
+async def test_a_data_address_of_another_lan_is_taken_beside_its_card(tmp_path, monkeypatch):
+    monkeypatch.setattr("swarmlet.daemon.config.is_own", {"10.0.0.2", "10.0.0.3"}.__contains__)
+    find, own = partial(find_data_path, "192.168.8.1"), "10.0.0.2"
+    direct = Reach(listen=f"{own}:7947", advertise=own)
+    forwarded = replace(direct, advertise="192.168.7.1", card=own)
+    assert await find(own, direct) == await find("", forwarded) == ("192.168.8.1", own)
+    assert await find_data_path("10.0.0.3", own, direct) == ("10.0.0.3", "")
+    assert await find_data_path("192.168.7.1", own, forwarded) == ("", "")
+    for listen, reach in (
+        ("", direct),
+        (ANYWHERE, replace(direct, listen=ANYWHERE)),
+        (own, replace(direct, follows_address=True)),
+    ):
+        with pytest.raises(BadRequest, match=r"not an address of this host.* --listen-addr"):
+            await find(listen, reach)
+
+    before = Settings(state_dir=tmp_path, run_dir=tmp_path)
+    membership = Membership(cluster="c", node="n", settings=before.where, **asdict(direct))
+    membership = replace(membership, data_address="192.168.8.1", data_card=own)
+    moved = replace(before, listen="10.0.0.3", advertise="10.0.0.3")
+    assert (await follow_settings(membership, moved)).data_card == "10.0.0.3"
+    assert (await follow_settings(membership, replace(before, advertise=own))).data_address == ""
 
 
 @pytest.fixture

@@ -57,6 +57,14 @@ class Site(Network):
         await execute(*self.enter(), "nft", "-f", "-", stdin=rules)
         return address(self.lab, self._number)
 
+    async def add_address(self, number: int) -> str:
+        """Have a second address outside, from which networks' packets leave; return it."""
+        outside = address(self.lab, number)
+        await self._ip(f"address add {outside}/24 dev eth0")
+        rule = f'insert rule ip router out oifname "eth0" udp dport 4789 snat to {outside}'
+        await execute(*self.enter(), "nft", "-f", "-", stdin=f"{rule}\n")
+        return outside
+
     async def dial_in(self, outside: str) -> None:
         """Have the address *outside* from the provider, in place of the one before."""
         await self._ip(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 
 import pytest
@@ -87,7 +88,10 @@ async def test_machines_with_the_same_address_behind_routers_that_forward() -> N
         join = "swarmlet", "join", "--token", await s.token("manager", h2), f"{second}:7947"
         await outside.run(*join)
         await h3.run("tee", "/etc/hosts", stdin=f"{third} cell.example\n")
-        await h3.run(*join, "--advertise-addr", "cell.example", *card)
+        data = "--data-path-addr", await lab.sites[1].add_address(151)
+        refused = await h3.run(*join, *data, check=False)
+        assert "--listen-addr" in refused.stderr
+        await h3.run(*join, "--advertise-addr", "cell.example", *card, *data)
         await h3.stop_daemon()  # it has stored how it is reached
         await h3.start_daemon()
         await h3.wait_ready()
@@ -105,6 +109,9 @@ async def test_machines_with_the_same_address_behind_routers_that_forward() -> N
                 until=lambda done: set(done.stdout.split()) == names,
             )
         await outside.run("swarmlet", "net", "check")
+        shown = await outside.run("swarmlet", "network", "inspect", "shop")
+        peers = {peer["IP"] for peer in json.loads(shown.stdout)[0]["Peers"]}
+        assert peers == {outside.address, second, data[1]}
         states = [node["Status"] for node in (await s.nodes()).values()]
         assert {state["Addr"] for state in states} == addresses
         assert not any("Address" in state for state in states), "none is shown as lost"
