@@ -280,6 +280,7 @@ class HostView:
     shuts_down: bool = False  # for a reboot, or to be off: it starts no task any more
     is_ahead: bool = False  # it keeps what a newer state than the leader's has given it
     emulates: tuple[str, ...] = ()  # architectures, beside its own
+    reserved: tuple[tuple[int, int], ...] = ()  # first and last ports that its administrator keeps
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import socket
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
@@ -20,6 +20,7 @@ import trio
 
 from overlay.naming import Naming
 from overlay.notices import ADDRESSES, ADDRESSES_6, LINKS, ROUTES, ROUTES_6, messages, subscribed
+from overlay.publishing import runs
 from overlay.rtnetlink import ROUTE
 from overlay.sockets import read_listeners
 from overlay.surroundings import Surrounding, read_links_ipv6, read_surroundings
@@ -88,6 +89,9 @@ class Surroundings:
         self._devices: tuple[str, ...] = ()
         self._lacks: tuple[str, ...] = ()
         self._emulates: tuple[str, ...] = ()
+        #: Reads the ports that the administrator has reserved; called in a thread.
+        self.read_reserved: Callable[[], Iterable[int]] = tuple
+        self._reserved: tuple[tuple[int, int], ...] = ()
         self._notices: socket.socket | None = None  # of links, addresses and routes, while run()
         self._is_stale = True  # one has come since *networks* were read
         self._reading = trio.Lock()
@@ -115,6 +119,7 @@ class Surroundings:
             )
             self._devices = (await trio.to_thread.run_sync(read_registry)).names
             self._emulates = await trio.to_thread.run_sync(emulated)
+            self._reserved = tuple(runs(await trio.to_thread.run_sync(self.read_reserved)))
             took = trio.current_time() - began
             # A router may have a million routes: at most a hundredth of the time goes into them.
             until = trio.current_time() + min(max(LOOKS * LOOK, 100 * took), LOOKS_MAX * LOOK)
@@ -252,6 +257,7 @@ class Surroundings:
             lacks_address=is_lost(self._advertised()),
             shuts_down=self.view.shuts_down,
             emulates=self._emulates,
+            reserved=self._reserved[:PORTS_MAX],
         )
         if view != self.view:
             self.view = view

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from overlay.savedsettings import SavedSettings
 from swarmlet import VERSION
 from swarmlet.agent.cards import can_listen_at
 from swarmlet.agent.latenames import LateNames
@@ -98,6 +99,7 @@ class Daemon:
             own_ports=settings.own_ports,
             boundary=boundary,
         )
+        self.network.surroundings.read_reserved = SavedSettings(settings.run_dir).reserved_by_others
         self.events = EventBus(boundary)
         self.images.arrivals.came = lambda name, digest: self.events.tell(
             "image", "pull", f"{name}@{digest}", {"name": name}

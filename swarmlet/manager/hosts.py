@@ -66,6 +66,7 @@ def usable_host(host: HostView) -> HostView:
         shuts_down=host.shuts_down,
         is_ahead=host.is_ahead,
         emulates=tuple(name for name in MACHINES if name in host.emulates),
+        reserved=tuple(sorted(host.reserved[:PORTS_MAX])),
     )
 
 
@@ -238,6 +239,21 @@ def ports_in_use(view: View, node: NodeId) -> set[tuple[int, str]]:
     """The ports that no task can have on *node*: a program of the host has all addresses there."""
     host = view.hosts.get(node, _UNTOLD)
     return {(held.port, held.protocol) for held in host.ports if not held.address}
+
+
+def unreserved_first(view: View, node: NodeId, choice: range) -> Iterator[int]:
+    """Yield *choice*, and last what the administrator of *node* has reserved.
+
+    Some reserve all that Linux would draw, and a task is not to go without its port for that.
+    """
+    start, kept = choice.start, []
+    for first, last in view.hosts.get(node, _UNTOLD).reserved:
+        if span := range(max(first, start), min(last + 1, choice.stop)):
+            yield from range(start, span.start)
+            kept.append(span)
+            start = span.stop
+    for span in range(start, choice.stop), *kept:
+        yield from span
 
 
 def _by_number(ports: Iterable[PortConfig]) -> dict[_Number, PortConfig]:

@@ -52,7 +52,7 @@ from swarmlet.manager.homes import (
     predecessor_at_home,
     told_replicas,
 )
-from swarmlet.manager.hosts import ports_in_use, swarm_ports
+from swarmlet.manager.hosts import ports_in_use, swarm_ports, unreserved_first
 from swarmlet.manager.placement import NodeIndex, may_keep
 from swarmlet.manager.view import View, is_wanted, place_key
 from swarmlet.model import (
@@ -457,7 +457,10 @@ class _Places:
         taken = load.host_ports | ports_in_use(self._view, load.node.id)
         everywhere = self._everywhere  # apart: it grows with the services, and is not to be copied
         chosen = []
-        left = {protocol: iter(HOST_PORT_CHOICE) for protocol in set(version.any_ports)}
+        left = {
+            protocol: unreserved_first(self._view, load.node.id, HOST_PORT_CHOICE)
+            for protocol in set(version.any_ports)
+        }
         for protocol in version.any_ports:
             ports = ((number, protocol) for number in left[protocol])
             port = next((one[0] for one in ports if one not in taken and one not in everywhere), 0)

@@ -66,6 +66,24 @@ def test_each_task_gets_free_ports_of_its_node_where_none_is_named() -> None:
     assert [port.published for port in world.state.services[web].ports] == [0, 0]
 
 
+@pytest.mark.parametrize(
+    ("reserved", "given"),
+    [
+        (((32771, 32780), (80, 32768), (32772, 32773), (9, 1)), [32769, 32770, 32781]),
+        (((0, 60998), (61000, 1 << 40)), [60999, 32768, 32769]),
+    ],
+)
+def test_ports_that_a_host_has_reserved_are_chosen_last(reserved, given) -> None:
+    world = World(1)
+    world.hosts[NodeId("n1")] = usable_host(HostView(reserved=reserved))
+    ports = tuple(PortConfig(target=target, mode=PublishMode.HOST) for target in (80, 81, 82))
+    spec = dataclasses.replace(service_spec(replicas=1), endpoint=EndpointSpec(ports=ports))
+    web = world.add_service(spec)
+    world.tick(5)
+    (task,) = world.running(web)
+    assert [port.published for port in world.state.ports_of(task)] == given
+
+
 def test_a_port_of_a_host_is_free_when_the_tasks_of_the_removed_service_have_ended() -> None:
     world = World(1)
     port = PortConfig(target=80, published=80, mode=PublishMode.HOST)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from swarmlet.agent.standalone import ports
 from swarmlet.agent.standalone.ports import EPHEMERAL_FIRST, Use, Uses
 from swarmlet.agent.standalone.records import PortRequest
+from tests.lab import eventually
 from tests.standalone.box import box
 
 
@@ -51,3 +53,15 @@ async def test_a_port_that_the_host_has_reserved_is_taken_only_by_its_number():
             said = (await b.docker("port", "web")).stdout
             assert said.split()[2::3] == ["0.0.0.0:49161", "0.0.0.0:49155"]
             await b.docker("restart", "-t0", "web")
+
+
+@pytest.mark.level5
+async def test_a_service_in_host_mode_passes_over_reserved_ports():
+    async with box() as b:
+        await b.host.run("sysctl", "-w", "net.ipv4.ip_local_reserved_ports=32768-32777")
+        await b.host.run("swarmlet", "init")
+        asked = "--name=web", "--publish=mode=host,target=80", "busybox", "top"
+        await b.host.run("swarmlet", "service", "create", "-d", *asked)
+        tasks = partial(b.docker, "service", "ps", "--format={{.Ports}}", "web")
+        shown = await eventually(tasks, until=lambda said: "->" in said.stdout)
+        assert "32778->80" in shown.stdout
