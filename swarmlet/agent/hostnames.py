@@ -7,14 +7,16 @@ fills in such templates for the tasks of all, with what it is told of them.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 
 from overlay.drafts import Drafts
-from overlay.topology import is_name
+from overlay.topology import Alias, Name, NetworkId, Sandbox, is_name
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import expand, task_words
 from swarmlet.docker.template import Budget
 from swarmlet.model import NodeId
+from swarmlet.numerals import SHORT_ID
 from swarmlet.session import EndpointView, NodeView, ServiceView
 
 #: For one name: every node of a network works out those of all its tasks.
@@ -54,6 +56,38 @@ def host_names(
     for found in sharing.values():
         ready = [(endpoint, name) for endpoint, name in found if endpoint.ready]
         yield from ready or [(e, name) for e, name in found if e.opening] or found
+
+
+def with_own_names(
+    sandboxes: Iterable[Sandbox],
+    own: Iterable[EndpointView],
+    services: Iterable[ServiceView],
+    node: str,
+    names: Iterable[Name],
+) -> tuple[Sandbox, ...]:
+    """Let each of the *own* tasks find itself by a host name that is its service's name or alias.
+
+    Only where that has no address, as without a virtual one while no task is ready: its check may
+    wait for a program that asks for it, and does not read /etc/hosts. Nobody else is told.
+    """
+    waiting = [endpoint for endpoint in own if endpoint.hostname and not endpoint.ready]
+    if not waiting:
+        return tuple(sandboxes)
+    by_id = {service.id: service for service in services}
+    answered = {(n.network, n.name.lower()) for n in names if n.addresses or n.starting}
+    more: dict[str, list[Alias]] = {}
+    for endpoint in waiting:
+        if (service := by_id.get(endpoint.service)) is None:
+            continue
+        network, name = NetworkId(endpoint.network), _fill_in(endpoint, service.name, node).lower()
+        aliases = (a for e in service.networks if e.network == endpoint.network for a in e.aliases)
+        if name in map(str.lower, (service.name, *aliases)) and (network, name) not in answered:
+            alias = Alias(network, name, endpoint.task[:SHORT_ID])
+            more.setdefault(endpoint.task, []).append(alias)
+    return tuple(
+        replace(one, aliases=(*one.aliases, *more[one.id])) if one.id in more else one
+        for one in sandboxes
+    )
 
 
 def _fill_in(endpoint: EndpointView, service: str, node: str) -> str:

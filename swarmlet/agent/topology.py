@@ -44,7 +44,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.detours import is_detour, needs_detour, place_of
 from swarmlet.agent.discovery import Networks, ip, ipv6_of
 from swarmlet.agent.gateways import ipv6_beyond, mac_of, way_out_6
-from swarmlet.agent.hostnames import host_names
+from swarmlet.agent.hostnames import host_names, with_own_names
 from swarmlet.agent.localtopology import (
     NOTHING_LOCAL,
     LocalSandbox,
@@ -139,6 +139,16 @@ def build(
     if not assignment.remembered:
         local = _without_taken(local, endpoints, networks)
     made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
+    names = (
+        *discovery.names(services, networks, endpoints, ready, begun, drafts),
+        *(
+            discovery.name_of(endpoint, name, networks[endpoint.network])
+            for endpoint, name in host_names(endpoints, services, nodes, drafts)
+        ),
+        *local.names,
+    )
+    of_tasks = (e for e in endpoints if e.node == own and not networks[e.network].ingress)
+    made = with_own_names(made, of_tasks, services, nodes[own].name if own in nodes else "", names)
     mtus_bytes = [n.underlay_mtu for n in nodes.values() if n.underlay_mtu]
     if any(map(needs_detour, nodes.values())):
         mtus_bytes.append(DETOUR_MTU_BYTES)
@@ -184,14 +194,7 @@ def build(
         openings=local.openings,
         listeners=_swarm_ports(assignment, nodes.get(own), nodes.values()),
         ingress=_ingress(nodes.values(), networks, vteps),
-        names=(
-            *discovery.names(services, networks, endpoints, ready, begun, drafts),
-            *(
-                discovery.name_of(endpoint, name, networks[endpoint.network])
-                for endpoint, name in host_names(endpoints, services, nodes, drafts)
-            ),
-            *local.names,
-        ),
+        names=names,
         tunnels=tunnels(nodes.values(), vteps),
         detour=_detour(assignment, nodes, own),
         masked=frozenset(vteps[node] for node in silent),

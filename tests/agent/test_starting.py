@@ -12,7 +12,7 @@ from overlay.names import views
 from swarmlet.agent.needs import Needs
 from swarmlet.model import Desired, ServiceId
 from swarmlet.session import Kind, ServiceNetwork, ServiceView
-from tests.agent.test_topology import GATEWAY, SHOP, built, endpoint, task, usual
+from tests.agent.test_topology import GATEWAY, SERVICE, SHOP, built, endpoint, task, usual
 
 
 @pytest.mark.parametrize(("ready", "backend"), [(True, "10.128.0.5"), (False, "10.128.0.7")])
@@ -47,6 +47,34 @@ def test_whom_a_starting_task_finds(service: ServiceId, ready: bool, found: str)
     endpoints = ((Kind.ENDPOINT, f"{e.task}.shop1", e) for e in told)
     (view,) = views(built(usual((Kind.SERVICE, "s2", client), *endpoints))).values()
     assert sorted(map(str, view.addresses("tasks.web") or ())) == [f"10.128.0.{n}" for n in found]
+
+
+@pytest.mark.parametrize(
+    ("hostname", "virtual", "peer_is_ready", "found"),
+    [
+        ("{{.Service.Name}}", "", False, "5"),
+        ("WEB", "", False, "5"),
+        ("web", "", True, "6"),
+        ("web", "10.128.0.2", False, "2"),
+        ("other", "", False, ""),
+    ],
+)
+def test_a_task_finds_itself_by_its_services_name_where_that_leads_nowhere_else(
+    hostname: str, virtual: str, peer_is_ready: bool, found: str
+) -> None:
+    own = replace(endpoint("t5", "a", 5, ready=False), hostname=hostname)
+    service = replace(SERVICE, networks=(ServiceNetwork(network=SHOP, address=virtual),))
+    topology = built(
+        usual(
+            (Kind.SERVICE, "s1", service),
+            (Kind.ENDPOINT, "t5.shop1", own),
+            (Kind.ENDPOINT, "t6.shop1", endpoint("t6", "b", 6, ready=peer_is_ready)),
+        )
+    )
+    (view,) = views(topology).values()
+    assert list(map(str, view.addresses("web") or ())) == [f"10.128.0.{n}" for n in found]
+    for_all = [str(one) for name in topology.names if name.name == "web" for one in name.addresses]
+    assert own.address not in for_all
 
 
 def test_a_task_that_is_drained_is_not_taken_for_one_that_starts(tmp_path: Path) -> None:
