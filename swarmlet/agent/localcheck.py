@@ -23,8 +23,8 @@ from swarmlet.agent.cards import source_toward
 from swarmlet.agent.localways import Member, Segment, addresses_of_host, entrance, why_untried
 from swarmlet.agent.netprobes import Fault, answers_arp, connect, in_short, misrouted, ping
 from swarmlet.agent.network import HostNetwork
+from swarmlet.agent.standalone.overlays import is_off_network
 from swarmlet.agent.standalone.records import ContainerRecord
-from swarmlet.model import endpoint_id
 from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime.others.programs import DEFAULTS_OF_DOCKER, OWN
 from swarmlet.session import EndpointView, Kind, TaskAssignment
@@ -50,11 +50,9 @@ def lost_addresses(
 
     *why* tells their reason, for a container and a network.
     """
-    for record in () if assignment.remembered else records:
+    for record in records:
         for has in record.config.attachments:
-            id_ = endpoint_id(record.id, has.network)
-            is_meant = has.swarm and only in ("", has.name, has.network)
-            if is_meant and has.address and id_ not in assignment.endpoints_by_hand:
+            if only in ("", has.name, has.network) and is_off_network(assignment, record.id, has):
                 advice = f"it is off the network: the managers do not know it at {has.address}"
                 if reason := why(record, has.network):
                     advice += f", and say: {reason}. Mend that, or use `network disconnect`"

@@ -251,8 +251,13 @@ async def test_a_node_that_leaves_gives_the_addresses_of_its_containers_back() -
         assert "do not know it at 10.9.0.200" in said.stdout
         reason = "do not know it at 10.9.0.200, and say: "
         await eventually(partial(check, "shop"), until=lambda said: reason in said.stdout)
+        has = "{{with .NetworkSettings.Networks.shop}}{{.IPAddress}} "
+        has += "{{.IPAMConfig.IPv4Address}}{{end}}"
+        inspect = partial(h2.run, "docker", "inspect", "--format", has, "db")
+        assert (await inspect()).stdout == " 10.9.0.200\n"
         await h1.run("swarmlet", "rm", "-f", "db")
         await eventually(check, until=lambda said: "10.9.0.200" not in said.stdout, within=60)
+        assert (await inspect()).stdout == "10.9.0.200 10.9.0.200\n"
 
         await h2.run("ip", "link", "set", "eth0", "down")
         await eventually(partial(is_named, h2, "own card is down"), within=90)

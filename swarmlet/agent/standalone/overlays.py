@@ -23,6 +23,7 @@ from typing import Protocol, TypeAlias
 import trio
 
 from overlay.topology import is_name
+from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import LocalError, NoSuch, Refused
@@ -305,6 +306,12 @@ class Overlays:
         """What this node was told of its own containers, without what was given back since."""
         own, told = self._host.node, self._host.assignment.endpoints_by_hand
         return {id_: e for id_, e in told.items() if e.node == own and id_ not in self._left}
+
+
+def is_off_network(assignment: Assignment, container: str, has: Attachment) -> bool:
+    """Whether a *container* run by hand *has* an address that the managers do not give it."""
+    is_held = has.swarm is not None and bool(has.address) and not assignment.remembered
+    return is_held and endpoint_id(container, has.network) not in assignment.endpoints_by_hand
 
 
 def _owner(id_: str) -> str:

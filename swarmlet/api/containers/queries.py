@@ -14,8 +14,9 @@ from typing import Any
 from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.ids import attempt_of, companion_of, is_by_key, undotted, with_key
 from swarmlet.agent.standalone.errors import NoSuch
+from swarmlet.agent.standalone.overlays import is_off_network
 from swarmlet.agent.standalone.ports import parse_exposed
-from swarmlet.agent.standalone.records import BUILT_IN_IDS
+from swarmlet.agent.standalone.records import BUILT_IN_IDS, Attachment
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -246,7 +247,14 @@ def around_of(node: LocalNode) -> Around:
         image_of=cache(partial(_image_of, node.images)),
         ids_of=cache(partial(_ids_of, node.images)),
         manifest_of=cache(partial(_manifest_of, node.images)),
+        has_lost=partial(_has_lost, node),
     )
+
+
+def _has_lost(node: LocalNode, container: str, has: Attachment) -> bool:
+    host = node.standalone.network
+    # Before its first topology, a daemon that starts may not have read its assignment.
+    return is_off_network(host.assignment, container, has) and host.topology is not None
 
 
 def _manifest_of(images: ImageStore, digest: str) -> dict[str, Any] | None:

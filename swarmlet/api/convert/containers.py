@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
@@ -69,6 +70,8 @@ class Around:
     manifest_of: Callable[[str], dict[str, Any] | None] = lambda _: None
     #: the ids of what a name means now, one for each platform
     ids_of: Callable[[str], Collection[str]] = lambda _: ()
+    #: whether the container of this id, run by hand, has lost that address in the swarm
+    has_lost: Callable[[str, Attachment], bool] = lambda *_: False
 
 
 def command_text(words: Iterable[str]) -> str:
@@ -417,8 +420,11 @@ def write_endpoints(container: Found, around: Around) -> dict[str, Any]:
     found = {}
     for attachment in container.config.attachments:
         network = around.networks.get(attachment.network)
-        name = _name_of(attachment, around)
-        found[name] = _write_endpoint(container, attachment, network, around)
+        name, has = _name_of(attachment, around), attachment
+        # Its record keeps the address, to ask for it again; another container may have it now.
+        if container.standalone is not None and around.has_lost(container.id, attachment):
+            has = replace(attachment, address="", address_ipv6="", mac="")
+        found[name] = _write_endpoint(container, has, network, around)
     return found
 
 
