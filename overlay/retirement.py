@@ -114,6 +114,11 @@ class Survivors:
     leads: Leads | None = None
     #: Those of *subnets* that the host's own rules lead to. None: all may be.
     host_subnets: frozenset[IPNetwork] | None = None
+    #: Addresses that are no more. To those that neither went, left nor fell silent, a user's own
+    #: rules may lead. None: any may have gone, as while no daemon ran.
+    gone: frozenset[IPAddress] | None = None
+    #: The ports of UDP that have closed, or have another use. None: any may have.
+    closed: frozenset[int] | None = None
 
     def of_host(self) -> Survivors:
         """Return these for the host's namespace, which may translate to a LAN by rules of its own.
@@ -140,6 +145,8 @@ class Survivors:
     def _has_lost_its_port(self, flow: Datagrams) -> bool:
         if self.leads is None or flow.backend is None or not (flow.is_sent_on and flow.is_to_host):
             return False
+        if self.closed is not None and flow.port not in self.closed:
+            return False
         return self._is_ours(flow.backend) and not any(
             flow.backend_port == port and flow.backend in backends
             for backends, port in self.leads.get(flow.port, ())
@@ -147,6 +154,10 @@ class Survivors:
 
     def _is_ours(self, backend: IPAddress) -> bool:
         return backend not in self.staying and any(backend in subnet for subnet in self.subnets)
+
+    def _may_have_changed(self, backend: IPAddress) -> bool:
+        gone = self.gone
+        return gone is None or backend in gone or backend in self.left or backend in self.silent
 
     def is_over(self, *, asked: IPAddress, backend: IPAddress, is_datagram: bool) -> bool:
         """As ends(), for a flow that *backend* answers."""
@@ -166,7 +177,7 @@ class Survivors:
                 return False  # every `redirect` of a local client leads to ::1, too
             # What is not the resolver's was refused, and there may be a backend now.
             return asked != backend and flow.backend_port != RESOLVER_PORT
-        if not self._is_ours(backend):
+        if not (self._is_ours(backend) and self._may_have_changed(backend)):
             return False
         if backend not in self.known:
             return True
@@ -221,6 +232,7 @@ def survivors(
     known, live, concerned = new.addresses, _live(new), subnets
     left: frozenset[IPAddress] = frozenset()
     served, silent, changed = _open_virtual_ips(new), _silent(new) - live, None
+    gone = old.addresses - known if old else None
     if old:
         # A host that was away hears in one change that an address was given up and given again.
         replaced = {address for addresses in moved.values() for address in addresses}
@@ -237,17 +249,20 @@ def survivors(
         changed -= bystanding - served  # only the host can have translated to those
         if _opens_ports(old, new):
             concerned |= {new.gateway}  # the host's own clients were refused until now
-    opened, has_closed = _opened_and_closed(old, new)
+    opened, closed = _opened_and_closed(old, new)
     switches = frozenset(_switches(old, new) if old else ())
     for earlier in owed:
         subnets, concerned = subnets | earlier.subnets, concerned | earlier.concerned
         left, opened, served = left | earlier.left, opened | earlier.opened, served | earlier.served
-        changed = None if changed is None or earlier.changed is None else changed | earlier.changed
+        changed = _union(changed, earlier.changed)
         arrived, switches = arrived | earlier.arrived, switches | earlier.switches
-        has_closed |= earlier.leads is not None
+        gone = _union(gone, earlier.gone)
+        if earlier.leads is not None:
+            closed = _union(closed, earlier.closed)
         of_host |= earlier.of_host().subnets
         for network, addresses in earlier.moved.items():
             moved.setdefault(network, set()).update(addresses)
+    has_closed = closed is None or bool(closed)
     if not (moved or arrived or concerned or opened or switches or has_closed):
         return None
     return Survivors(
@@ -269,7 +284,14 @@ def survivors(
         switches=switches,
         leads=_leads(new) if has_closed else None,
         host_subnets=frozenset(of_host),
+        gone=gone,
+        closed=closed,
     )
+
+
+def _union[T](one: frozenset[T] | None, other: frozenset[T] | None) -> frozenset[T] | None:
+    """None stands for all."""
+    return None if one is None or other is None else one | other
 
 
 def _announced(
@@ -338,25 +360,28 @@ class _Ports(NamedTuple):
     def ways_onward(self) -> set[tuple[int, object]]:
         return {(p.port, p) for p in self.redirects if p.onward}
 
-    def uses(self) -> set[object]:
+    def uses(self) -> set[tuple[int, object, int]]:
         return {
             *((p.port, p.service, p.target_port) for p in self.mesh),
             *((p.port, p.sandbox, p.target_port) for p in self.own),
         }
 
 
-def _opened_and_closed(old: Topology | None, new: Topology) -> tuple[frozenset[int], bool]:
-    """Return the ports of UDP that have opened, and whether one is gone or has another use now."""
+def _opened_and_closed(
+    old: Topology | None, new: Topology
+) -> tuple[frozenset[int], frozenset[int] | None]:
+    """Return the ports of UDP that have opened, and those that are Survivors.closed."""
     if old is None:
-        return frozenset(port for port, _ in _Ports.of(new).ways_in()), True
+        return frozenset(port for port, _ in _Ports.of(new).ways_in()), None
     opened = {one.port for one in old.listeners - new.listeners if one.protocol is Protocol.UDP}
     if not (numbers := _differing_ports(old, new)):
-        return frozenset(opened), False
+        return frozenset(opened), frozenset()
     had, has = _Ports.of(old, numbers), _Ports.of(new, numbers)
     # A flow that the program answers can go on when the kernel takes new ones onward. One that was
     # taken onward has to end when that does.
     ways = (has.ways_in() - had.ways_in()) | (had.ways_onward() - has.ways_onward())
-    return frozenset(opened | {port for port, _ in ways}), not had.uses() <= has.uses()
+    closed = frozenset(port for port, _, _ in had.uses() - has.uses())
+    return frozenset(opened | {port for port, _ in ways}), closed
 
 
 def _differing_ports(old: Topology, new: Topology) -> set[int]:

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from tests.overlay.lab import INGRESS, OUTSIDE, PATIENCE, Lab, answering, ask_tcp, run_in, socket_in
-from tests.overlay.shop import OFFICE, SHOP, WEB, place, wanted
+from tests.overlay.shop import DESK, OFFICE, SHOP, WEB, place, wanted
 
 pytestmark = pytest.mark.level4
 
@@ -83,3 +83,27 @@ async def test_a_hosts_flow_to_a_machine_with_an_overlays_address_goes_on(cluste
             await host.reconciler.converge(replace(whole, sandboxes=whole.sandboxes[:-1]))
             served.sendall(b"news")
             assert client.recv(9) == b"news"
+
+
+@pytest.mark.parametrize("change", ["task", "port"])
+async def test_datagrams_that_are_pushed_through_a_hosts_own_forward_go_on(cluster, change) -> None:
+    host = cluster.hosts[0]
+    whole = wanted(cluster, host)
+    (desk,) = (box for box in whole.sandboxes if box.id == DESK.name)
+    translate(host.namespace, "prerouting", f"udp dport 7002 dnat to {whole.outer_address(desk)}:7")
+    changed = replace(whole, published_ports=())
+    if change == "task":
+        changed = replace(whole, sandboxes=(desk,))
+    with (
+        socket_in(place(cluster, DESK), socket.SOCK_DGRAM) as server,
+        socket_in(cluster.client, socket.SOCK_DGRAM) as client,
+    ):
+        server.bind(("", 7))
+        for sock in server, client:
+            sock.settimeout(PATIENCE)
+        client.connect((str(OUTSIDE[1]), 7002))
+        client.send(b"subscribe")
+        _, subscriber = server.recvfrom(9)
+        await host.reconciler.converge(changed)
+        server.sendto(b"news", subscriber)
+        assert client.recv(9) == b"news"
