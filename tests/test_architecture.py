@@ -285,6 +285,7 @@ PURE = {
     "swarmlet/manager/homes.py",
     "swarmlet/manager/orders.py",
     "swarmlet/manager/reaper.py",
+    "swarmlet/setup/doctor/iptables.py",
     "swarmlet/runtime/accounts.py",
     "swarmlet/runtime/bpf.py",
     "swarmlet/runtime/defaults.py",

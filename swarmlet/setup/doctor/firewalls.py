@@ -9,7 +9,7 @@ import os
 import re
 import socket
 import subprocess
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -22,6 +22,7 @@ from overlay.rtnetlink import NetlinkSocket
 from swarmlet.agent.cards import source_toward
 from swarmlet.quickclass import dataclass
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
+from swarmlet.setup.doctor.iptables import Packet, Table
 
 WHY = "the traffic between nodes, from containers to the outside, and to published ports"
 #: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
@@ -32,8 +33,7 @@ ELSEWHERE = ip_address("192.0.2.1")  # RFC 5737
 UFW_REDIRECTED = "-A ufw6-before-input -m conntrack --ctstate DNAT -j ACCEPT"
 #: For the lock of iptables-legacy, which another program may hold.
 LEGACY_SECONDS = 5.0
-#: A policy, or a rule without a condition.
-_LEGACY_STOPS = re.compile(r"^-[PA] (INPUT|FORWARD) (?:-j )?(?:DROP|REJECT)\b", re.MULTILINE)
+LEGACY_PROGRAMS = {4: "iptables-legacy", 6: "ip6tables-legacy"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,8 @@ class _Seen:
 
 
 def firewall(group: str, port: int, data_path_port: int, address: str = "") -> Finding:
-    """Find chains that drop what no rule allows; of ufw and firewalld, read the rules, too.
+    """Find chains that drop what no rule allows; of ufw, firewalld and iptables-legacy, read the
+    rules, too.
 
     *address* is that by which other nodes reach this one, if it is known.
     """
@@ -53,13 +54,16 @@ def firewall(group: str, port: int, data_path_port: int, address: str = "") -> F
     named: list[str] = []
     if os.geteuid() == 0:
         try:
-            named = named_links(Naming())
-            seen = _look(open_nft(), port, data_path_port, named=named, card=card_of(address))
+            named, card = named_links(Naming()), card_of(address)
+            seen = _look(open_nft(), port, data_path_port, named=named, card=card)
             detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
-            if (legacy := _dropping_in_legacy()) is None:
+            if (legacy := _legacy_listings()) is None:
                 detail += "; the rules of iptables-legacy were not read"
             elif legacy and seen.error is None:
-                seen = _Seen(error=f"drops by default in {', '.join(legacy)}")
+                ports, version = (port, data_path_port), 6 if ":" in address else 4
+                seen = _look_at_legacy(legacy, ports, version, named=named, card=card)
+                if any(Table(one).stops("INPUT", Packet()) for one in legacy.values()):
+                    detail = "iptables-legacy lets the swarm pass"  # shown if there is no error
         except OSError as failure:
             seen = _Seen(error=f"cannot be read: {failure}")
     fix = opening(seen.name, port, data_path_port, named, zone=seen.zone, outgoing=seen.outgoing)
@@ -95,10 +99,10 @@ def card_of(address: str) -> str:
     return ""
 
 
-def _dropping_in_legacy() -> list[str] | None:
-    """Chains of the tables that nft does not show; None if the program for them is missing."""
-    found = []
-    for program, tables in zip(("iptables-legacy", "ip6tables-legacy"), LEGACY_TABLES, strict=True):
+def _legacy_listings() -> dict[int, str] | None:
+    """The rules that nft does not show, by version of IP; None if their program is missing."""
+    found = {}
+    for (version, program), tables in zip(LEGACY_PROGRAMS.items(), LEGACY_TABLES, strict=True):
         if not (tables.exists() and "filter" in tables.read_text()):
             continue  # to list the table would make it
         try:
@@ -107,9 +111,48 @@ def _dropping_in_legacy() -> list[str] | None:
             )
         except OSError, subprocess.SubprocessError:
             return None
-        chains = dict.fromkeys(_LEGACY_STOPS.findall(rules.decode(errors="replace")))
-        found += [f"{program} {chain}" for chain in chains]
+        found[version] = rules.decode(errors="replace")
     return found
+
+
+def _stopped(table: Table, ports: Sequence[int], *, named: Sequence[str], card: str) -> list[str]:
+    """What of the swarm's traffic ends in *table*. Pure.
+
+    *ports* are the node's and the data path's; none for IPv6 where the nodes do not use that.
+    """
+    ways = zip((*ports[:1], *ports), ("tcp", "udp", "udp"), strict=False)
+    found = [
+        f"port {port}/{protocol}"
+        for port, protocol in ways
+        if table.stops("INPUT", Packet(protocol=protocol, port=port, comes_by=card))
+    ]
+    names = Naming()
+    for link in names.gateway_link, names.ingress_link, *named:
+        inward = Packet(comes_by=card, leaves_by=link, is_translated=True)
+        if any(table.stops("FORWARD", p) for p in (inward, Packet(comes_by=link, leaves_by=card))):
+            found.append(f"forwarding for {link if link in named else 'containers'}")
+    return list(dict.fromkeys(found))
+
+
+def _look_at_legacy(
+    listings: Mapping[int, str],
+    ports: Sequence[int],
+    version: int,
+    *,
+    named: Sequence[str],
+    card: str,
+) -> _Seen:
+    """The nodes reach each other at *ports*, by that *version* of IP. Pure."""
+    errors = []
+    for of, listing in listings.items():
+        table = Table(listing)
+        stopped = _stopped(table, ports if of == version else (), named=named, card=card)
+        if of == 6 and table.stops("INPUT", Packet(comes_by=card, is_translated=True)):
+            stopped.append("clients of published ports")
+        if stopped:
+            errors.append(f"{LEGACY_PROGRAMS[of]} stops {', '.join(stopped)}")
+    is_ufw = "-N ufw-user-input\n" in listings.get(4, "")
+    return _Seen("ufw" if is_ufw else "", "; ".join(errors) or None)
 
 
 def _look(nft: Nft, port: int, data_path_port: int, *, named: Sequence[str], card: str) -> _Seen:
