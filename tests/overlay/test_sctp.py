@@ -14,8 +14,9 @@ import trio
 
 from overlay import netns
 from overlay.sockets import has_sctp, read_connected, read_listeners
-from overlay.topology import HostPort, Listener, Protocol, SandboxId, VirtualIp
+from overlay.topology import HostPort, Listener, Protocol, PublishedPort, SandboxId, VirtualIp
 from tests.overlay.lab import (
+    INGRESS,
     OUTSIDE,
     PATIENCE,
     Lab,
@@ -25,7 +26,7 @@ from tests.overlay.lab import (
     run_in,
     topology_of,
 )
-from tests.overlay.shop import SHOP
+from tests.overlay.shop import SHOP, VIP, WEB, place, wanted
 
 TASKS = [Task("one", 0, (SHOP,), 11), Task("two", 0, (SHOP,), 12)]
 PORT = HostPort(protocol=Protocol.SCTP, port=5000, sandbox=SandboxId("one"), target_port=36412)
@@ -53,6 +54,39 @@ async def test_clients_outside_and_inside_reach_a_port_of_sctp(
             program = Listener(protocol=Protocol.SCTP, port=PORT.port)
             await host.reconciler.converge(replace(asked, listeners=frozenset({program})))
             assert " . 5000 } return" in run_in(host.namespace, "nft", "list", "table", "ip", "swl")
+
+
+@pytest.mark.level4
+@NEEDED
+async def test_sctp_reaches_a_task_on_another_host(cluster: Lab) -> None:
+    near, far = WEB[:2]
+    virtual = VirtualIp(network=SHOP.id, address=VIP, backends=(far.address(SHOP),))
+    published = PublishedPort(
+        protocol=Protocol.SCTP, port=5000, target_port=36412, backends=(far.address(INGRESS),)
+    )
+    for host in cluster.hosts:
+        topology = wanted(cluster, host, virtual_ips=(virtual,), published_ports=(published,))
+        await host.reconciler.converge(topology)
+    message = bytes(4000)  # of several packets, which must fit the overlay
+    with _socket(place(cluster, far)) as listener:
+        await listener.bind(("0.0.0.0", published.target_port))
+        listener.listen()
+        for client, own, to in (
+            (place(cluster, near), near.address(SHOP), (far.address(SHOP), published.target_port)),
+            (place(cluster, near), near.address(SHOP), (VIP, published.target_port)),
+            (cluster.client, OUTSIDE[100], (OUTSIDE[3], published.port)),  # a host without a task
+        ):
+            with trio.fail_after(PATIENCE), _socket(client) as asking:
+                await asking.bind((str(own), 0))  # else it offers all its addresses as paths
+                await asking.connect((str(to[0]), to[1]))
+                connection, (seen, _) = await listener.accept()
+                with connection:
+                    assert seen == str(own)
+                    await connection.send(message)
+                    arrived = b""
+                    while len(arrived) < len(message):
+                        arrived += await asking.recv(len(message))
+                    assert arrived == message
 
 
 async def _use(lab: Lab, server: Path, neighbour: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 import pytest
+import trio
 
 from tests.lab import eventually
 from tests.standalone.box import box
@@ -72,6 +73,27 @@ async def test_only_what_ought_to_work_is_a_fault() -> None:
             " web:8080: published port",
         ]
         assert "vpn does not answer on shop" in done.stderr
+
+
+async def test_a_container_that_ends_while_it_is_tried_is_not_a_fault() -> None:
+    async with box() as b:
+        await b.docker("network", "create", "shop")
+        for name in "web", "db":
+            await b.docker("run", "-d", "--name", name, "--network", "shop", "busybox", *SERVE)
+        inside = "nsenter", "-n", "-t", str((await b.inspect("db"))["State"]["Pid"])
+        await b.host.run(*inside, *firewall("icmp type echo-request counter drop"))
+
+        async def end_when_asked() -> None:
+            await eventually(
+                lambda: b.host.run(*inside, "nft", "list", "table", "inet", "own"),
+                until=lambda rules: "packets 0 " not in rules.stdout,
+            )
+            await b.docker("rm", "-f", "db")
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(end_when_asked)
+            done = await b.swarmlet(*CHECK, check=False)
+        assert (done.code, done.stdout) == (0, "")
 
 
 async def test_the_rules_that_it_names_give_a_bridge_back_from_a_vpn() -> None:
