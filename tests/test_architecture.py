@@ -31,7 +31,8 @@ MAY_IMPORT: dict[str, set[str]] = {
     "swarmlet.waiting": set(),
     "swarmlet.treesizes": {"swarmlet.files", "swarmlet.runtime", "swarmlet.waiting"},
     "swarmlet.streams": {"swarmlet.waiting"},
-    "swarmlet.swim": set(),
+    "swarmlet.sixaddresses": set(),
+    "swarmlet.swim": {"swarmlet.sixaddresses"},
     "swarmlet.runtime": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.plainjson"}
     | {"swarmlet.docker", "swarmlet.waiting"},
     "swarmlet.h11stream": set(),

@@ -25,6 +25,7 @@ from swarmlet.files.trees import remove_all
 from swarmlet.model import detour_port, tunnel_port
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
+from swarmlet.sixaddresses import read_six_addresses
 from swarmlet.streams.addresses import format_address
 
 FORMAT = 1
@@ -44,8 +45,6 @@ IF_FORWARDED = (
     "If a router forwards it to this host, name the address that it is forwarded to as well: "
     "--listen-addr ADDRESS"
 )
-#: Flags of an address of IPv6 that will go: temporary, and deprecated (linux/if_addr.h).
-PASSING = 0x01 | 0x20
 #: Where tasks have their way out of the host; private, and no default of Docker's.
 GATEWAY_SUBNET = "172.31.192.0/20"
 
@@ -550,11 +549,10 @@ def _ipv6_addresses() -> Iterator[tuple[str, str]]:
 
     Those that will last come first.
     """
-    with contextlib.suppress(OSError), open("/proc/net/if_inet6") as file:
-        rows = sorted(map(str.split, file), key=lambda row: int(row[4], 16) & PASSING)
-        for digits, _, _, scope, _, name in rows:
-            if scope == "00":
-                yield name, str(ipaddress.IPv6Address(int(digits, 16)))
+    with contextlib.suppress(OSError):
+        for one in sorted(read_six_addresses(), key=lambda one: one.passing):
+            if one.is_global:
+                yield one.interface, str(one.address)
 
 
 def _is_address(host: str) -> bool:

@@ -7,6 +7,7 @@ import socket
 import struct
 from typing import Final
 
+from swarmlet.sixaddresses import read_six_addresses
 from swarmlet.swim.errorqueue import enable_refusals
 from swarmlet.swim.messages import BROADCAST, Address
 
@@ -57,8 +58,7 @@ def _way_to(to: Address, own: Address) -> tuple[list[tuple[int, int, bytes]], Ad
 
 def _index_of(address: bytes) -> int:
     """That of the interface which has this *address* of IPv6. Raises OSError."""
-    with open("/proc/thread-self/net/if_inet6") as file:
-        for digits, index, *_ in map(str.split, file):
-            if digits == address.hex():
-                return int(index, 16)
+    for one in read_six_addresses():
+        if one.address.packed == address:
+            return one.interface_index
     raise OSError(errno.EADDRNOTAVAIL, "no interface has this node's address")
