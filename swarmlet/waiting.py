@@ -18,6 +18,8 @@ import trio
 LONG_AT_ONCE, LONG_PATIENCE, LONG_MAX = 8, 0.05, 256
 #: Tasks of a crowd that go on in one round of the loop.
 CROWD_AT_ONCE = 16
+#: Of tcp(7).
+TCP_NOTSENT_LOWAT = 25
 
 
 class Stopped(Exception):
@@ -157,6 +159,15 @@ def leaf_of(failure: BaseException) -> BaseException:
     return failure
 
 
+def limit_unsent() -> None:
+    """Keep the kernel's queue of each TCP stream short that this process makes from now on.
+
+    On a slow link a heartbeat waits behind all that is in it. Trio sees to that in SocketStream,
+    but only where Python knows the option's name, and conda's does not.
+    """
+    vars(trio.socket).setdefault("TCP_NOTSENT_LOWAT", TCP_NOTSENT_LOWAT)
+
+
 def run_program(work: Callable[..., Awaitable[None]], *arguments: object) -> None:
     """Run *work* as trio.run does; what it raises is the failure, and no group around it.
 
@@ -164,6 +175,7 @@ def run_program(work: Callable[..., Awaitable[None]], *arguments: object) -> Non
     """
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    limit_unsent()
     try:
         trio.run(work, *arguments)
     except BaseExceptionGroup as group:

@@ -11,11 +11,13 @@ import trio.testing
 from swarmlet.waiting import (
     LONG_AT_ONCE,
     LONG_PATIENCE,
+    TCP_NOTSENT_LOWAT,
     FairTurns,
     Together,
     Turns,
     for_each,
     run_long,
+    run_program,
     run_stoppable,
 )
 
@@ -152,3 +154,15 @@ async def test_a_key_is_for_one_at_a_time_and_is_forgotten_afterwards(autojump_c
     assert sorted(entered) == [("a", 0), ("a", 1), ("b", 0)]
     assert not turns.is_taken("a")
     assert "b" not in turns._locks
+
+
+def test_little_waits_in_the_kernel_for_any_stream_of_a_program(monkeypatch) -> None:
+    monkeypatch.setattr(trio.socket, "TCP_NOTSENT_LOWAT", 0, raising=False)  # so that it is undone
+    monkeypatch.delattr(trio.socket, "TCP_NOTSENT_LOWAT")  # as in conda's Python
+    monkeypatch.setattr("resource.setrlimit", lambda *_: None)
+
+    async def look() -> None:
+        async with trio.SocketStream(trio.socket.socket()) as stream:
+            assert 0 < stream.getsockopt(trio.socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT) <= 16 * 1024
+
+    run_program(look)

@@ -29,6 +29,7 @@ from swarmlet.daemon.ground import (
 from swarmlet.daemon.latemodules import keep_late_modules
 from swarmlet.daemon.lookups import Lookups
 from swarmlet.daemon.whereabouts import whereabouts
+from swarmlet.waiting import limit_unsent
 
 logger = logging.getLogger(__name__)
 
@@ -55,6 +56,7 @@ def main(settings: Settings) -> None:
     boundary = Boundary(settings.run_dir)
     boundary.watch_signals()
     look_at_what_is_new()
+    limit_unsent()
     try:
         trio.run(_serve, settings, boundary)
     except BaseException as exc:

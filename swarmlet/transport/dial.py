@@ -13,7 +13,6 @@ from swarmlet.streams import tcpinfo
 from swarmlet.streams.addresses import format_address
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream
-from swarmlet.streams.unsent import limit_unsent
 from swarmlet.transport.errors import (
     BROKEN,
     ConnectFailed,
@@ -69,7 +68,6 @@ async def _enter(
     check: Callable[[NodeCertificate], None],
 ) -> tuple[TlsStream, NodeCertificate]:
     keep_alive(tcp)
-    limit_unsent(tcp)
     stream = TlsStream(tcp, context)
     try:
         await _shake_hands(stream, address)

@@ -35,7 +35,6 @@ from swarmlet.streams.addresses import format_address
 from swarmlet.streams.hangups import has_ended
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream
-from swarmlet.streams.unsent import limit_unsent
 from swarmlet.transport.dial import dial
 from swarmlet.transport.errors import BROKEN, EndOfStream, PeerRefused, explain_handshake
 from swarmlet.transport.framing import Codec, FrameStream, close
@@ -259,7 +258,6 @@ class Transport:
     ) -> tuple[Peer, TlsStream] | None:
         """Shake hands with the caller and decide about it. None: it was turned away."""
         keep_alive(tcp)
-        limit_unsent(tcp)
         context = self._credentials().server_context([str(protocol) for protocol in Protocol])
         stream = TlsStream(tcp, context, server_side=True)
         with trio.move_on_after(self._handshake_timeout):

@@ -11,7 +11,6 @@ import trio
 
 from swarmlet.session import Heartbeat
 from swarmlet.streams.tls import TlsStream
-from swarmlet.streams.unsent import TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX
 from swarmlet.transport import Protocol, Raw
 from tests.identity.makers import Cluster
 from tests.transport.makers import manager_of, serving
@@ -126,20 +125,3 @@ async def test_nothing_is_sent_at_once_over_a_connection_that_is_lost(cluster: C
         stream = await other.transport.connect(address, Protocol.RAFT)
         await stream.aclose()
         assert not stream.send_now(Heartbeat(1))
-
-
-async def test_little_waits_in_the_kernel_at_both_ends(cluster: Cluster, monkeypatch) -> None:
-    monkeypatch.delattr(trio.socket, "TCP_NOTSENT_LOWAT", raising=False)  # as in conda's Python
-    manager, other = manager_of(cluster), manager_of(cluster)
-
-    def limit_of(stream: TlsStream) -> int:
-        return stream.transport_stream.getsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT)
-
-    async def tell(peer: object, stream: TlsStream) -> None:
-        await stream.send_all(b"%d" % limit_of(stream))
-        await stream.aclose()
-
-    async with serving(manager, {Protocol.API: Raw(tell)}) as address:
-        _, stream = await other.transport.connect_raw(address, Protocol.API)
-        assert limit_of(stream) == int(await stream.receive_some()) == UNSENT_BYTES_MAX
-        await stream.aclose()
