@@ -197,7 +197,8 @@ async def test_what_a_host_costs_is_counted_without_its_containers(tmp_path: Pat
         found = await eventually(
             lambda: account(host), until=lambda one: one.written_bytes >= 32768
         )
-        assert found.cpu_seconds > 0
+        assert found.cpu_since(counted) > 0
+        assert counted.cpu_since(found) == 0, "a process that is gone takes nothing away"
     (tmp_path / "file").write_bytes(b"x" * 10_000)
     assert size_of(tmp_path) >= 10_000
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.lab import Host
@@ -21,7 +22,12 @@ class Account:
     resident_bytes: int = 0
     proportional_bytes: int = 0  # shared pages divided by their users (PSS)
     written_bytes: int = 0  # caused to be written to the disk
-    cpu_seconds: float = 0.0
+    cpu_seconds: Mapping[int, float] = field(default_factory=dict)  # by pid
+
+    def cpu_since(self, before: Account) -> float:
+        """Return the seconds used since *before*. A process that has ended counts for nothing."""
+        earlier = before.cpu_seconds
+        return sum(max(now - earlier.get(pid, 0.0), 0.0) for pid, now in self.cpu_seconds.items())
 
 
 def account(*hosts: Host) -> Account:
@@ -32,7 +38,7 @@ def account(*hosts: Host) -> Account:
         resident_bytes=sum(resident for resident, _ in memory),
         proportional_bytes=sum(proportional for _, proportional in memory),
         written_bytes=sum(written_by(pid) for pid in pids),
-        cpu_seconds=sum(cpu_of(pid) for pid in pids),
+        cpu_seconds={pid: cpu_of(pid) for pid in pids},
     )
 
 

@@ -65,7 +65,7 @@ async def writes(report: Report, cluster: Side, *, settle: float, rest: float) -
     after, seconds = account(*hosts), watch.seconds()
     written = (after.written_bytes - before.written_bytes) / 1024 * 60 / seconds
     report.add(side, "three managers at rest: written in a minute", "KiB", written)
-    used = (after.cpu_seconds - before.cpu_seconds) / seconds / len(hosts) * 100
+    used = after.cpu_since(before) / seconds / len(hosts) * 100
     report.add(side, "three managers at rest: CPU of each", "% of a core", used)
 
     before = account(*hosts)

@@ -201,12 +201,12 @@ class Bench:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a passing helper
                 (process / "clear_refs").write_text("5")  # proc(5): the peak begins anew
         rest, hosts = _memory(ours, "VmRSS"), self._cluster.lab.hosts
-        used, waits = account(*hosts).cpu_seconds, [0.0]
+        before, waits = account(*hosts), [0.0]
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._look, LISTS[listed], waits)
             yield
             nursery.cancel_scope.cancel()
-        self._add(f"{row}: CPU", "s", account(*hosts).cpu_seconds - used)
+        self._add(f"{row}: CPU", "s", account(*hosts).cpu_since(before))
         above = sum(peak - rest[process] for process, peak in _memory(ours, "VmHWM").items())
         self._add(f"{row}: memory above rest", "MiB", above / MIB)
         self._add(f"{row}: longest wait for a list", "ms", max(waits) * 1000)

@@ -74,10 +74,10 @@ class Costs:
     async def of(self, cluster: Side, what: str, count: int) -> AsyncIterator[None]:
         """Report what the block took, by the clock and of the processors; *what* has a {}."""
         hosts, name = cluster.lab.hosts, what.format(f"{count:,}")
-        watch, before = Stopwatch(), account(*hosts).cpu_seconds
+        watch, before = Stopwatch(), account(*hosts)
         yield
         self.report.add(cluster.side, name, "s", watch.seconds())
-        used = account(*hosts).cpu_seconds - before
+        used = account(*hosts).cpu_since(before)
         self.report.add(cluster.side, f"{name}: processor time", "s", used)
         self._seconds.setdefault(what, []).append(used)
 
@@ -120,9 +120,9 @@ async def tasks(costs: Costs, cluster: Side, count: int) -> None:
         await cluster.wait_running("many", count)
     report, what = partial(costs.report.add, cluster.side), f"{count:,} replicas on {hosts}"
     await trio.sleep(REST)
-    before = account(cluster.first).cpu_seconds
+    before = account(cluster.first)
     await trio.sleep(REST)
-    used = account(cluster.first).cpu_seconds - before
+    used = account(cluster.first).cpu_since(before)
     report(f"the leader's host at rest with {what}", "% of a core", 100 * used / REST)
     watch = Stopwatch()
     failed = len(await cluster.tasks("many")) - count
