@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from swarmlet.files.fetching import Dial
 from swarmlet.files.keys import default_context
 from swarmlet.images import socks
-from swarmlet.images.proxies import Proxy, authority, find_proxy
+from swarmlet.images.proxies import Proxy, find_proxy
 
 
 def proxy_of(url: str) -> tuple[str, Mapping[str, str]]:
@@ -23,7 +23,7 @@ def proxy_of(url: str) -> tuple[str, Mapping[str, str]]:
     proxy = _find(url)
     if proxy is None or proxy.is_socks:
         return "", {}
-    return authority(proxy.host, proxy.port), proxy.headers
+    return proxy.authority, proxy.headers
 
 
 def dial_of(url: str) -> Dial | None:

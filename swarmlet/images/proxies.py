@@ -17,7 +17,7 @@ from swarmlet.files.urls import HIDDEN
 from swarmlet.images.errors import RegistryError
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
-from swarmlet.streams.addresses import is_loopback
+from swarmlet.streams.addresses import format_address, is_loopback
 
 SETTINGS = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 #: The kinds of proxies, with their usual ports.
@@ -32,6 +32,10 @@ class Proxy:
     is_socks: bool = False
     socks_login: tuple[str, ...] = field(default=(), repr=False)  # user and password
     has_tls: bool = False  # on the way to the proxy itself
+
+    @property
+    def authority(self) -> str:
+        return format_address((self.host, self.port))
 
     def __str__(self) -> str:
         return f"proxy {self.host}:{self.port}"
@@ -58,10 +62,6 @@ def find_proxy(scheme: str, host: str, port: int, environment: Mapping[str, str]
     login = login_in(parts)
     headers = {"proxy-authorization": login} if login else {}
     return Proxy(found, number, headers, has_tls=parts.scheme == "https")
-
-
-def authority(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def setting(name: str, environment: Mapping[str, str]) -> str:

@@ -7,7 +7,8 @@ from ipaddress import ip_address
 from typing import TypeAlias
 
 from swarmlet.images.errors import RegistryError, RegistryUnavailable, TunnelRefused
-from swarmlet.images.proxies import Proxy, authority
+from swarmlet.images.proxies import Proxy
+from swarmlet.streams.addresses import format_address
 
 SOCKS, CONNECT, NO_LOGIN, PASSWORD, NOT_ALLOWED = 5, 1, 0, 2, 2
 #: The kinds of addresses, and the bytes that those of IP take.
@@ -33,7 +34,7 @@ def connect(proxy: Proxy, host: str, port: int) -> Dialogue:
     _, code, _, kind = yield bytes([SOCKS, CONNECT, 0]) + place + port.to_bytes(2), 4
     if code:
         raise (TunnelRefused if code == NOT_ALLOWED else RegistryUnavailable)(
-            f"the {proxy} does not let through to {authority(host, port)}: "
+            f"the {proxy} does not let through to {format_address((host, port))}: "
             f"it says {code}, a failure of SOCKS"
         )
     length = LENGTHS.get(kind) or (yield b"", 1)[0]

@@ -10,7 +10,8 @@ import trio
 from swarmlet.h11stream import ClientStream
 from swarmlet.images import socks
 from swarmlet.images.errors import RegistryError, RegistryUnavailable, TunnelRefused
-from swarmlet.images.proxies import Proxy, authority
+from swarmlet.images.proxies import Proxy
+from swarmlet.streams.addresses import format_address
 
 
 async def open_tunnel(stream: trio.abc.Stream, proxy: Proxy, host: str, port: int) -> None:
@@ -18,7 +19,7 @@ async def open_tunnel(stream: trio.abc.Stream, proxy: Proxy, host: str, port: in
 
     Raises RegistryError, and what the stream raises.
     """
-    target = authority(host, port)
+    target = format_address((host, port))
     refusal = f"the {proxy} does not let through to {target}"
     try:
         if proxy.is_socks:
