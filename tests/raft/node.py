@@ -37,6 +37,7 @@ from swarmlet.model import NodeId
 from swarmlet.session import ManagerView
 from swarmlet.streams.accepting import accept_all
 from swarmlet.transport import Framed, Protocol, Transport
+from swarmlet.waiting import limit_unsent
 from tests.raft import kv
 
 CONFIGS = {"default": Config(), "lan": LAN, "wan": WAN, "edge": EDGE}
@@ -225,6 +226,7 @@ def main() -> None:
     logging.basicConfig(
         filename=folder / "log", level=logging.INFO, format="%(asctime)s.%(msecs)03d %(message)s"
     )
+    limit_unsent()  # as the daemon does
     trio.run(Node(folder).run_until_signal)
 
 
