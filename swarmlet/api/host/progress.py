@@ -56,10 +56,18 @@ def progress(
             for line in lines:
                 await send(json_line(line))
 
+        def say(lines: Iterable[dict[str, Any]]) -> None:
+            for line in lines:
+                # A report stands for one line only: the next tag of a push may say the same.
+                if line in told:
+                    told.remove(line)
+                else:
+                    said.append(line)
+
         async def work(done: trio.Event) -> None:
             nonlocal error
             try:
-                await take(said.extend)
+                await take(say)
             except Exception as exc:
                 error = as_api_error(exc, call.request)
                 await drain(call)
@@ -68,7 +76,7 @@ def progress(
         async def send_news() -> None:
             nonlocal told
             now = tell()
-            news, told = [line for line in (*said, *now) if line not in told], now
+            news, told = [*said, *(line for line in now if line not in told)], now
             said.clear()
             if news:
                 await send_lines(news)
