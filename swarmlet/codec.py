@@ -211,7 +211,7 @@ def _record_encoder(cls: type) -> Encoder:
     names = [field.name for field in fields]
     if not names:
         return lambda record: []
-    encoders = [encode for _, encode in _fields_of(cls)]
+    encoders = [(i, encode) for i, (_, encode) in enumerate(_fields_of(cls)) if encode is not _same]
     getter = operator.attrgetter(*names) if len(names) > 1 else None
     defaults = [_default_of(field) for field in fields]
     required = sum(default is _NOTHING for default in defaults)
@@ -222,7 +222,12 @@ def _record_encoder(cls: type) -> Encoder:
         count = len(values)
         while count > required and values[count - 1] == defaults[count - 1]:
             count -= 1
-        return [encoders[i](values[i]) for i in range(count)]
+        plain = [*values[:count]]
+        for position, encode_field in encoders:
+            if position >= count:
+                break
+            plain[position] = encode_field(plain[position])
+        return plain
 
     return encode
 
@@ -302,7 +307,7 @@ def _shape(hint: Any) -> tuple[str, Any]:
 def _record_decoder(cls: type[Any]) -> Decoder:
     fields = dataclasses.fields(cls)
     hints = get_type_hints(cls)
-    decoders = [(field.name, decoder_of(hints[field.name])) for field in fields]
+    decoders = [(f.name, _base_of(hints[f.name]), decoder_of(hints[f.name])) for f in fields]
     required = sum(_default_of(field) is _NOTHING for field in fields)
     name = cls.__name__
 
@@ -312,9 +317,10 @@ def _record_decoder(cls: type[Any]) -> Decoder:
         if len(value) < required:
             raise BadMessage(f"{name} has {len(value)} of {required} fields")
         arguments: dict[str, Any] = {}
-        for (field, decode_field), item in zip(decoders, value, strict=False):
+        for (field, base, decode_field), item in zip(decoders, value, strict=False):
             try:
-                arguments[field] = decode_field(item)
+                # Most fields are numbers and strings, which are as they came.
+                arguments[field] = item if type(item) is base else decode_field(item)
             except BadMessage as exc:
                 raise BadMessage(f"{name}.{field}: {exc}") from None
         try:
@@ -323,6 +329,10 @@ def _record_decoder(cls: type[Any]) -> Decoder:
             raise BadMessage(f"{name}: {exc}") from exc
 
     return decode
+
+
+def _base_of(hint: Any) -> Any:
+    return _base_of(hint.__supertype__) if isinstance(hint, typing.NewType) else hint
 
 
 def _enum_decoder(cls: type[enum.Enum]) -> Decoder:
