@@ -35,7 +35,7 @@ The files, from the inside out
     disk wal scan snapshots boot repair                          the disk, for one worker thread
     kernelsync                                                   ... or, to sync a file, for none
     patience proposals asking appending applying fetching        the shell, under Trio, ...
-    outbox transfers incoming resealing offload loglines
+    outbox laggards transfers incoming resealing offload loglines
     driver replica                                               ... and what callers see of it
     machine                                                      what the outside must provide
 

@@ -31,6 +31,7 @@ from raft.distances import Distances
 from raft.fetching import Fetcher
 from raft.incoming import Incoming
 from raft.kernelsync import KernelSync
+from raft.laggards import Laggards
 from raft.loglines import tell
 from raft.machine import ChunksFrom, Dropped, StateMachine, Transport
 from raft.membership import Change
@@ -48,7 +49,6 @@ from raft.messages import (
 from raft.offload import Inline, Offload, Threads
 from raft.outbox import Outbox
 from raft.patience import Patience
-from raft.progress import Pace
 from raft.proposals import Proposals, Waiter, pack_commands, resolve_all
 from raft.snapshots import SnapshotHeader
 from raft.trace import ElectionStarted, Trace
@@ -69,9 +69,11 @@ REFUSED_CAMPAIGN: Final = 0.1
 REFUSED_NOTICE: Final = 0.01
 #: So often each of them campaigns before it waits for a timeout after all.
 REFUSED_CAMPAIGNS_MAX: Final = 4
-#: Seconds that an append is held if no caller waits for it (outbox.py). A write is late by that
-#: much at most when the follower that was ahead stops.
+#: Appends that no caller waits for (outbox.py) leave after so many seconds without a commit.
+#: A write is late by twice that at most when the follower that was ahead stops.
 HOLD: Final = 0.005
+#: While commits go on, entries are held for so many times as long: each batch costs a sync.
+HOLDS_MAX: Final = 4
 #: Seconds that the end of a replica may take for its last write.
 CLOSE_SECONDS: Final = 5.0
 #: Entries that wait for a majority at a time. Commands that come meanwhile gather for the next one
@@ -113,6 +115,7 @@ class Driver:
     server: ServerId = NOBODY  # until run() has read the log
     _core: Raft
     _asking: Asking
+    _laggards: Laggards
     _appender: Appender
     _applier: Applier
     _transfers: Transfers
@@ -222,6 +225,7 @@ class Driver:
             trace=self._trace,
         )
         self._asking = Asking(core, number)
+        self._laggards = Laggards(core)
         self._appender = Appender(
             booted.wal,
             booted.storage,
@@ -384,7 +388,7 @@ class Driver:
         for to, message in ready.messages:
             if isinstance(message, InstallSnapshot):
                 self._transfers.queue(to, message)
-            elif isinstance(message, AppendEntries) and self._may_wait(to, message):
+            elif isinstance(message, AppendEntries) and self._laggards.may_wait(to, message):
                 self._outbox.hold(to, message)
                 self._holds.set()
             else:
@@ -403,25 +407,20 @@ class Driver:
         for read in ready.read_states:
             self._asking.answer(read.context, read.index)
 
-    def _may_wait(self, to: ServerId, message: AppendEntries) -> bool:
-        """Say if *message* has only a commit index, or if a majority is ahead of *to*."""
-        progress = self._core.progress.get(to)
-        if progress is None or progress.pace is not Pace.REPLICATE:
-            return False
-        return not message.entries or progress.match_index < message.commit_index
-
     async def _release_held(self) -> None:
         """Send the entries that are held, and the commit indexes that no entry has taken along."""
         log = self._core.log
         while True:
             await self._holds.wait()
-            committed = -1
+            committed, holds = -1, 0
             while committed != log.committed:  # else entries still come, and take it along
-                committed = log.committed
+                committed, holds = log.committed, holds + 1
                 await trio.sleep(HOLD)
-                self._outbox.release(entries_only=True)
+                if not holds % HOLDS_MAX:
+                    self._outbox.release(entries_only=True)
             self._holds = trio.Event()
             self._outbox.release()
+            self._laggards.forget()
 
     def _finished(self, works: Sequence[Work]) -> None:
         """Do what waited until *works* were durable."""

@@ -96,10 +96,24 @@ async def test_a_follower_that_is_behind_gets_fewer_messages_and_every_entry(
 ) -> None:
     async with cluster() as three:
         leader, _ = await with_a_follower_behind(three)
-        assert three.wires.messages["AppendEntries"] < 150
+        assert three.wires.messages["AppendEntries"] < 120
         await trio.sleep(2 * HOLD + 2 * LATENCY)
         assert [len(member.machine.commands) for member in three.members] == [100] * 3
         assert all(m.machine.commands == leader.machine.commands for m in three.members)
+
+
+async def test_a_follower_stays_behind_until_the_writes_pause(autojump_clock: MockClock) -> None:
+    async with cluster() as three:
+        leader, _ = await with_a_follower_behind(three)
+        three.wires.messages.clear()
+        for _ in range(100):
+            await trio.sleep(2 * LATENCY)  # in which both could answer
+            await leader.replica.propose(b"more", timeout=1)
+        assert three.wires.messages["AppendEntries"] < 130
+        await trio.sleep(1)
+        three.wires.messages.clear()
+        await leader.replica.propose(b"after a pause", timeout=1)
+        assert three.wires.messages["AppendEntries"] == 2
 
 
 async def test_a_write_waits_only_a_moment_when_the_follower_ahead_stops(
@@ -113,5 +127,5 @@ async def test_a_write_waits_only_a_moment_when_the_follower_ahead_stops(
             began = trio.current_time()
             await leader.replica.propose(b"more", timeout=1)
             taken.append(trio.current_time() - began)
-        assert taken[0] < HOLD + 3 * LATENCY
+        assert taken[0] < 2 * HOLD + 3 * LATENCY
         assert max(taken[1:]) < 3 * LATENCY
