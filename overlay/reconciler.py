@@ -18,7 +18,7 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -49,6 +49,7 @@ from overlay.topology import (
     Topology,
     Underlay,
 )
+from overlay.wishes import Wish
 
 logger = logging.getLogger(__name__)
 
@@ -91,26 +92,6 @@ class Statistics:
     measured_mtu_bytes: int
 
 
-@dataclass(slots=True)
-class _Wish:
-    """What is asked of the loop, and the callers that wait for it.
-
-    *topology* is the one to reach, None for the one that is wanted already; *everything* asks for
-    a look at the whole kernel.
-    """
-
-    topology: Topology | None = None
-    gives_way: Callable[[], bool] = lambda: False
-    everything: bool = False
-    again: bool = False  # a second look at the host, for what was changed during the first
-    done: trio.Event = field(default_factory=trio.Event)
-    parts: Parts | None = None  # designed once for all of its steps
-    operations: list[Operation] = field(default_factory=list)
-    error: Exception | None = field(
-        default_factory=lambda: RuntimeError("the reconciler was stopped meanwhile")
-    )
-
-
 class Reconciler:
     """Keeper of this host's network.
 
@@ -150,7 +131,7 @@ class Reconciler:
         self._desired: Parts | None = None
         # Namespaces that may not be as is desired; None: all.
         self._unsure: frozenset[str] | None = None
-        self._wish: _Wish | None = None
+        self._wish: Wish | None = None
         self._wake = trio.Event()
         self._changing = trio.Lock()  # held while we change the kernel
         self._notices: Notices | None = None
@@ -241,7 +222,7 @@ class Reconciler:
             with trio.move_on_after(self._heal_seconds):
                 await self._wake.wait()
             self._wake = trio.Event()
-            wish, self._wish = self._wish or _Wish(everything=True), None
+            wish, self._wish = self._wish or Wish(everything=True), None
             now = trio.current_time()
             if wish.everything or now - looked_at >= HEALS_PUT_OFF_MAX * self._heal_seconds:
                 wish.everything, looked_at = True, now
@@ -253,7 +234,7 @@ class Reconciler:
                     await self._grant(wish, nursery)
                     await self._suspect(wish)
 
-    async def _suspect(self, wish: _Wish) -> None:
+    async def _suspect(self, wish: Wish) -> None:
         """See to what the kernel told of while *wish* was granted.
 
         Most are our own changes. But a firewall may have been loaded meanwhile: if it is not sure
@@ -298,7 +279,7 @@ class Reconciler:
         """
         wish = self._next_wish()
         wish.topology, wish.gives_way = topology, gives_way
-        await _wait_granted(wish)
+        await wish.wait()
 
     @property
     def behind(self) -> frozenset[str]:
@@ -340,10 +321,10 @@ class Reconciler:
         wish = await self._look_at_all()
         return frozenset(() if wish.topology else (one.resource for one in wish.operations))
 
-    async def _look_at_all(self) -> _Wish:
+    async def _look_at_all(self) -> Wish:
         wish = self._next_wish()
         wish.everything = True
-        await _wait_granted(wish)
+        await wish.wait()
         return wish
 
     async def wanted(self) -> frozenset[Resource]:
@@ -375,14 +356,14 @@ class Reconciler:
             measured_mtu_bytes=self._measured_mtu_bytes,
         )
 
-    def _next_wish(self) -> _Wish:
+    def _next_wish(self) -> Wish:
         """Return the wish that the loop takes up next: the same for all calls before that."""
         if self._wish is None:
-            self._wish = _Wish()
+            self._wish = Wish()
         self._wake.set()
         return self._wish
 
-    async def _grant(self, wish: _Wish, nursery: trio.Nursery) -> None:
+    async def _grant(self, wish: Wish, nursery: trio.Nursery) -> None:
         if wish.topology is not None:
             known = self._topology
             if known is None or known.underlay != wish.topology.underlay:
@@ -407,12 +388,12 @@ class Reconciler:
         finally:
             wish.done.set()
 
-    def _pauses(self, wish: _Wish) -> bool:
+    def _pauses(self, wish: Wish) -> bool:
         if wish.topology is None:  # a look leaves the rules to the next converge()
             return bool(self._wish or self.with_old_rules)
         return wish.gives_way()
 
-    async def _try(self, topology: Topology, wish: _Wish) -> NotConverged | None:
+    async def _try(self, topology: Topology, wish: Wish) -> NotConverged | None:
         had_firewall = self._designer.tracks_vxlan
         try:
             operations = await self._converge(topology, wish)
@@ -455,7 +436,7 @@ class Reconciler:
             self._backlog.forget_later(due[0])
             logger.warning("old connections not ended error=%s", exc)
 
-    async def _converge(self, topology: Topology, wish: _Wish) -> list[Operation]:
+    async def _converge(self, topology: Topology, wish: Wish) -> list[Operation]:
         if self._desired is None:
             self._designer.care = await self._in_kernel(Pass.care)
             self._designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, os.uname().release)
@@ -488,7 +469,7 @@ class Reconciler:
         self._unsure = frozenset()
         return done
 
-    def _design(self, topology: Topology, wish: _Wish) -> Parts:
+    def _design(self, topology: Topology, wish: Wish) -> Parts:
         if wish.parts is None:
             mtu_bytes = self._underlay_mtu_bytes
             wish.parts = self._designer.design(self._leeway.as_ever(topology), mtu_bytes)
@@ -582,9 +563,3 @@ def usable_mtu_bytes(underlay_mtu_bytes: int) -> int:
     """
     least = MTU_BYTES_MIN + VXLAN_OVERHEAD_BYTES
     return min(max(underlay_mtu_bytes, least), LINK_MTU_BYTES_MAX)
-
-
-async def _wait_granted(wish: _Wish) -> None:
-    await wish.done.wait()
-    if wish.error is not None:
-        raise wish.error

@@ -29,14 +29,12 @@ from overlay.topology import IPAddress, IPNetwork, Listener, SandboxId, Topology
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import card_toward
 from swarmlet.agent.detour import Detour
-from swarmlet.agent.detours import place_of
-from swarmlet.agent.discovery import ip
 from swarmlet.agent.encryption import Encryption, Wanted
 from swarmlet.agent.following import Following
 from swarmlet.agent.gathering import Gathering
 from swarmlet.agent.localtopology import LocalTopology
 from swarmlet.agent.needs import NO_NODE, Needs
-from swarmlet.agent.pathmtu import PathMtus
+from swarmlet.agent.pathmtu import PathMtus, mtus_of
 from swarmlet.agent.reservations import Reservations
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.sixservers import MeshServers, SixServers
@@ -509,14 +507,8 @@ class HostNetwork:
         self._grant(wish)
 
     def _measure_paths(self, here: IPAddress) -> None:
-        others = {
-            address: node.underlay_mtu
-            for node in self.assignment.all(Kind.NODE, NodeView)
-            if node.id != self.node
-            and node.address
-            and (address := ip(place_of(node, here))).version == here.version
-        }
-        self._paths.want(self._reconciler.statistics().measured_mtu_bytes, others)
+        others = (node for node in self.assignment.all(Kind.NODE, NodeView) if node.id != self.node)
+        self._paths.want(self._reconciler.statistics().measured_mtu_bytes, mtus_of(others, here))
 
     def _encrypt(self, topology: Topology) -> dict[str, str]:
         """Have the tunnel for encrypted networks; return the sandboxes that must wait for it."""

@@ -11,16 +11,18 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import trio
 
 from overlay.topology import IPV6_MTU_BYTES_MIN, WIREGUARD_OVERHEAD_BYTES, IPAddress
 from swarmlet.agent.cards import mtu_toward
-from swarmlet.agent.detours import is_detour
+from swarmlet.agent.detours import is_detour, place_of
+from swarmlet.agent.discovery import ip
 from swarmlet.agent.echo import Echo, open_echo
 from swarmlet.quickclass import dataclass
+from swarmlet.session import NodeView
 from swarmlet.waiting import Bell, for_each, wait_any
 
 logger = logging.getLogger(__name__)
@@ -82,6 +84,15 @@ class _Result:
     def is_doubted(self, address: IPAddress) -> bool:
         """Whether the kernel has since been told of a narrower path, and drops full packets."""
         return 0 < mtu_toward(address) < min(self.kernel_bytes, self.narrow_bytes or self.ends[0])
+
+
+def mtus_of(nodes: Iterable[NodeView], here: IPAddress) -> dict[IPAddress, int]:
+    """Return where *nodes* are reached from the address *here*, with the MTU that each tells."""
+    return {
+        address: node.underlay_mtu
+        for node in nodes
+        if node.address and (address := ip(place_of(node, here))).version == here.version
+    }
 
 
 class PathMtus:
