@@ -2,16 +2,16 @@
 
 A backend more or less changes the rules of every sandbox on its network, and each of them has to
 forget an address that is gone. With hundreds that takes seconds, so it is done for a few at a time,
-and a new sandbox does not wait for all of them.
+and a new sandbox does not wait for all of them: a step ends early when one comes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sized
-from dataclasses import replace
+from collections.abc import Callable, Collection, Iterator, Sequence, Sized
+from dataclasses import dataclass, replace
+from itertools import batched
 
 from overlay.parts import LINKS, RULES, Parts
-from overlay.resources import HOST
 from overlay.retirement import Survivors, bystanders, concerned_sandboxes, survivors
 from overlay.topology import IPAddress, Topology
 
@@ -19,11 +19,31 @@ from overlay.topology import IPAddress, Topology
 RULES_A_STEP = 32
 #: Sandboxes that forget in one step. One with connections takes 10 ms, others much less.
 FORGETTING_A_STEP = 64
+#: A step may end after each so many sandboxes, but not before them: the line always moves.
+AT_A_TIME = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """The sandboxes that follow now, in their order. *ends_early* is asked from another thread."""
+
+    sandboxes: Sequence[str]
+    ends_early: Callable[[], bool]
+
+    def __iter__(self) -> Iterator[tuple[str, ...]]:
+        """Yield a few at a time; once at least, also if there are none."""
+        first, *others = [*batched(self.sandboxes, AT_A_TIME, strict=False)] or [()]
+        yield first
+        for some in others:
+            if self.ends_early():
+                return
+            yield some
 
 
 class Backlog:
     def __init__(self) -> None:
         self._old_rules: dict[str, None] = {}
+        self._following: list[str] = []  # left that line with the last next_rules()
         self._remembering: dict[str, None] = {}
         self._owed: list[tuple[Survivors, set[str]]] = []  # of each change, and who remembers
         self._failed: Survivors | None = None
@@ -55,13 +75,23 @@ class Backlog:
         has_new = any(part[0] == LINKS for part in wanted.keys() - known.keys())
         self._lets_pass, self._had_new = has_new and not self._had_new, has_new
         first = dict.fromkeys(id_ for id_ in self._old_rules if id_ in due)
-        self._old_rules = dict.fromkeys(list(first | due)[self._share(due, count) :])
-        return {**wanted, **{(RULES, id_): known[RULES, id_] for id_ in self._old_rules}}
+        line, share = list(first | due), self._share(due, count)
+        self._following, self._old_rules = line[:share], dict.fromkeys(line[share:])
+        return _with_known_rules(known, wanted, self._old_rules)
+
+    def step_of_rules(self, is_awaited: Callable[[], bool]) -> Step:
+        """Return those that follow by next_rules(). The step that ends the line is taken whole."""
+        return Step(self._following, is_awaited if self._old_rules else _never)
+
+    def put_back(self, known: Parts, wanted: Parts, left: Collection[str]) -> Parts:
+        """The step did not reach those *left*: they are first in line, with the *known* rules."""
+        self._old_rules = {id_: None for id_ in self._following if id_ in left} | self._old_rules
+        return _with_known_rules(known, wanted, left)
 
     def next_to_forget(
-        self, old: Topology | None, new: Topology
-    ) -> tuple[Survivors, set[str]] | None:
-        """Return what the kernel has to forget, and the namespaces that are to do so now.
+        self, old: Topology | None, new: Topology, is_awaited: Callable[[], bool]
+    ) -> tuple[Survivors, Step] | None:
+        """Return what the kernel has to forget, and who does so now besides the host.
 
         A sandbox forgets when it has its new rules: else a flow would find its old backend again.
         """
@@ -82,15 +112,18 @@ class Backlog:
         there = {sandbox.id for sandbox in new.sandboxes}
         waiting = [id_ for id_ in self._remembering if id_ in there]
         ready = [id_ for id_ in waiting if id_ not in self._old_rules]
-        now = set(ready[: self._share(waiting, FORGETTING_A_STEP)])
-        self._lets_pass = False
-        self._remembering = dict.fromkeys(id_ for id_ in waiting if id_ not in now)
+        now = ready[: self._share(waiting, FORGETTING_A_STEP)]
+        self._lets_pass, self._remembering = False, dict.fromkeys(waiting)
+        return keep, Step(now, is_awaited if len(now) < len(waiting) else _never)
+
+    def note_forgotten(self, done: Collection[str]) -> None:
+        """The host and the sandboxes *done* have forgotten what next_to_forget() said."""
+        self._remembering = dict.fromkeys(id_ for id_ in self._remembering if id_ not in done)
         self._owed = [
             (_without_host(one), left)
             for one, ids in self._owed
             if (left := ids & self._remembering.keys())
         ]
-        return keep, {HOST, *now}
 
     def _share(self, line: Sized, most: int) -> int:
         return 0 if self._lets_pass and len(line) > most else most
@@ -98,6 +131,14 @@ class Backlog:
     def forget_later(self, keep: Survivors) -> None:
         """The kernel failed at *keep*: nobody waits for it, and the next look begins again."""
         self._remembering, self._owed, self._failed = {}, [], keep
+
+
+def _never() -> bool:
+    return False
+
+
+def _with_known_rules(known: Parts, wanted: Parts, sandboxes: Collection[str]) -> Parts:
+    return {**wanted, **{(RULES, id_): known[RULES, id_] for id_ in sandboxes}}
 
 
 def _without_host(owed: Survivors) -> Survivors:

@@ -554,7 +554,8 @@ class Pass:
         """
         if where is None:
             where = {HOST, *(sandbox.id for sandbox in topology.sandboxes)}
-        forgetting.announce_arrivals(self._visits, topology, survivors)
+        if HOST in where:
+            forgetting.announce_arrivals(self._visits, topology, survivors)
         forgetting.end_flows(self._visits, self._memory.rulesets, topology, survivors, where)
         forgetting.forget_neighbours(self._visits, topology, survivors, where)
 

@@ -26,7 +26,7 @@ import trio
 
 from overlay.announcing import Announcer
 from overlay.apart import run_apart
-from overlay.backlog import RULES_A_STEP, Backlog
+from overlay.backlog import RULES_A_STEP, Backlog, Step
 from overlay.defaultbridge import members
 from overlay.desired import Designer
 from overlay.kernel import Failure, Memory, Pass
@@ -41,7 +41,7 @@ from overlay.plan import Operation, doubtful, plan
 from overlay.reopening import Reopenings
 from overlay.resources import HOST, Resource
 from overlay.shortcuts import can_cut_short
-from overlay.steps import NotConverged, apply_blindly, describe, look_and_mend
+from overlay.steps import NotConverged, apply_blindly, describe, forget, look_and_mend
 from overlay.topology import (
     IPV6_EXTRA_BYTES,
     MTU_BYTES_MIN,
@@ -266,19 +266,23 @@ class Reconciler:
             self._unsure |= set(namespaces)
 
     async def converge(
-        self, topology: Topology, gives_way: Callable[[], bool] = lambda: False
+        self,
+        topology: Topology,
+        gives_way: Callable[[], bool] = lambda: False,
+        is_awaited: Callable[[], bool] = lambda: False,
     ) -> None:
         """Make *topology* the wanted one, and return when the kernel is so.
 
         run() must be running. A call that is overtaken by another returns when the later
-        topology is reached. If *gives_way* says so it returns sooner, with sandboxes `behind`.
+        topology is reached. If *gives_way* says so it returns sooner, with sandboxes `behind`;
+        while *is_awaited*, which another thread asks, it does so in the middle of a step.
 
         Raises:
             NotConverged: the kernel could not be brought there; it is tried again with every
                 heal, since the topology stays the wanted one.
         """
         wish = self._next_wish()
-        wish.topology, wish.gives_way = topology, gives_way
+        wish.topology, wish.gives_way, wish.is_awaited = topology, gives_way, is_awaited
         await wish.wait()
 
     @property
@@ -374,11 +378,11 @@ class Reconciler:
         assert self._topology is not None
         try:
             wish.error = await self._try(self._topology, wish)
-            await self._forget(self._topology)
+            await self._forget(self._topology, wish)
             while self.behind and not self._pauses(wish):
                 if self.with_old_rules:
                     wish.error = await self._try(self._topology, wish)
-                await self._forget(self._topology)
+                await self._forget(self._topology, wish)
             await self._announcer.follow(self._topology)
             await self._reopenings.follow(self._topology, nursery)
         except Exception as exc:
@@ -424,14 +428,14 @@ class Reconciler:
             done = {sandbox: links_of(self._desired, sandbox) for sandbox in there - differing}
             await self._in_thread(partial(self._leeway.note, done, there=there))
 
-    async def _forget(self, topology: Topology) -> None:
+    async def _forget(self, topology: Topology, wish: Wish) -> None:
         """Make the kernel forget what it remembers of the topology before (retirement.py)."""
         old, self._remembered = self._remembered, topology
-        due = await self._in_thread(partial(self._backlog.next_to_forget, old, topology))
-        if due is None:
+        choose = partial(self._backlog.next_to_forget, old, topology, wish.is_awaited)
+        if (due := await self._in_thread(choose)) is None:
             return
         try:
-            await self._in_kernel(lambda kernel: kernel.forget(topology, *due))
+            self._backlog.note_forgotten(await self._in_kernel(partial(forget, topology, *due)))
         except OSError as exc:
             self._backlog.forget_later(due[0])
             logger.warning("old connections not ended error=%s", exc)
@@ -462,7 +466,9 @@ class Reconciler:
         else:
             stale, missing = changes(known, wanted)
             self._unsure = unsure | {r.namespace for r in stale | missing}
-            done, unsure = await self._change(stale, missing, unsure)
+            step = self._backlog.step_of_rules(wish.is_awaited)
+            done, unsure, left = await self._change(stale, missing, unsure, step)
+            wanted = self._desired = self._backlog.put_back(known, wanted, left)
             self._unsure = unsure
         if unsure is None or unsure:
             done += await self._reach(within(wanted, unsure), unsure)
@@ -483,23 +489,29 @@ class Reconciler:
             return True
 
     async def _change(
-        self, stale: frozenset[Resource], missing: frozenset[Resource], unsure: frozenset[str]
-    ) -> tuple[list[Operation], frozenset[str]]:
+        self,
+        stale: frozenset[Resource],
+        missing: frozenset[Resource],
+        unsure: frozenset[str],
+        step: Step,
+    ) -> tuple[list[Operation], frozenset[str], set[str]]:
         """Do what leads from what is known to what is wanted, but not in the namespaces *unsure*.
 
-        Return what was done, and the namespaces to look at now.
+        Return what was done, the namespaces to look at now, and those that *step* did not reach.
         """
         stale, missing = (
             frozenset(r for r in some if r.namespace not in unsure) for some in (stale, missing)
         )
         operations = plan(missing, stale)
         if not operations:
-            return [], unsure
+            return [], unsure, set()
         started = trio.current_time()
-        refused = await self._in_kernel(partial(apply_blindly, operations, self._leeway))
+        work = partial(apply_blindly, operations, step, self._leeway)
+        done, refused = await self._in_kernel(work)
         self._counts["passes"] += 1
         self._last_pass_seconds = trio.current_time() - started
-        return operations, unsure | refused | doubtful(operations)
+        left = {o.resource.namespace for o in operations} - {o.resource.namespace for o in done}
+        return done, unsure | refused | doubtful(done), left
 
     async def _measure(self, topology: Topology) -> None:
         """Find the underlay's MTU, or keep what it was while no interface has the address."""

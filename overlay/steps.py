@@ -7,12 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from overlay.backlog import Step
 from overlay.kernel import Failure, Pass
 from overlay.leeway import Leeway
 from overlay.naming import sandbox_port
 from overlay.plan import Create, Operation, link_of, plan, touched
 from overlay.resources import HOST, Namespace, Resource, Ruleset, Shortcut, ShortcutPort, Sysctl
-from overlay.topology import SandboxId
+from overlay.retirement import Survivors
+from overlay.topology import SandboxId, Topology
 
 #: Operations that an error or a log line names.
 NAMED_MAX = 3
@@ -95,11 +97,34 @@ def look_and_mend(
     return operations + [f.operation for f in unread], kernel.apply(operations) + unread
 
 
-def apply_blindly(operations: list[Operation], leeway: Leeway, kernel: Pass) -> frozenset[str]:
-    """Do *operations*, and return the namespaces in which that may have gone wrong."""
+def apply_blindly(
+    operations: list[Operation], step: Step, leeway: Leeway, kernel: Pass
+) -> tuple[list[Operation], frozenset[str]]:
+    """Do *operations*; those in the sandboxes of *step* last, and only as far as it goes.
+
+    Return what was done, and the namespaces in which that may have gone wrong.
+    """
     leeway.begin(operations)
-    failures = kernel.apply(operations)
-    return frozenset(kernel.doubted).union(*(touched(f.operation.resource) for f in failures))
+    later: dict[str, list[Operation]] = {sandbox: [] for sandbox in step.sandboxes}
+    done: list[Operation] = []
+    for operation in operations:
+        later.get(operation.resource.namespace, done).append(operation)
+    failures = kernel.apply(done)
+    for sandboxes in step:
+        some = [operation for sandbox in sandboxes for operation in later[sandbox]]
+        failures += kernel.apply(some)
+        done += some
+    failed = (touched(failure.operation.resource) for failure in failures)
+    return done, frozenset(kernel.doubted).union(*failed)
+
+
+def forget(topology: Topology, keep: Survivors, step: Step, kernel: Pass) -> set[str]:
+    """Have the host forget, and the sandboxes that *step* reaches; return those. Raises OSError."""
+    done: set[str] = set()
+    for sandboxes in step:
+        kernel.forget(topology, keep, sandboxes if done else {HOST, *sandboxes})
+        done.update(sandboxes)
+    return done
 
 
 def describe(operation: Operation) -> str:

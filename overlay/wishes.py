@@ -22,6 +22,7 @@ class Wish:
 
     topology: Topology | None = None
     gives_way: Callable[[], bool] = lambda: False
+    is_awaited: Callable[[], bool] = lambda: False
     everything: bool = False
     again: bool = False  # a second look at the host, for what was changed during the first
     done: trio.Event = field(default_factory=trio.Event)

@@ -120,6 +120,7 @@ class HostNetwork:
         self._is_leaving = False
         self._wish, self._done = Bell(), Bell()
         self._granted = 0  # the last wish that a pass has looked at
+        self._urgent = 0  # the last wish for a new sandbox, or for a container run by hand
         self._following = Following()
         self._waiting = 0  # callers, for a pass
         self._views: Mapping[SandboxId, NameView] = {}
@@ -316,6 +317,7 @@ class HostNetwork:
             self._needs.sandboxes.add(sandbox)
             self._unused.add(sandbox)
             self._wish.ring()
+            self._urgent = self._wish.rung
             await self.wait_attached(sandbox)
             self._unused.discard(sandbox)
         return self.path_of(sandbox)
@@ -353,6 +355,7 @@ class HostNetwork:
             self.surroundings.containers = local.host_ports
             self.surroundings.sandboxes = len(local.sandboxes)
             self._wish.ring()
+            self._urgent = self._wish.rung
 
     def set_configs(self, configs: Mapping[str, str]) -> None:
         """Take the documents of this host's configuration networks, by name (lans.py)."""
@@ -481,7 +484,10 @@ class HostNetwork:
             self.topology = topology = self._drafts.same("topology", topology)
             try:
                 await self._reconciler.converge(
-                    topology, gives_way=lambda: self._waiting > 0 or self._wish.rung > wish
+                    topology,
+                    gives_way=lambda: self._waiting > 0 or self._wish.rung > wish,
+                    # A crowd would cut every step short, and the others would lag for long.
+                    is_awaited=lambda: self._urgent > wish and not self.turns.is_crowded,
                 )
                 differing: dict[str, str] = {}
                 self._misconfigured = {}

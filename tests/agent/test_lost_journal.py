@@ -58,7 +58,7 @@ async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Star
     async with host.daemon(assigned(WEB)):
         await until(lambda: bool(host.runtime.starts))
 
-    async def converge(_: SlowKernel, topology: Topology, gives_way: Callable[[], bool]) -> None:
+    async def converge(_: SlowKernel, topology: Topology, **_hints: Callable[[], bool]) -> None:
         await trio.lowlevel.checkpoint()
         passes.append({sandbox.id for sandbox in topology.sandboxes})
 

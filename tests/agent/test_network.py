@@ -47,7 +47,7 @@ class SlowKernel:
         task_status.started()
         await trio.sleep_forever()
 
-    async def converge(self, topology: Topology, gives_way) -> None:
+    async def converge(self, topology: Topology, gives_way, is_awaited) -> None:
         await trio.sleep(SLOW)
         raise NotConverged([Create(self.refused)], [])
 
@@ -105,7 +105,7 @@ async def test_a_backend_waits_for_a_crowd_of_tasks_but_not_for_ever(
 ) -> None:
     backends: list[int] = []
 
-    async def converge(self: SlowKernel, topology: Topology, gives_way) -> None:
+    async def converge(self: SlowKernel, topology: Topology, gives_way, is_awaited) -> None:
         await trio.lowlevel.checkpoint()
         backends.extend(len(vip.backends) for vip in topology.virtual_ips)
 
@@ -129,7 +129,7 @@ async def test_while_sandboxes_lag_a_new_one_is_made_and_the_leader_is_not_told(
 ) -> None:
     steps, names = 0, {}
 
-    async def converge(self: SlowKernel, topology: Topology, gives_way) -> None:
+    async def converge(self: SlowKernel, topology: Topology, gives_way, is_awaited) -> None:
         nonlocal steps
         while True:
             await trio.sleep(1)
@@ -154,6 +154,32 @@ async def test_while_sandboxes_lag_a_new_one_is_made_and_the_leader_is_not_told(
                 await trio.sleep(1)
         await trio.sleep(1)
         assert names["t5"] != known
+
+
+@pytest.mark.parametrize(
+    ("comes", "cuts_short"), [("task", True), ("crowd", False), ("assignment", False)]
+)
+async def test_a_new_sandbox_cuts_a_step_short_unless_a_crowd_comes(
+    tmp_path, monkeypatch, autojump_clock, comes, cuts_short
+):
+    asked = []
+
+    async def converge(self: SlowKernel, topology: Topology, gives_way, is_awaited) -> None:
+        await trio.sleep(SLOW)
+        asked.append(is_awaited())
+
+    monkeypatch.setattr(SlowKernel, "converge", converge)
+    async with slow_host(tmp_path, monkeypatch) as host, trio.open_nursery() as nursery:
+        await trio.sleep(SLOW / 2)
+        for _ in range(network.ATTACH_AT_ONCE + 1 if comes == "crowd" else 0):
+            nursery.start_soon(stand_in_line, host)
+        if comes == "assignment":
+            host.assign(host.assignment)
+            await host.wait_pass()
+        else:
+            await host.attach("late")
+        assert asked == [cuts_short, False]
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_sandbox_that_cannot_be_made_is_given_up_and_keeps_nobody(

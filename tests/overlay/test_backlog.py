@@ -64,6 +64,43 @@ async def test_a_new_sandbox_is_first_and_the_others_follow_in_turn(cluster: Lab
     assert not keeper.behind
 
 
+@pytest.fixture
+def three_at_a_step(one_at_a_step, monkeypatch):
+    monkeypatch.setattr(reconciler, "RULES_A_STEP", 3)
+    monkeypatch.setattr(backlog, "FORGETTING_A_STEP", 3)
+    monkeypatch.setattr(backlog, "AT_A_TIME", 1)
+
+
+async def hurry(keeper: reconciler.Reconciler, topology: Topology) -> None:
+    await keeper.converge(topology, gives_way=lambda: True, is_awaited=lambda: True)
+
+
+async def test_a_step_ends_early_for_one_who_waits(cluster: Lab, three_at_a_step) -> None:
+    keeper = await begin(cluster)
+    async with conversation(place(cluster, CLIENTS[1]), VIP, 80) as ask:
+        assert await ask() == "web1"
+        await hurry(keeper, served_by(cluster, WEB[1]))
+        assert await backends_of(cluster, CLIENTS) == ["web2", "web1", "web1", "web1"]
+        assert keeper.with_old_rules == {task.name for task in CLIENTS[1:]}
+        assert await keeper.heal() == 0, "what was not done is known not to be"
+        # Those that the step did not reach have kept their places in the line.
+        await hurry(keeper, served_by(cluster, WEB[2]))
+        assert await backends_of(cluster, CLIENTS) == ["web2", "web3", "web1", "web1"]
+        await hurry(keeper, served_by(cluster, WEB[2]))
+        assert await backends_of(cluster, CLIENTS) == ["web3"] * 4, "the last step is whole"
+        await keeper.converge(served_by(cluster, WEB[2]))
+        assert (await ask(), keeper.behind) == ("web3", frozenset())
+
+
+async def test_forgetting_ends_early_too_and_goes_on_later(cluster: Lab, three_at_a_step) -> None:
+    keeper, gone = await begin(cluster), WEB[1].address(SHOP)
+    without = await known_then_gone(cluster, gone)
+    await hurry(keeper, without)
+    assert knowing(cluster, gone) == len(CLIENTS) - 1
+    await hurry(keeper, without)
+    assert (knowing(cluster, gone), keeper.behind) == (0, frozenset())
+
+
 async def test_datagrams_of_a_sandbox_that_lagged_move_on_too(cluster: Lab) -> None:
     keeper = await begin(cluster)
     async with conversation(place(cluster, CLIENTS[-1]), VIP, 80) as ask:
@@ -74,24 +111,29 @@ async def test_datagrams_of_a_sandbox_that_lagged_move_on_too(cluster: Lab) -> N
         assert await ask() == "web2"
 
 
+def knowing(lab: Lab, address) -> int:
+    return sum(f"{address} " in run_in(place(lab, c), "ip", "neighbour") for c in CLIENTS)
+
+
+async def known_then_gone(lab: Lab, address) -> Topology:
+    """Have all clients talk to *address*, and return the topology without it."""
+    for client in CLIENTS:
+        await ask_tcp(place(lab, client), address, 80)
+    whole = served_by(lab, WEB[0])
+    return replace(whole, endpoints=tuple(e for e in whole.endpoints if e.address != address))
+
+
 async def test_each_sandbox_forgets_an_address_that_is_gone(cluster: Lab, monkeypatch) -> None:
     keeper, gone = await begin(cluster), WEB[1].address(SHOP)
-
-    def knowing() -> int:
-        return sum(f"{gone} " in run_in(place(cluster, c), "ip", "neighbour") for c in CLIENTS)
-
-    for client in CLIENTS:
-        await ask_tcp(place(cluster, client), gone, 80)
-    whole = served_by(cluster, WEB[0])
-    without = replace(whole, endpoints=tuple(e for e in whole.endpoints if e.address != gone))
+    without = await known_then_gone(cluster, gone)
     await keeper.converge(without, gives_way=lambda: True)
-    assert knowing() == len(CLIENTS) - 1
+    assert knowing(cluster, gone) == len(CLIENTS) - 1
     with monkeypatch.context() as patch:
         patch.setattr(Pass, "forget", Mock(side_effect=OSError(errno.ENOBUFS, "no room")))
         await keeper.converge(without)
-    assert (knowing(), keeper.behind) == (len(CLIENTS) - 1, frozenset())
+    assert (knowing(cluster, gone), keeper.behind) == (len(CLIENTS) - 1, frozenset())
     await keeper.heal()
-    assert knowing() == 0
+    assert knowing(cluster, gone) == 0
 
 
 @pytest.mark.parametrize("entry", ["asked for", "of its last owner"])
