@@ -18,6 +18,7 @@ from overlay.netlink import RTM_NEWNEIGH
 from overlay.notices import Notices, Told, messages
 from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS
 from overlay.topology import Topology, VirtualIp
+from overlay.wishes import Wish
 from tests.lab import eventually
 from tests.overlay.lab import (
     Host,
@@ -174,10 +175,10 @@ async def test_damage_during_a_change_is_found_as_soon(
         await rest(host)
         forget = host.reconciler._forget
 
-        async def meddle(topology: Topology) -> None:
+        async def meddle(topology: Topology, wish: Wish) -> None:
             monkeypatch.undo()
             run_in(host.namespace, *damage.split())
-            await forget(topology)
+            await forget(topology, wish)
 
         # The last step of a change: all that the kernel tells of might be our own doing.
         monkeypatch.setattr(host.reconciler, "_forget", meddle)
