@@ -30,7 +30,7 @@ class Drafts:
         if known is None or basis is None or (known[0] is not basis and known[0] != basis):
             made: object = work()
             known = basis, known[1] if known is not None and known[1] == made else made
-        self._now[key] = known
+        self._now[key] = basis, known[1]  # the newer of two equal ones: the next may be that
         return known[1]  # type: ignore[return-value]
 
     def each[T, *Basis](

@@ -291,7 +291,9 @@ def _sandboxes(
         return local_sandbox(sandbox, attachments_of(sandbox), gateway, gateways[sandbox.id])
 
     for task in tasks:
-        basis = task, gateway, gateways[task.id], [networks.get(e.network) for e in task.endpoints]
+        # Not the whole task: it changes twice more when it is to stop, with hundreds of others.
+        own = task.template, task.endpoints, [networks.get(e.network) for e in task.endpoints]
+        basis = own, gateway, gateways[task.id]
         make = partial(_sandbox, task, networks, gateway, gateways[task.id])
         made = drafts.make(task.id, basis, make)
         if more := local.of_tasks.get(task.id):
