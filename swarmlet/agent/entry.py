@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import trio
 
@@ -19,7 +19,7 @@ from swarmlet.model import End, Observation, TaskId, TaskState
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
 from swarmlet.session import TaskAssignment
-from swarmlet.waiting import Bell
+from swarmlet.waiting import Bell, wait_in_crowd
 
 
 @dataclass(slots=True)
@@ -113,6 +113,21 @@ class Entry:
                 for one in containers
             )
         )
+
+    def is_news(self, task: TaskAssignment | None) -> bool:
+        """Whether its loop has to look at *task*, which is to take the place of the one here.
+
+        A look starts its checks again, and labels are only read when a container is made.
+        """
+        runs = self.progress.phase is Phase.RUNNING
+        if not runs or task is None or self.task is None or task.template.companions:
+            return True
+        return replace(self.task, service_labels=task.service_labels) != task
+
+    async def wait_news(self, rung: int) -> None:
+        """Return when the bell is beyond *rung*. A change of a service wakes all its tasks."""
+        await self.bell.wait_beyond(rung)
+        await wait_in_crowd()
 
     def cause_of(self, container: str) -> Cause:
         return self.causes.get(container, NO_CAUSE)

@@ -60,7 +60,7 @@ class Watching:
                 return
             await trio.sleep_forever()
 
-        waits: list[Callable[[], Awaitable[object]]] = [partial(entry.bell.wait_beyond, rung)]
+        waits: list[Callable[[], Awaitable[object]]] = [partial(entry.wait_news, rung)]
         if not self.companions.go_on(entry, task, entry.container):
             waits += [follow, check]
         if task.template.companions:

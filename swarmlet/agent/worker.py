@@ -207,10 +207,12 @@ class Worker:
             entry = self._entries[id_] = Entry(id_, task, held=0.0, changed_at=time.time())
             self._nursery.start_soon(self._run_task, entry)
         elif entry.task is not task and entry.task != task:  # most are the same object
+            is_news = entry.is_news(task)
             entry.task, entry.gone = task, None if task else entry.task
             if entry.interrupt is not None and (task is None or task.desired > Desired.RUNNING):
                 entry.interrupt.cancel()
-            entry.bell.ring()
+            if is_news:
+                entry.bell.ring()
 
     async def stop_all(self) -> None:
         """End every task of this node, which leaves the cluster, in the time that each may take."""
@@ -281,7 +283,7 @@ class Worker:
                 await self._stopping.halt(entry, task, self._service_of(task))
             self._halted.add(entry.id)
             self._cleared.ring()
-            await entry.bell.wait_beyond(rung)
+            await entry.wait_news(rung)
         elif operation is None:
             await self._wait(entry, task, rung)
         elif not isinstance(operation, SUSPECT):
@@ -290,7 +292,7 @@ class Worker:
             entry.error = why
             self._tell(entry)
             with trio.move_on_after(LOOK_AGAIN):
-                await entry.bell.wait_beyond(rung)
+                await entry.wait_news(rung)
         elif not isinstance(operation, Start) or await self._begin(entry, task):
             with self._boundary.handling(entry.key):
                 await self._perform(entry, task, operation)
@@ -303,7 +305,7 @@ class Worker:
     async def _wait(self, entry: Entry, task: TaskAssignment, rung: int) -> None:
         """Return when the assignment changed, or the container did something."""
         if entry.progress.phase is not Phase.RUNNING:
-            await entry.bell.wait_beyond(rung)
+            await entry.wait_news(rung)
             return
         if entry.cause_of(entry.container).fault:
             await self._stopping.stop(entry, task)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,9 +12,10 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.endings import ENDING_AT_ONCE, PARTING_AT_ONCE, PARTING_TURN, STOPPING_TURN
 from swarmlet.agent.following import Following
 from swarmlet.agent.making import MAKING_AT_ONCE, MAKING_TURN, Making
+from swarmlet.agent.watching import Watching
 from swarmlet.agent.worker import Worker
 from swarmlet.model import Desired, TaskId
-from swarmlet.waiting import Bell, FairTurns
+from swarmlet.waiting import CROWD_AT_ONCE, Bell, FairTurns
 from tests.agent.test_worker_faults import Host, assigned, until
 from tests.doubles import do_without_threads
 
@@ -104,6 +106,38 @@ async def test_a_task_that_is_gone_costs_no_look_at_all_others(
         monkeypatch.setattr(Worker, "assign", lambda *_: looks.append(1))
         await until(lambda: len(worker.tasks) == 1)
     assert not looks
+
+
+def changed(assignment: Assignment, **fields) -> Assignment:
+    records = {key: replace(task, **fields) for key, task in assignment.records.items()}
+    return replace(assignment, records=records)
+
+
+async def test_a_change_of_all_tasks_wakes_a_few_in_each_round_and_a_label_none(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    host, rounds, watched = Host(tmp_path), 0, []
+    ids = [TaskId(f"t{number}") for number in range(5 * CROWD_AT_ONCE)]
+    watch = Watching.run
+
+    async def note(*arguments):
+        watched.append(rounds)
+        return await watch(*arguments)
+
+    async with host.daemon(assigned(*ids)) as worker:
+        await until(lambda: len(host.runtime.starts) == len(ids))
+        await trio.sleep(60)
+        monkeypatch.setattr(Watching, "run", note)
+        worker.assign(changed(assigned(*ids), service_labels={"shift": "night"}))
+        await trio.sleep(60)
+        assert not watched
+        assert all(entry.task and entry.task.service_labels for entry in worker.tasks.values())
+        worker.assign(changed(assigned(*ids), spec_version=7))
+        while len(watched) < len(ids):
+            rounds += 1
+            await trio.lowlevel.checkpoint()
+    # The test's own count may be taken before or after them in a round.
+    assert max(map(watched.count, watched)) <= 2 * CROWD_AT_ONCE
 
 
 def test_an_index_is_applied_when_the_last_sandbox_has_it_though_changes_keep_coming() -> None:
