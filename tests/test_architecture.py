@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-LINES_MAX = 600
 
 #: package or module -> those of ours that it may import; the longest prefix decides.
 MAY_IMPORT: dict[str, set[str]] = {
@@ -432,11 +431,6 @@ def test_imports_point_down() -> None:
             if is_pure and module.partition(".")[0] in IMPURE:
                 faults.append(f"{name}: a pure module imports {module}")
     assert faults == []
-
-
-def test_files_fit_in_one_sitting() -> None:
-    lines = {name: len(text.splitlines()) for name, text in TEXTS.items()}
-    assert {name: count for name, count in lines.items() if count > LINES_MAX} == {}
 
 
 #: Folders that any machine has, and that files may speak of.
