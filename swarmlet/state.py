@@ -74,9 +74,9 @@ CLASSES: dict[Table, type[Any]] = {
 }
 
 SNAPSHOT_FORMAT = 1
-#: The version of the records: raise it when one gets another field, or a value that it never had
-#: (tests/test_records.py insists).
-SCHEMA: Final = 24
+#: The version of the records. The first change of a record after a release raises it, so each
+#: release has one (tests/test_records.py insists).
+SCHEMA: Final = 25
 #: Tables that the first SCHEMA did not have, with the one that brought them. An older manager can
 #: apply no change of them, so they are used once all managers know them (manager/levels.py).
 SINCE: Final[Mapping[Table, int]] = {Table.IMAGE_TAG: 9, Table.CONTAINER_ENDPOINT: 9}

@@ -20,6 +20,8 @@ from swarmlet import state
 from swarmlet.state import SCHEMA
 
 RECORDS = Path(__file__).with_name("records.txt")
+#: The SCHEMA of the last release. Records may change under a higher one until that is released.
+RELEASED = 24
 ADVICE = """the records of the replicated state have changed, and SCHEMA is {schema} still.
 
 {diff}
@@ -71,9 +73,9 @@ def test_who_changes_a_record_raises_the_schema(request: pytest.FixtureRequest) 
     recorded, now = RECORDS.read_text(), described()
     if recorded == now:
         return
-    if f"schema {SCHEMA}\n" in recorded:
+    if SCHEMA == RELEASED:
         diff = unified_diff(recorded.splitlines(), now.splitlines(), lineterm="", n=0)
         pytest.fail(ADVICE.format(schema=SCHEMA, diff="\n".join(diff)), pytrace=False)
     if not request.config.getoption("--rewrite"):
-        pytest.fail(f"SCHEMA is {SCHEMA} now: run this test with --rewrite", pytrace=False)
+        pytest.fail("the records have changed: run this test with --rewrite", pytrace=False)
     RECORDS.write_text(now)

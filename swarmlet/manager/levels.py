@@ -75,6 +75,9 @@ CONSTRAINT_SIGNS = 23
 FREE_POOLS = 24
 #: Since when a network may have an MTU under 576: an older node could not build its topology.
 SMALL_MTU = 24
+#: The level of the release that made the defaults safe. An older leader would move a replica away
+#: from its volumes, and would drop the fields that came with it.
+SAFE_DEFAULTS = 25
 
 
 def next_step(view: View) -> Step:
