@@ -272,5 +272,7 @@ virtual_environment() {
       die "pip install failed: see above"
     printf '%s' "$stamp" > "$venv/installed"
   fi
+  # An editable install would keep the version of the commit at which it was made.
+  "$venv/bin/python" -Bc 'import pathlib, setup; setup.stamp(pathlib.Path.cwd())'
   export PATH=$venv/bin:$PATH
 }

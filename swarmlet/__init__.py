@@ -49,9 +49,13 @@ if TYPE_CHECKING:
 else:
     ModuleType = type(sys)
 
-#: The version of this release; pyproject.toml takes it from here. Asking the installed package for
-#: it (importlib.metadata) costs a process a megabyte.
-VERSION = "0.1.0"
+#: The version of this build, which setup.py writes down. Asking the installed package for it
+#: (importlib.metadata) would cost each process a megabyte.
+VERSION: str
+try:
+    from swarmlet._version import VERSION as VERSION
+except ImportError:  # a source tree that was never installed
+    VERSION = "0+unknown"
 
 # The rest leads an import that would fail to oldnames.py, which knows what has moved since the
 # first release. It is here because a file of its own would be one more import for each process.

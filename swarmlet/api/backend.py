@@ -91,7 +91,7 @@ class LocalStatus:
     state: LocalState
     name: str  # the host's
     version: str  # swarmlet's
-    engine_version: str = ""  # what Docker's clients are told in its place
+    engine_version: str = ""  # the Docker version to report; "": the one that matches the API
     node_id: NodeId = NO_NODE
     cluster_id: ClusterId = NO_CLUSTER
     role: Role = Role.WORKER
@@ -111,10 +111,6 @@ class LocalStatus:
     @property
     def in_swarm(self) -> bool:
         return self.state is not LocalState.INACTIVE
-
-    @property
-    def reported_version(self) -> str:
-        return self.engine_version or self.version
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

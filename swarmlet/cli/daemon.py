@@ -327,7 +327,7 @@ REGISTRIES, REMOTE = "Registry options", "Options for clients on other hosts"
 @option(
     "--engine-version",
     metavar="VERSION",
-    help="Docker version to report to tools that check it, such as 29.0.0 (default: swarmlet's).",
+    help="Docker version to report, such as 29.0.0 (default: the one that matches the API).",
 )
 @option(
     "--log-level",

@@ -77,7 +77,7 @@ class Settings:
     tlskey: str = ""
     registry_port: int = 5000  # on 127.0.0.1; 0: none
     keep_images: str = "whole"  # or "unpacked", of those that other nodes have
-    engine_version: str = ""  # for Docker's clients; "": our own
+    engine_version: str = ""  # for Docker's clients; "": the one that matches the API
 
     @property
     def programs(self) -> dict[str, str]:

@@ -11,7 +11,7 @@ from swarmlet.quickclass import dataclass
 from swarmlet.session import PROTOCOL
 
 FORMAT = 1
-VERSION_BYTES_MAX = 32
+VERSION_BYTES_MAX = 48
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

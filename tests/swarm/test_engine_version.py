@@ -7,6 +7,7 @@ import json
 import pytest
 
 from swarmlet import VERSION
+from swarmlet.api.calls.router import DOCKER_VERSION
 from tests.lab import Lab
 
 pytestmark = pytest.mark.level5
@@ -24,3 +25,10 @@ async def test_docker_s_clients_get_the_version_that_is_set_and_ours_its_own() -
         for command, format_ in ("version", "{{.Server.Version}}"), ("info", "{{.ServerVersion}}"):
             said = await host.run("swarmlet", command, "--format", format_)
             assert said.stdout.strip() == VERSION
+        await host.stop_daemon()
+        await host.start_daemon()
+        await host.wait_ready()
+        said = await host.run("docker", "version", "--format", "{{.Server.Version}}")
+        assert said.stdout.strip() == DOCKER_VERSION
+        await host.run("swarmlet", "init")
+        assert VERSION in (await host.run("swarmlet", "node", "ls")).stdout

@@ -72,6 +72,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 API_VERSION = (1, 57)
+#: The Docker Engine release that has this API. Many clients check it in place of the API version.
+DOCKER_VERSION = "29.9.0"
 API_VERSION_MIN = (1, 24)
 
 #: The first match decides.

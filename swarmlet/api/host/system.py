@@ -40,7 +40,7 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import API_VERSION, API_VERSION_MIN
+from swarmlet.api.calls.router import API_VERSION, API_VERSION_MIN, DOCKER_VERSION
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.docker.times import timestamp
@@ -99,7 +99,7 @@ async def version(call: Call) -> Answer:
     newest, oldest = "{}.{}".format(*API_VERSION), "{}.{}".format(*API_VERSION_MIN)
     uname = os.uname()
     architecture = ARCHITECTURES.get(uname.machine, uname.machine)
-    built = _installed_at()
+    built, engine = _installed_at(), here.engine_version or DOCKER_VERSION
     details = {
         "ApiVersion": newest,
         "Arch": architecture,
@@ -116,10 +116,10 @@ async def version(call: Call) -> Answer:
         {
             "Platform": {"Name": "swarmlet"},
             "Components": [
-                {"Name": "Engine", "Version": here.reported_version, "Details": details},
+                {"Name": "Engine", "Version": engine, "Details": details},
                 {"Name": "swarmlet", "Version": here.version, "Details": own},
             ],
-            "Version": here.reported_version,
+            "Version": engine,
             "ApiVersion": newest,
             "MinAPIVersion": oldest,
             "GitCommit": "",
@@ -155,7 +155,7 @@ async def info(call: Call) -> Answer:
     document: dict[str, Any] = {
         "ID": here.node_id or _engine_id(here.state_dir),
         "Name": here.name,
-        "ServerVersion": here.reported_version,
+        "ServerVersion": here.engine_version or DOCKER_VERSION,
         "Swarmlet": {"Version": here.version},
         "Driver": "overlayfs",
         "DriverStatus": [
