@@ -107,7 +107,7 @@ class Tunnel:
     *route_mtu_bytes* is 0, none of them is larger, but for those that measure a path.
 
     Peers with the keys in *again* are removed and added if they have never answered: see greet().
-    In a *review* those are whose session has run out: see changes().
+    So are those in *reset*, and in a *review* those whose session has run out: see changes().
     """
 
     namespace: str
@@ -119,6 +119,7 @@ class Tunnel:
     again: tuple[str, ...] = ()
     review: bool = False
     route_mtu_bytes: int = 0
+    reset: tuple[str, ...] = ()
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))
@@ -322,7 +323,7 @@ def make(tunnel: Tunnel) -> None:
         is_program = (SOCKETS / f"{device.link}.sock").exists()
         engine: Engine = Program(device.link) if is_program else Kernel(device.link)
         again = tunnel.again if device is tunnel.devices[0] else ()
-        new, gone = changes(engine, tunnel.peers, again, review=tunnel.review)
+        new, gone = changes(engine, tunnel.peers, again, review=tunnel.review, reset=tunnel.reset)
         # An address is one peer's at a time: it goes from the old one to the new one.
         engine.set_up(device, new, gone)
         greeted.update(new)
@@ -331,16 +332,23 @@ def make(tunnel: Tunnel) -> None:
 
 
 def changes(
-    engine: Engine, peers: Collection[Peer], again: Iterable[str], *, review: bool
+    engine: Engine,
+    peers: Collection[Peer],
+    again: Iterable[str],
+    *,
+    review: bool,
+    reset: Iterable[str] = (),
 ) -> tuple[list[Peer], set[str]]:
     """Return the peers to add or change, and the keys to remove before that.
 
-    A *review* removes and adds the peers whose session has run out. Only so WireGuard forgets the
-    time in their last handshake, and takes those of a host whose clock has gone back.
+    WireGuard refuses a handshake whose timestamp is older than the peer's last one, until the peer
+    is removed and added. That is done for the keys in *reset*, whose hosts have set their clocks.
+    In case that news was missed, a *review* does it for the peers whose session has run out.
     """
     known, met, now = {peer.key: peer for peer in engine.peers()}, engine.met(), time.time()
     gone = known.keys() - {peer.key for peer in peers}
     gone |= (known.keys() & again) - met.keys()
+    gone |= known.keys() & reset
     if review:
         gone |= {key for key, at in met.items() if abs(now - at) > SESSION_SECONDS}
     new = []
@@ -466,6 +474,7 @@ def read(document: Mapping[str, Any]) -> Tunnel:
         again=tuple(document.get("again", ())),  # an older daemon may still run after an upgrade
         review=document.get("review", False),
         route_mtu_bytes=document.get("route_mtu_bytes", 0),
+        reset=tuple(document.get("reset", ())),
     )
 
 

@@ -435,6 +435,8 @@ class ClusterView:
     images: tuple[str, ...] = ()  # digests that current and previous specs name
     gossip_knobs: Mapping[str, str] = field(default_factory=dict)
     trust: TrustView | None = None
+    encrypt_networks: bool = False
+    tunnel_keys_known: bytes = b""  # as in Cluster
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -60,7 +60,9 @@ class Side:
     async def init(self) -> None:
         port = PORT if self.side == OURS else DOCKER_PORT
         address = f"{self.first.address}:{port}"
-        request = {"ListenAddr": address, "AdvertiseAddr": address, "ForceNewCluster": False}
+        request: dict[str, object] = {"ListenAddr": address, "AdvertiseAddr": address}
+        if self.side == OURS:  # as Docker does; encrypted networks have rows of their own
+            request["Spec"] = {"Swarmlet": {"EncryptNetworks": False}}
         await self.call(self.first, "POST", "/swarm/init", request)
 
     async def join(self, host: Host, *, manager: bool = False) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 
 from swarmlet.runtime.pids import seconds_since, start_ticks
@@ -18,3 +19,11 @@ def boot_seconds_left() -> float:
 
 def is_booting() -> bool:
     return boot_seconds_left() > 0
+
+
+def booted_at() -> float:
+    """Return when this host booted, in Unix time. It moves with the clock when that is set."""
+    with suppress(OSError):
+        ticks = start_ticks(1)
+        return time.time() - seconds_since(ticks)
+    return time.time() - seconds_since(0)

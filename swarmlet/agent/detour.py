@@ -36,7 +36,6 @@ from swarmlet.agent.encryption import (
     Review,
     can_encrypt,
     is_made,
-    make_tunnel,
     new_key_pair,
 )
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
@@ -139,6 +138,12 @@ class Detour:
                 wanted = self._as_tunnel(self._end, own.port, nodes, alive)
         if wanted != self._tunnel:
             self._tunnel = wanted
+            self._bell.ring()
+
+    def reset(self, key: str) -> None:
+        """The host with that public *key* has booted or set its clock."""
+        if self._tunnel is not None:
+            self._review.reset.add(key)
             self._bell.ring()
 
     def _make_end(self, nodes: Iterable[NodeView]) -> bool:
@@ -250,7 +255,7 @@ class Detour:
             await self._review.if_due(tunnel)
             return
         self._made = None  # a try that fails may have changed a part
-        if fault := await make_tunnel(tunnel):
+        if fault := await self._review.make(tunnel):
             if fault != self.fault:
                 logger.warning("detour not made reason=%s", fault)
         else:

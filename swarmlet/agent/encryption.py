@@ -12,7 +12,7 @@ import shutil
 import socket
 import time
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
@@ -63,20 +63,32 @@ class Wanted:
 
 
 class Review:
-    """Has a tunnel made again now and then, for the sessions that have run out (tunnel.changes)."""
+    """Has WireGuard forget the last handshakes of hosts whose clocks may have gone back.
+
+    That is done at once for the keys in *reset*, and every few minutes for sessions that have run
+    out (tunnel.changes).
+    """
 
     def __init__(self) -> None:
         self._due: float | None = None
+        self.reset: set[str] = set()
 
     async def if_due(self, tunnel: Tunnel) -> None:
         if not tunnel.peers:
             return
         if self._due is None:
             self._due = trio.current_time() + random.uniform(*REVIEW)
-        elif trio.current_time() >= self._due:
+        if self.reset or trio.current_time() >= self._due:
             self._due = None
-            if fault := await make_tunnel(replace(tunnel, review=True)):
+            if fault := await self.make(replace(tunnel, review=True)):
                 logger.warning("tunnel not reviewed reason=%s", fault)
+
+    async def make(self, tunnel: Tunnel) -> str:
+        """As make_tunnel(), with the resets that are due."""
+        reset, self.reset = self.reset, set()
+        if fault := await make_tunnel(replace(tunnel, reset=tuple(sorted(reset)))):
+            self.reset |= reset
+        return fault
 
 
 class Encryption:
@@ -103,15 +115,21 @@ class Encryption:
         """What other nodes are told; nothing if this host cannot encrypt."""
         return self._keys.public if self._keys is not None else ()
 
-    def want(self, wanted: Wanted | None, epoch: int, listed: tuple[str, ...]) -> None:
+    def want(self, wanted: Wanted | None, epoch: int, listed: tuple[str, ...] | None) -> None:
         """Have the tunnel as *wanted*; None: no network here is encrypted.
 
-        *epoch* is gossip's, *listed* are this node's keys as the managers have them.
+        *epoch* is gossip's, *listed* are this node's keys as all nodes know them, if that is sure.
         """
-        if listed != self._listed.public:
+        if listed is not None and listed != self._listed.public:
             self._listed = Listed(listed, time.time())
         if (wanted, epoch) != (self._wanted, self._epoch):
             self._wanted, self._epoch = wanted, epoch
+            self._bell.ring()
+
+    def reset(self, keys: Iterable[str]) -> None:
+        """The host with these public *keys* has booted or set its clock."""
+        if self._wanted is not None:
+            self._review.reset.update(keys)
             self._bell.ring()
 
     async def forget(self) -> None:
@@ -207,7 +225,7 @@ class Encryption:
             await self._review.if_due(tunnel)
             return
         before, self._made = self._made, None
-        if fault := await make_tunnel(tunnel):
+        if fault := await self._review.make(tunnel):
             if fault != self.fault:
                 logger.warning("tunnel not made reason=%s", fault)
             # The keys' next step waits: it might give up the only device that works.

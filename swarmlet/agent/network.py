@@ -25,11 +25,12 @@ from overlay.names import NameView
 from overlay.resolver import SocketKeeper
 from overlay.resources import Resource
 from overlay.savedsettings import PROC_SYS_NET
-from overlay.topology import IPAddress, IPNetwork, Listener, SandboxId, Topology
+from overlay.topology import IPAddress, IPNetwork, Listener, Protocol, SandboxId, Topology
+from overlay.tunnel import MISSING
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.cards import card_toward
 from swarmlet.agent.detour import Detour
-from swarmlet.agent.encryption import Encryption, Wanted
+from swarmlet.agent.encryption import BEGINS, Encryption, Wanted, can_encrypt
 from swarmlet.agent.following import Following
 from swarmlet.agent.gathering import Gathering
 from swarmlet.agent.localtopology import LocalTopology
@@ -39,9 +40,9 @@ from swarmlet.agent.reservations import Reservations
 from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.sixservers import MeshServers, SixServers
 from swarmlet.agent.surroundings import Surroundings
-from swarmlet.agent.tunnelkeys import peers
+from swarmlet.agent.tunnelkeys import known_to_all, peers, public_keys
 from swarmlet.boundary import UNMARKED, Boundary
-from swarmlet.model import NodeId
+from swarmlet.model import NodeId, tunnel_port
 from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
 from swarmlet.waiting import Bell, FairTurns
 
@@ -158,6 +159,37 @@ class HostNetwork:
         return self._encryption.fault
 
     @property
+    def tunnel_ports(self) -> tuple[int, ...]:
+        """The UDP ports of encrypted networks; none if the swarm does not encrypt for this node."""
+        own = self.assignment.find(Kind.NODE, self.node, NodeView)
+        clusters = self.assignment.all(Kind.CLUSTER, ClusterView)
+        networks = self.assignment.all(Kind.NETWORK, NetworkView)
+        is_on = any(c.encrypt_networks for c in clusters) or any(n.encrypted for n in networks)
+        return tuple(tunnel_port(own.port, number) for number in (0, 1)) if own and is_on else ()
+
+    @property
+    def encryption_fault(self) -> str:
+        """What this host lacks for the swarm's encrypted networks, also before it is on one."""
+        if not (ports := self.tunnel_ports):
+            return ""
+        if (fault := self._encryption.fault) == BEGINS:
+            held = {one.port for one in self.surroundings.present if one.protocol is Protocol.UDP}
+            has_tunnel = any(n.encrypted for n in self.assignment.all(Kind.NETWORK, NetworkView))
+            if not can_encrypt():
+                fault = MISSING
+            elif (taken := held.intersection(ports)) and not has_tunnel:
+                fault = f"UDP port {min(taken)} is in use by another program"
+            else:
+                fault = ""
+        return fault and f"encrypted networks do not work on this node: {fault}"
+
+    def reset_peer(self, id_: NodeId) -> None:
+        """That node has booted or set its clock: let WireGuard take its handshakes again."""
+        if id_ != self.node and (node := self.assignment.find(Kind.NODE, id_, NodeView)):
+            self._encryption.reset(public_keys(node))
+            self.detour.reset(node.detour_key)
+
+    @property
     def common_mtu_bytes(self) -> int:
         """The least MTU that is known of any host's way to the others."""
         return self._reconciler.statistics().underlay_mtu_bytes
@@ -201,6 +233,11 @@ class HostNetwork:
 
     async def wait_wished(self, beyond: int) -> None:
         await self._wish.wait_beyond(beyond)
+
+    async def wait_assigned(self) -> None:
+        """Return when this host has an assignment, or is in no cluster."""
+        while self._in_cluster and not self.assignment.find(Kind.NODE, self.node, NodeView):
+            await self._wish.wait()
 
     async def wait_endpoint(self, id_: str, mac: str) -> EndpointView:
         """Return the endpoint with that *mac*, when this node has been told of it."""
@@ -522,8 +559,10 @@ class HostNetwork:
         cluster = next(self.assignment.all(Kind.CLUSTER, ClusterView), None)
         epoch = cluster.gossip_keys[-1].epoch if cluster and cluster.gossip_keys else 0
         own = self.assignment.find(Kind.NODE, self.node, NodeView)
+        nodes = self.assignment.all(Kind.NODE, NodeView)
+        listed = known_to_all(own, nodes, cluster.tunnel_keys_known) if own and cluster else None
         if not encrypted or own is None:
-            self._encryption.want(None, epoch, own.tunnel_keys if own else ())
+            self._encryption.want(None, epoch, listed)
             return {}
         wanted = Wanted(
             address=topology.underlay.address,
@@ -533,7 +572,7 @@ class HostNetwork:
                 self.assignment.all(Kind.NODE, NodeView), self.node, topology.underlay.address
             ),
         )
-        self._encryption.want(wanted, epoch, own.tunnel_keys)
+        self._encryption.want(wanted, epoch, listed)
         if not (fault := self._encryption.fault):
             return {}
         return {
@@ -568,9 +607,13 @@ class HostNetwork:
             await self._resolver.wait_looked()
 
     def _fail(self, failures: dict[str, str]) -> None:
-        if failures and failures != self._failures:
-            logger.warning("network incomplete reason=%s", next(iter(failures.values())))
-        elif self._failures and not failures:
+        # Each host's first task on an encrypted network waits for the tunnel: that is no fault.
+        now, before = (
+            {k: v for k, v in f.items() if v != BEGINS} for f in (failures, self._failures)
+        )
+        if now and now != before:
+            logger.warning("network incomplete reason=%s", next(iter(now.values())))
+        elif before and not now:
             logger.info("network works again")
         self._failures = failures
 

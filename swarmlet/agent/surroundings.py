@@ -79,7 +79,7 @@ class Surroundings:
         self.containers: tuple[HostPort, ...] = ()  # of those run by hand: theirs like a program's
         self.sandboxes = 0  # how many of those have a network
         self.bridges: frozenset[IPNetwork] = frozenset()  # of this host's own networks
-        self._present: frozenset[Listener] = frozenset()  # at the last look
+        self.present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
         self.networks: frozenset[Surrounding] = frozenset()
         # Apart from those: a bridge may well have a piece of its LAN's prefix of IPv6.
@@ -169,8 +169,8 @@ class Surroundings:
             logger.warning("ports of the host not read reason=%s", exc)
             return
         self._inodes |= sockets
-        self._present = frozenset(sockets)
-        self.listeners = self._memory.step(self._present, trio.current_time())
+        self.present = frozenset(sockets)
+        self.listeners = self._memory.step(self.present, trio.current_time())
         self._inodes = {one: self._inodes[one] for one in self.listeners}
         if self.disputed != before:
             self.changed.ring()
@@ -178,7 +178,7 @@ class Surroundings:
     def programs_now(self) -> Collection[Listener]:
         """Look, and return the listeners that a port published now could collide with."""
         self.look_at_ports()
-        return {one for one in self._present if serves(one) or one in self.listeners}
+        return {one for one in self.present if serves(one) or one in self.listeners}
 
     async def look_at_networks(self, *, anyway: bool = False) -> None:
         """Read them if the kernel has told of a change: reading lists every container's link."""
@@ -234,7 +234,7 @@ class Surroundings:
                 program=self._programs.get(self._inodes[one], ""),
             )
             for one in sorted(self.listeners, key=lambda one: (one not in disputed, str(one)))
-            if one in disputed or (one in self._present and not one.address and serves(one))
+            if one in disputed or (one in self.present and not one.address and serves(one))
         ]
         ports[len(disputed) : len(disputed)] = [
             HeldPort(

@@ -8,8 +8,9 @@ at set intervals, at `swarmlet update --rotate-gossip-key`, and after a node was
     after a while       this host sends with it, and tells others to send to it
     after a while       the old one goes
 
-A while begins when the managers pass on the step before it: without them the others learn nothing.
-It begins again whenever this host fails to make its devices.
+A while begins when the leader says that every node knows of the step before it. So a node that
+reaches no manager holds the change up, and keeps its connections.
+The while begins again whenever this host fails to make its devices.
 Each key has a number, 0 or 1, which tells its port and its address in the tunnel.
 """
 
@@ -24,10 +25,11 @@ from overlay.topology import IPAddress
 from overlay.tunnel import Device, Peer
 from swarmlet.agent.detours import place_of, vtep_of
 from swarmlet.model import NodeId, tunnel_port
+from swarmlet.model.facts import tunnel_keys_digest
 from swarmlet.quickclass import dataclass
 from swarmlet.session import NodeView
 
-#: Seconds in which all nodes that can be reached have learned of a key.
+#: Seconds in which the nodes have given their devices a key that they know.
 SETTLED = 60.0
 
 
@@ -55,7 +57,7 @@ class TunnelKeys:
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """The keys that the managers tell all nodes of this one, and since when."""
+    """The keys of this node that all nodes know, and since when."""
 
     public: tuple[str, ...] = ()
     since: float = 0.0
@@ -122,6 +124,18 @@ def tunnels(
         for node in nodes
         if node.id in vteps and node.address and node.tunnel_keys
     }
+
+
+def known_to_all(own: NodeView, nodes: Iterable[NodeView], known: bytes) -> tuple[str, ...] | None:
+    """Return the keys of *own*, unless it is changing them and the leader's digest of those that
+    all nodes know is another."""
+    if len(own.tunnel_keys) > 1 and known != tunnel_keys_digest(n.tunnel_keys for n in nodes):
+        return None
+    return own.tunnel_keys
+
+
+def public_keys(node: NodeView) -> list[str]:
+    return [_parts(text)[1] for text in node.tunnel_keys]
 
 
 def _parts(text: str) -> tuple[int, str]:

@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 
 from swarmlet.api.client import Refused
-from swarmlet.cli.app import App, Failure, Misuse, emit
+from swarmlet.cli.app import App, Failure, Misuse, complain, emit
 from swarmlet.cli.base import prompt
 from swarmlet.cli.changing import change_swarm
 from swarmlet.cli.declare import (
@@ -64,6 +64,13 @@ _autolock = option(
     bare="true",
     type=Choice("true", "false"),
     help="Require a key to unlock a manager after it was restarted.",
+)
+_encrypt_networks = option(
+    "--encrypt-networks",
+    bare="true",
+    type=Choice("true", "false"),
+    help="Encrypt the overlay networks that have no option `encrypted` of their own, and the "
+    "ingress network (default in a new swarm: true).",
 )
 
 
@@ -132,6 +139,7 @@ def _raft_settings[F: Callable[..., Any]](function: F) -> F:
 @_image_copies
 @_data_path
 @_autolock
+@_encrypt_networks
 @option("--force-new-cluster", is_flag=True, help="As `swarmlet recover`, without a question.")
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
 @_raft_settings
@@ -162,6 +170,22 @@ def init(app: App, **options: Any) -> None:
     if options["autolock"] == "true":
         emit("")
         _show_unlock_key(app)
+    _tell_encryption(app)
+
+
+def _tell_encryption(app: App) -> None:
+    """Say which ports encrypted networks need, and what this host lacks for them.
+
+    No node can see a firewall that stands between the hosts, so the ports are always named.
+    """
+    try:
+        encryption = app.client.get("/swarmlet/encryption")
+    except Refused:  # by a daemon of an older release
+        return
+    if ports := " and ".join(map(str, encryption["Ports"])):
+        emit(f"\nNetworks are encrypted: UDP ports {ports} must be open between the nodes.")
+        if encryption["Error"]:
+            complain(f"swarmlet: warning: {encryption['Error']}")
 
 
 def _spec(options: dict[str, Any]) -> dict[str, Any]:
@@ -177,6 +201,8 @@ def _spec(options: dict[str, Any]) -> dict[str, Any]:
         spec["CAConfig"] = {"NodeCertExpiry": options["cert_expiry"]}
     if options["autolock"] is not None:
         spec["EncryptionConfig"] = {"AutoLockManagers": options["autolock"] == "true"}
+    if options["encrypt_networks"] is not None:
+        spec["Swarmlet"] = {"EncryptNetworks": options["encrypt_networks"] == "true"}
     for option_, field in (("daemon_grace", "DaemonGrace"), ("image_copies", "ImageCopies")):
         if options[option_] is not None:
             spec.setdefault("Swarmlet", {})[field] = options[option_]
@@ -232,6 +258,7 @@ def join(app: App, addresses: tuple[str, ...], **options: Any) -> None:
         meter.say(f"waiting for {' or '.join(addresses)} to let this node in")
         app.client.post("/swarm/join", body)
     emit(f"This node joined a swarm as a {'manager' if _is_manager(app) else 'worker'}.")
+    _tell_encryption(app)
 
 
 @command()
@@ -299,6 +326,7 @@ def _tell_patience(app: App) -> None:
     help="Change the keys with which managers encrypt their logs.",
 )
 @_autolock
+@_encrypt_networks
 @refused_option("--external-ca", reason="the cluster has a CA of its own")
 @_raft_settings
 @pass_app

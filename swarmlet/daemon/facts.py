@@ -23,9 +23,11 @@ class Facts:
     version: str = ""
     protocol_min: int = 1
     protocol_max: int = 1
+    #: When its host booted, by the host's clock now. It changes when that clock is set.
+    booted_at: float = 0.0
 
 
-def own_facts(*, is_manager: bool) -> bytes:
+def own_facts(*, is_manager: bool, booted_at: float = 0.0) -> bytes:
     return pack(
         Facts(
             format=FORMAT,
@@ -33,6 +35,7 @@ def own_facts(*, is_manager: bool) -> bytes:
             version=VERSION[:VERSION_BYTES_MAX],
             protocol_min=PROTOCOL,
             protocol_max=PROTOCOL,
+            booted_at=booted_at,
         )
     )
 

@@ -19,10 +19,11 @@ from typing import TypeAlias
 import trio
 
 from swarmlet import wire
+from swarmlet.agent.booting import booted_at
 from swarmlet.agent.detours import is_detour
 from swarmlet.agent.journal import Journal
 from swarmlet.boundary import UNMARKED, Boundary
-from swarmlet.daemon.facts import own_facts
+from swarmlet.daemon.facts import own_facts, read_facts
 from swarmlet.model import NodeId, Role
 from swarmlet.session import ManagerView, NodeView, Reach
 from swarmlet.swim.config import TICK
@@ -56,6 +57,8 @@ BACK_AFTER = 1.5
 JOIN_AT = 5
 #: Seconds between two calls for keys that this node lacks: any host can send packets naming some.
 KEYS_EVERY = 10.0
+#: Seconds between two looks whether this host's clock was set, and the least step that counts.
+CLOCK_EVERY, CLOCK_STEP = 1.0, 1.0
 
 News: TypeAlias = Transition | UserEvent
 
@@ -95,12 +98,13 @@ class NodeGossip:
         returned: Callable[[NodeId], None],
         serve: Callable[[Collection[NodeId], Collection[NodeId]], None],
         want_keys: Callable[[], None],
+        clock_set: Callable[[NodeId], None],
         rng: random.Random,
         boundary: Boundary = UNMARKED,
     ) -> None:
         """*suspect* is told of doubts, *returned* of nodes that are alive again, *serve* of the
         nodes whose hosts answer and of those whose hosts are silent; *want_keys* is called when
-        others speak under newer keys."""
+        others speak under newer keys, and *clock_set* when a node has booted or set its clock."""
         self._node = node
         self._address = address
         self._is_manager = is_manager
@@ -110,6 +114,9 @@ class NodeGossip:
         self._returned = returned
         self._serve = serve
         self._want_keys = want_keys
+        self._clock_set = clock_set
+        self._booted_at = booted_at()
+        self._boots: dict[NodeId, float] = {}  # the same of the other nodes
         self._rng = rng
         self._boundary = boundary
         self._gossip: Gossip | None = None
@@ -148,7 +155,7 @@ class NodeGossip:
         self._gossip = Gossip(
             member=MemberId(self._node),
             address=self._address(),
-            facts=own_facts(is_manager=self._is_manager),
+            facts=self._facts(),
             boot=self._journal.next_boot(),
             config=config,
             keyring=keyring,
@@ -158,6 +165,9 @@ class NodeGossip:
             boot_changed=lambda boot: self._journal.set_number("boot", boot),
         )
         self._begun.set()
+
+    def _facts(self) -> bytes:
+        return own_facts(is_manager=self._is_manager, booted_at=self._booted_at)
 
     def set_known(self, nodes: Iterable[NodeView]) -> None:
         """These are the cluster's nodes, whatever gossip thinks of them."""
@@ -199,6 +209,7 @@ class NodeGossip:
                     await nursery.start(self._gossip.run, datagrams)
                     self._running.set()
                     nursery.start_soon(self._call_for_keys, self._gossip)
+                    nursery.start_soon(self._follow_clock, self._gossip)
                     async for transition in transitions:
                         with self._boundary.contained("news of gossip"):
                             self._on_transition(transition)
@@ -218,6 +229,26 @@ class NodeGossip:
             logger.info("gossip key missing: others have a newer one; asking the managers for it")
             self._want_keys()
             await trio.sleep(KEYS_EVERY)
+
+    async def _follow_clock(self, gossip: Gossip) -> None:
+        """Tell the others when this host's clock is set: their WireGuard has to know.
+
+        Gossip carries that because it needs neither a manager nor a right clock.
+        """
+        while True:
+            await trio.sleep(CLOCK_EVERY)
+            if abs((now := booted_at()) - self._booted_at) > CLOCK_STEP:
+                self._booted_at = now
+                gossip.set_facts(self._facts())
+
+    def _look_at_clock(self, node: NodeId) -> None:
+        view = self.members.get(MemberId(node))
+        if view is None:
+            self._boots.pop(node, None)
+        elif facts := read_facts(view.facts):
+            before, self._boots[node] = self._boots.get(node), facts.booted_at
+            if before is not None and abs(facts.booted_at - before) > CLOCK_STEP:
+                self._clock_set(node)
 
     # What is shown of it.
 
@@ -270,6 +301,7 @@ class NodeGossip:
         node = NodeId(transition.member)
         if transition.reason is Reason.COPIED and node == self._node:
             self.copied.ring()
+        self._look_at_clock(node)
         if transition.after in (State.SUSPECT, State.DEAD):
             self._suspect(node)
         elif transition.after is State.ALIVE:

@@ -149,6 +149,7 @@ class Node:
             returned=self._returned,
             serve=self._serve_by,
             want_keys=lambda: self.agent.link.dial_now(),
+            clock_set=lambda node: self.agent.network.reset_peer(node),
             rng=rng,
             boundary=boundary,
         )

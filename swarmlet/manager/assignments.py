@@ -237,7 +237,7 @@ class Assignments:
 
     @cached_property
     def _encrypted(self) -> set[NetworkId]:
-        return {network.id for network in self._state.networks.values() if network.spec.encrypted}
+        return {network.id for network in self._state.networks.values() if network.encrypted}
 
     @cached_property
     def _ingress(self) -> set[NetworkId]:
@@ -372,6 +372,8 @@ class Assignments:
             data_path_port=cluster.data_path_port,
             heartbeat=cluster.spec.heartbeat,
             trust=trust_view(cluster),
+            encrypt_networks=cluster.spec.encrypt_networks,
+            tunnel_keys_known=cluster.tunnel_keys_known,
         )
         return {**cluster_items(view, self._images), **self._node_items()}
 

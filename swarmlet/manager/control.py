@@ -39,7 +39,13 @@ from swarmlet.manager import (
 )
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import check_same_kind, delete_service, new_id, put_size, put_spec
-from swarmlet.manager.encrypting import NEW, may_yet_encrypt
+from swarmlet.manager.encrypting import (
+    NEW,
+    change_default,
+    is_by_default,
+    is_first_key_awaited,
+    may_yet_encrypt,
+)
 from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, NoSuchImage, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
 from swarmlet.manager.hosts import port_faults, usable_host
@@ -169,7 +175,7 @@ class Control:
             draft.put(service)
             return service
 
-        await networks.hear_hosts_for(spec, self._leadership)
+        await self._prepare_ingress(spec)
         service = await self._write(write)
         self.warnings += [fault.advice for fault in port_faults(self.view, service, ())]
         logger.info("service created id=%s name=%s", service.id, spec.name)
@@ -231,7 +237,7 @@ class Control:
             changed = put_spec(draft, current, wanted, allocator, now, update=update)
             return hold_update(draft, changed, lacking)
 
-        await networks.hear_hosts_for(spec, self._leadership)
+        await self._prepare_ingress(spec)
         changed = await self._write(write, bytes_max=STEP_BYTES_MAX)
         if not known or changed.ports != known.ports:
             self.warnings += [fault.advice for fault in port_faults(self.view, changed, ())]
@@ -254,12 +260,24 @@ class Control:
         def write(state: ClusterState, draft: Draft) -> Network:
             return networks.create(state, draft, spec, self._allocator(state), self._leadership)
 
-        if spec.encrypted:
-            await self._wait_while(partial(may_yet_encrypt, now=self._leadership.now()), NEW)
-        await self._leadership.hear_hosts()
+        await self._prepare_network(spec)
         network = await self._write(write)
         logger.info("network created id=%s name=%s vni=%d", network.id, spec.name, network.vni)
         return network
+
+    async def _prepare_network(self, spec: NetworkSpec) -> None:
+        """Wait until new nodes have told their subnets, and whether they can encrypt."""
+        now = self._leadership.now()
+        if spec.encrypted:
+            await self._wait_while(partial(may_yet_encrypt, now=now), NEW)
+        elif is_by_default(self._leadership.store.state, spec):
+            await self._wait_while(partial(is_first_key_awaited, now=now), NEW)
+        await self._leadership.hear_hosts()
+
+    async def _prepare_ingress(self, spec: ServiceSpec) -> None:
+        state = self._leadership.store.state
+        if networks.lacks_ingress(state, spec):
+            await self._prepare_network(networks.default_ingress(state))
 
     async def remove_network(self, network: NetworkId) -> None:
         """Remove it, after waiting for tasks of removed services that are still stopping on it."""
@@ -413,12 +431,17 @@ class Control:
         they lie beside its key.
         """
         check_cluster(spec)
+        known = self._leadership.store.state.cluster
+        if spec.encrypt_networks and not (known and known.spec.encrypt_networks):
+            await self._wait_while(partial(may_yet_encrypt, now=self._leadership.now()), NEW)
 
         def write(state: ClusterState, draft: Draft) -> Cluster:
             current = cluster_of(state)
             check_version(current, version)
             settled = settle_gossip(spec, current.spec, self._check_gossip)
             levels.check_settings(state, spec)
+            if spec.encrypt_networks != current.spec.encrypt_networks:
+                change_default(state, draft, self.view.connections, encrypts=spec.encrypt_networks)
             generations = dict(current.token_generation)
             for role in rotate:
                 generations[role.value] = generations.get(role.value, 1) + 1

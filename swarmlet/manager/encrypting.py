@@ -1,20 +1,27 @@
-"""Encrypted networks are for nodes that can encrypt: the others are told of none.
+"""Which networks are encrypted, which nodes can be on them, and when a node may change its key.
 
-Pure. A node of a release that knows no such networks would send their packets in plain text.
+Pure. A node that cannot encrypt is told of no such network, so nothing falls back to clear text.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
+from swarmlet.manager import levels
 from swarmlet.manager.errors import Conflicting
-from swarmlet.model import Connection, Network, Node, NodeId, NodeState
-from swarmlet.state import ClusterState
+from swarmlet.manager.recordsteps import Step, knows
+from swarmlet.manager.view import View
+from swarmlet.model import Connection, Network, NetworkSpec, Node, NodeId, NodeState
+from swarmlet.model.facts import tunnel_keys_digest
+from swarmlet.state import ClusterState, Draft
 
 WHAT_TO_DO = (
     "its kernel has no WireGuard: `apt-get install wireguard-go` there, or boot a kernel that has "
     "it, as Debian's. It is noticed within seconds"
 )
+
+OR_CLEAR_TEXT = "To do without encryption: `swarmlet update --encrypt-networks=false`"
 
 #: Seconds after its admission in which a node looks for a WireGuard and makes its keys.
 NEW = 10.0
@@ -25,7 +32,33 @@ def can_encrypt(node: Node | None) -> bool:
 
 
 def can_join(node: Node, network: Network) -> bool:
-    return not network.spec.encrypted or can_encrypt(node)
+    return not network.encrypted or can_encrypt(node)
+
+
+def is_by_default(state: ClusterState, spec: NetworkSpec) -> bool:
+    """Whether the swarm's setting encrypts a network of that *spec*."""
+    is_on = state.cluster is not None and state.cluster.spec.encrypt_networks
+    return is_on and _follows_default(spec)
+
+
+def _follows_default(spec: NetworkSpec) -> bool:
+    return not spec.is_lan and "encrypted" not in spec.options
+
+
+def change_default(
+    state: ClusterState, draft: Draft, connections: Mapping[NodeId, Connection], *, encrypts: bool
+) -> None:
+    """Have the existing networks follow the swarm's new setting. Raises Conflicting."""
+    if encrypts:
+        refuse_plain_nodes(state, connections)  # their running tasks would be cut off
+    for network in state.networks.values():
+        if _follows_default(network.spec):
+            draft.put(replace(network, encrypted_by_default=encrypts))
+
+
+def is_first_key_awaited(state: ClusterState, now: float) -> bool:
+    """Whether no node has told that it can encrypt, but one that was new at *now* still may."""
+    return not any(map(can_encrypt, state.nodes.values())) and may_yet_encrypt(state, now)
 
 
 def may_yet_encrypt(state: ClusterState, now: float) -> bool:
@@ -42,8 +75,51 @@ def refuse_plain_nodes(state: ClusterState, connections: Mapping[NodeId, Connect
 
     One without a session counts as down: it may have ended before it could tell of its keys.
     """
-    for node in state.nodes.values():
-        is_there = connections.get(node.id, Connection.READY) is Connection.READY
-        if node.state is NodeState.READY and is_there and not can_encrypt(node):
-            name = node.spec.name or node.facts.hostname
-            raise Conflicting(f"node {name} cannot take part in an encrypted network: {WHAT_TO_DO}")
+    for node in _present(state, connections):
+        if not can_encrypt(node):
+            raise Conflicting(_cannot(node))
+
+
+def refuse_without_wireguard(state: ClusterState, connections: Mapping[NodeId, Connection]) -> None:
+    """Raise Conflicting if no node can encrypt.
+
+    That is the rule for a network that is encrypted by default: one node without WireGuard must not
+    stop every deployment, since tasks go to the others.
+    """
+    if not any(map(can_encrypt, state.nodes.values())):
+        for node in _present(state, connections):
+            raise Conflicting(f"{_cannot(node)}. {OR_CLEAR_TEXT}")
+
+
+def _present(state: ClusterState, connections: Mapping[NodeId, Connection]) -> list[Node]:
+    return [
+        node
+        for node in state.nodes.values()
+        if node.state is NodeState.READY
+        and connections.get(node.id, Connection.READY) is Connection.READY
+    ]
+
+
+def _cannot(node: Node) -> str:
+    name = node.spec.name or node.facts.hostname
+    return f"node {name} cannot take part in an encrypted network: {WHAT_TO_DO}"
+
+
+def next_step(view: View) -> Step:
+    """Tell the nodes that are changing their WireGuard keys when all nodes know those keys.
+
+    Only then do they take their next step (agent/tunnelkeys.py). There is no time limit, and nodes
+    that are down count: one that reaches no manager still sends to the keys that it knows.
+    """
+    state, cluster = view.state, view.state.cluster
+    if cluster is None or not levels.has(state, levels.SAFE_DEFAULTS):
+        return Step()
+    digest = tunnel_keys_digest(node.facts.tunnel_keys for node in state.nodes.values())
+    if digest in (b"", cluster.tunnel_keys_known):
+        return Step()
+    if digest != cluster.tunnel_keys_sent:
+        # A node that acknowledges this version of the record has these keys, too.
+        return Step(replace(cluster, tunnel_keys_sent=digest), did="tunnel keys sent")
+    if all(knows(view, node, cluster) for node in state.nodes):
+        return Step(replace(cluster, tunnel_keys_known=digest), did="tunnel keys known to all")
+    return Step()

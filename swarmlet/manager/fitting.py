@@ -171,7 +171,7 @@ def read_version(state: ClusterState, task: Task) -> Version | None:
     networks = [state.networks.get(NetworkId(one.target)) for one in template.overlays]
     if any(port.mode is PublishMode.INGRESS for port in ports):
         networks.append(state.ingress)
-    kinds = ((one.spec.encrypted, levels.asked_by_network(one)) for one in networks if one)
+    kinds = ((one.encrypted, levels.asked_by_network(one)) for one in networks if one)
     needs = Needs(
         placement=replace(template.placement, max_replicas_per_node=0),
         release=levels.asked_by_template(template),

@@ -33,7 +33,7 @@ PATIENCE = 600.0
 #: The same while a removed node knows the keys.
 PATIENCE_REVOKED = 10.0
 #: The most seconds a routine rotation waits for a node that is away, if a network is encrypted.
-#: The tunnels' keys change too, and its containers would be cut off until it is back.
+#: A node of an older release would change its WireGuard keys too, and cut that node off.
 PATIENCE_ENCRYPTED = 7 * 86400.0
 
 
@@ -61,7 +61,7 @@ def next_step(view: View, new_key: Callable[[], bytes]) -> Step:
 def _would_cut_off(view: View) -> bool:
     state = view.state
     is_one_away = not state.nodes.keys() <= view.acknowledged.keys()
-    return is_one_away and any(network.spec.encrypted for network in state.networks.values())
+    return is_one_away and any(network.encrypted for network in state.networks.values())
 
 
 def rotated(cluster: Cluster, now: float, new_key: Callable[[], bytes]) -> Cluster:

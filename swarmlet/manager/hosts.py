@@ -92,7 +92,7 @@ def swarm_ports(state: ClusterState) -> Mapping[tuple[int, Protocol], str]:
             ports[node.facts.port, protocol] = "where the nodes reach each other"
     if state.cluster is not None:
         ports[state.cluster.data_path_port, Protocol.UDP] = "where the networks' packets go"
-    if any(network.spec.encrypted for network in state.networks.values()):
+    if any(network.encrypted for network in state.networks.values()):
         for node in state.nodes.values():
             for number in (0, 1):
                 port = tunnel_port(node.facts.port, number)

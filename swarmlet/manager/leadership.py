@@ -22,7 +22,15 @@ import trio
 
 from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.codec import pack
-from swarmlet.manager import gossipkeys, levels, orchestrator, reaper, rootrotation, scheduler
+from swarmlet.manager import (
+    encrypting,
+    gossipkeys,
+    levels,
+    orchestrator,
+    reaper,
+    rootrotation,
+    scheduler,
+)
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.census import Census
@@ -171,6 +179,7 @@ class Leadership:
                         wake_at = min(wake_at, decisions.wake_at)
                 for next_step in (
                     self._gossip_keys,
+                    encrypting.next_step,
                     self._preset.next_step,
                     rootrotation.next_step,
                     levels.next_step,

@@ -143,6 +143,8 @@ def check_settings(state: ClusterState, spec: ClusterSpec) -> None:
         require(state, AUTOLOCK, "unlock keys")
     if spec.log_driver is not None:
         require(state, LOG_DEFAULT, "default log drivers")
+    if spec.encrypt_networks:
+        require(state, SAFE_DEFAULTS, "networks that are encrypted by default")
 
 
 def has_checks(template: TaskTemplate) -> bool:

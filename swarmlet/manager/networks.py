@@ -14,7 +14,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager import containerendpoints, levels
 from swarmlet.manager.allocator import INGRESS_NAME, Allocator
 from swarmlet.manager.changes import new_id
-from swarmlet.manager.encrypting import refuse_plain_nodes
+from swarmlet.manager.encrypting import is_by_default, refuse_plain_nodes, refuse_without_wireguard
 from swarmlet.manager.errors import Ambiguous, Conflicting
 from swarmlet.manager.lans import check_lan, check_wire
 from swarmlet.manager.leadership import Leadership
@@ -93,6 +93,8 @@ def _new(
     allocator: Allocator,
     leadership: Leadership,
 ) -> Network:
+    if encrypted_by_default := is_by_default(state, spec):
+        refuse_without_wireguard(state, leadership.view.connections)
     subnet, gateway = allocator.subnet(spec, cluster_of(state))
     now, id_ = leadership.now(), NetworkId(new_id(leadership.rng))
     network = Network(
@@ -102,6 +104,7 @@ def _new(
         gateway=gateway,
         vni=choose_vni(state, id_, spec.options.get(VXLAN_OPTION, "")),
         ipvlan_flag=flag_of(spec.driver, spec.options),
+        encrypted_by_default=encrypted_by_default,
         created_at=now,
         updated_at=now,
     )
@@ -144,17 +147,12 @@ def see_to_ingress(
     leadership: Leadership,
 ) -> None:
     """Make the ingress network when the first service publishes a port through it."""
-    if _lacks_ingress(state, spec):
+    if lacks_ingress(state, spec):
         _new(state, draft, default_ingress(state), allocator, leadership)
 
 
-async def hear_hosts_for(spec: ServiceSpec, leadership: Leadership) -> None:
-    """Wait until a subnet can be chosen, if see_to_ingress() will need one."""
-    if _lacks_ingress(leadership.store.state, spec):
-        await leadership.hear_hosts()
-
-
-def _lacks_ingress(state: ClusterState, spec: ServiceSpec) -> bool:
+def lacks_ingress(state: ClusterState, spec: ServiceSpec) -> bool:
+    """Whether see_to_ingress() would make one for that service."""
     return state.ingress is None and any(p.mode is PublishMode.INGRESS for p in spec.endpoint.ports)
 
 

@@ -76,7 +76,7 @@ def network_view(network: Network) -> NetworkView:
         ingress=network.spec.ingress,
         internal=network.spec.internal,
         mtu=int(network.spec.options.get(MTU_OPTION, 0)),
-        encrypted=network.spec.encrypted,
+        encrypted=network.encrypted,
         subnet_ipv6=network.subnet_ipv6,
         multicast=network.spec.multicast,
         more_subnets=tuple(one.subnet for one in network.more),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import dataclasses
 import ipaddress
 import re
+from collections.abc import Iterable
+from hashlib import sha256
 
 from swarmlet.model.objects import NodeFacts
 from swarmlet.model.validation import MTU_MIN
@@ -36,6 +38,12 @@ def usable_facts(facts: NodeFacts) -> NodeFacts:
     if facts.underlay_mtu < MTU_MIN + VXLAN_BYTES:
         facts = dataclasses.replace(facts, underlay_mtu=0)
     return facts
+
+
+def tunnel_keys_digest(of_nodes: Iterable[tuple[str, ...]]) -> bytes:
+    """Return a digest of the WireGuard keys of the nodes that have two; b"" if none has."""
+    changing = sorted(" ".join(keys) for keys in of_nodes if len(keys) > 1)
+    return sha256("\n".join(changing).encode()).digest() if changing else b""
 
 
 def _is_beside(other: str, address: str) -> bool:

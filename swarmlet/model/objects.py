@@ -111,6 +111,10 @@ class Cluster:
     settled_after: int = 0  # the version before the last change of the settings
     is_wide: bool = False  # its nodes are far from each other: for gossip, where no user says
     ingress_removed: bool = False  # by a user: from then on none is listed unless there is one
+    #: Digests of the WireGuard keys that are being changed (tunnel_keys_digest): as they were when
+    #: this record was written, and as every node has acknowledged them.
+    tunnel_keys_sent: bytes = b""
+    tunnel_keys_known: bytes = b""
 
 
 class NodeState(enum.StrEnum):
@@ -373,6 +377,11 @@ class Network:
     #: What addresses of IPv6 are given of beside IPv4, *subnet_ipv6* first. Without any they are
     #: paired: each has the place of its address of IPv4, which older releases understand, too.
     pools_ipv6: tuple[Subnet, ...] = ()
+    encrypted_by_default: bool = False  # by the swarm's setting, and not by its own option
+
+    @property
+    def encrypted(self) -> bool:
+        return self.encrypted_by_default or self.spec.encrypted
 
     @property
     def subnets(self) -> tuple[Subnet, ...]:

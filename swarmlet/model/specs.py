@@ -595,3 +595,6 @@ class ClusterSpec:
     #: Settings of Docker's Raft, where they are not its usual ones: shown, and without effect.
     raft: Mapping[str, int] = field(default_factory=dict)
     log_driver: LogDriver | None = None  # of tasks whose service names none
+    #: Whether overlays without an option `encrypted` of their own are encrypted. New swarms have it
+    #: on. It is off in stored ones, whose firewalls were opened for fewer ports.
+    encrypt_networks: bool = False

@@ -46,6 +46,7 @@ class Doubter:
             returned=Mock(),
             serve=lambda alive, silent: setattr(self, "masked", B.id in silent),
             want_keys=Mock(),
+            clock_set=Mock(),
             rng=random.Random(0),
             boundary=NO_FILES,
         )

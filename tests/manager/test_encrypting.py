@@ -6,8 +6,18 @@ import dataclasses
 
 import pytest
 
-from swarmlet.manager.encrypting import NEW, may_yet_encrypt, refuse_plain_nodes
+from swarmlet.agent.tunnelkeys import known_to_all
+from swarmlet.manager.encrypting import (
+    NEW,
+    may_yet_encrypt,
+    next_step,
+    refuse_plain_nodes,
+    refuse_without_wireguard,
+)
 from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.levels import SAFE_DEFAULTS
+from swarmlet.manager.rowviews import node_view
+from swarmlet.manager.view import View
 from swarmlet.model import Connection, Network, NodeId, PortConfig
 from swarmlet.session import ItemKey, Kind
 from tests.manager.test_allocator import publish
@@ -71,3 +81,34 @@ def test_a_node_that_has_just_joined_is_waited_for() -> None:
     assert may_yet_encrypt(world.state, joined_at + 1)
     assert not may_yet_encrypt(world.state, joined_at + NEW)
     assert not may_yet_encrypt(with_vault("n1", "n2", "n3")[0].state, joined_at + 1)
+
+
+def test_a_network_that_is_encrypted_by_default_needs_only_one_node_with_wireguard() -> None:
+    refuse_without_wireguard(with_vault("n2")[0].state, {})
+    with pytest.raises(Conflicting, match=r"install wireguard-go.*--encrypt-networks=false"):
+        refuse_without_wireguard(with_vault()[0].state, {})
+
+
+def test_a_node_goes_on_changing_its_key_only_when_every_node_knows_the_last_step() -> None:
+    world, _ = with_vault("n1", "n2", "n3")
+    own = NodeId("n1")
+
+    def known_after_steps(keys: tuple[str, ...], *heard: str) -> tuple[str, ...] | None:
+        node, cluster = world.state.nodes[own], world.state.cluster
+        assert cluster is not None
+        facts = dataclasses.replace(node.facts, tunnel_keys=keys)
+        cluster = dataclasses.replace(cluster, level=SAFE_DEFAULTS)
+        acknowledged = dict.fromkeys(world.state.nodes, world.state.index)
+        world.write(dataclasses.replace(node, facts=facts), cluster)
+        while True:
+            acknowledged |= dict.fromkeys(map(NodeId, heard), world.state.index)
+            view = View(state=world.state, now=1e12, acknowledged=acknowledged)
+            if (changed := next_step(view).cluster) is None:
+                break
+            world.write(cluster := changed)
+        views = {id_: node_view(one) for id_, one in world.state.nodes.items()}
+        return known_to_all(views[own], views.values(), cluster.tunnel_keys_known)
+
+    for keys in ("0:old", "1:new"), ("1:new", "0:old"):
+        assert known_after_steps(keys, "n1", "n2") is None, "n3 reaches no manager"
+        assert known_after_steps(keys, "n1", "n2", "n3") == keys

@@ -27,6 +27,10 @@ STOPS_SOON = ("--stop-grace-period", "1s")
 #: meanwhile depends on the speed of the machine.
 WAITS_FOR_NODE = ("--replace-after", "10m")
 
+#: Options of `init` for stories that are not about encryption, which costs each host a second of
+#: the processor whenever a node comes or goes.
+CLEAR_TEXT = ("--encrypt-networks=false",)
+
 
 class Swarm:
     """The hosts of a lab as one cluster; h1 is its first manager."""
@@ -151,10 +155,11 @@ async def swarm(
     image: bool = True,
     options: Sequence[str] = (),
     prepare: Callable[[Host], object] = lambda _: None,
+    init: Sequence[str] = CLEAR_TEXT,
 ) -> AsyncIterator[Swarm]:
     """A cluster of fresh hosts, whose daemons are given *options*, once *prepare* has seen them.
 
-    What the daemons said is printed when the story fails.
+    *init* are the options of `swarmlet init`. The daemons' logs are printed when the story fails.
     """
     async with Lab(managers + workers) as lab:
         for host in lab.hosts:
@@ -162,7 +167,7 @@ async def swarm(
         story = Swarm(lab)
         try:
             await a_few_at_once(lambda host: _start(host, options), lab.hosts)
-            await story.first.run("swarmlet", "init")
+            await story.first.run("swarmlet", "init", *init)
             for host in lab.hosts[1:managers]:
                 await story.join(host, "manager")
             # Of an even number one does not vote: it would make nothing safer.

@@ -18,7 +18,7 @@ SERVICES, OPERATING, GOSSIP = (DOCS / f"{n}.md" for n in ("services", "operating
 
 @pytest.mark.level5
 async def test_the_examples_of_services_run_as_they_stand(tmp_path: Path) -> None:
-    async with swarm(1, 2) as s:
+    async with swarm(1, 2, init=()) as s:
         await run_examples(s.first, SERVICES.read_text(), tmp_path)
 
 
@@ -32,7 +32,7 @@ async def test_the_examples_of_gossip_run_as_they_stand(tmp_path: Path) -> None:
 async def test_the_examples_of_operating_run_and_the_disk_holds_what_it_says(
     tmp_path: Path,
 ) -> None:
-    async with swarm(1, 1) as s:
+    async with swarm(1, 1, init=()) as s:
         await s.create("web", "--replicas", "2", "--mount", "type=volume,source=d,target=/d")
         await s.first.run("swarmlet", "run", "--rm", "busybox", "true")
         rows = OPERATING.read_text().partition("| below `state-dir` |")[2].partition("\n\n")[0]

@@ -40,7 +40,7 @@ async def test_an_upgrade_moves_no_task_and_loses_no_request(first_release: Path
     for name, line in PATIENT.items():
         (first_release / name).write_text(f"{(first_release / name).read_text()}{line}\n")
     async with (
-        swarm(3, 0, prepare=partial(_install_release, first_release)) as s,
+        swarm(3, 0, prepare=partial(_install_release, first_release), init=()) as s,
         traffic(s) as excuses,
     ):
         await s.first.run("swarmlet", "run", "-di", "--name", "shell", "busybox", "sh")

@@ -68,7 +68,15 @@ def _networks(view: View) -> Iterator[Network]:
     cluster = view.state.cluster
     if view.state.ingress is None and cluster is not None and not cluster.ingress_removed:
         id_, spec, made = NetworkId(cluster.id), default_ingress(view.state), cluster.created_at
-        yield Network(id=id_, spec=spec, subnet="", gateway="", vni=0, created_at=made)
+        yield Network(
+            id=id_,
+            spec=spec,
+            subnet="",
+            gateway="",
+            vni=0,
+            created_at=made,
+            encrypted_by_default=cluster.spec.encrypt_networks,
+        )
 
 
 def _write(

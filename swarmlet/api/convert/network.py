@@ -244,7 +244,11 @@ def write_network(network: Network, *, brief: bool = False) -> dict[str, Any]:
         "ConfigFrom": {"Network": spec.config_from},
         "ConfigOnly": False,
         "Containers": None,
-        "Options": {**spec.options, **_write_vni(network)},
+        "Options": {
+            **spec.options,
+            **_write_vni(network),
+            **_write_encrypted(network.encrypted_by_default),
+        },
         "Labels": dict(spec.labels),
     }
 
@@ -283,9 +287,13 @@ def write_assigned(network: NetworkView) -> dict[str, Any]:
         "ConfigFrom": {"Network": network.lan.config if network.lan else ""},
         "ConfigOnly": False,
         "Containers": None,
-        "Options": {},
+        "Options": _write_encrypted(network.encrypted),
         "Labels": {},
     }
+
+
+def _write_encrypted(is_on: bool) -> dict[str, str]:
+    return {"encrypted": ""} if is_on else {}
 
 
 def _write_vni(network: Network) -> dict[str, str]:
@@ -315,7 +323,9 @@ def read_driver_options(endpoint: Fields) -> dict[str, str]:
 def write_asked(network: Network) -> dict[str, Any]:
     spec = network.spec
     configs = _write_subnets((*spec.subnets, *spec.subnets_ipv6), spec.reserved)
-    return {ASKED: {"Config": configs}} if configs else {}
+    # Without the swarm's default: an exported file follows that of the swarm where it is deployed.
+    options: dict[str, Any] = {"Options": {**spec.options, **_write_vni(network)}}
+    return options | ({ASKED: {"Config": configs}} if configs else {})
 
 
 def addresses_on(network: Network, holder: Endpoint | VirtualAddress) -> list[str]:

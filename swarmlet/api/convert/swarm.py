@@ -112,6 +112,7 @@ def _read_spec(fields: Fields, current: ClusterSpec) -> ClusterSpec:
         changes["gossip_key_life"] = extension.seconds("GossipKeyLife", current.gossip_key_life)
         changes["daemon_grace"] = extension.seconds("DaemonGrace", current.daemon_grace)
         changes["image_copies"] = extension.integer("ImageCopies", current.image_copies, least=1)
+        changes["encrypt_networks"] = extension.flag("EncryptNetworks", current.encrypt_networks)
         if extension.has("GossipKnobs"):
             changes["gossip_knobs"] = extension.text_map("GossipKnobs")
         extension.done()
@@ -147,6 +148,7 @@ def write_cluster_spec(spec: ClusterSpec) -> dict[str, Any]:
             "GossipKeyLife": nanoseconds(spec.gossip_key_life),
             "DaemonGrace": nanoseconds(spec.daemon_grace),
             "ImageCopies": spec.image_copies,
+            "EncryptNetworks": spec.encrypt_networks,
         },
     }
 

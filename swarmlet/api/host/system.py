@@ -221,6 +221,7 @@ async def info(call: Call) -> Answer:
     faults = [f"the disk of {here.state_dir} is {disk}: {advice_for(disk)}"] if disk else []
     if node.standalone.network.surroundings.view.lacks_address and here.in_swarm:
         faults.append(advice_for_lost(here.address))
+    faults += filter(None, (node.standalone.network.encryption_fault,))
     faults += filter(None, (here.registry_fault, node.standalone.networks.damage))
     containers = node.standalone.containers.values()
     faults += (f"container {one.name} cannot run: {one.damage}" for one in containers if one.damage)
@@ -277,6 +278,15 @@ def write_registries(policy: RegistryPolicy) -> dict[str, Any]:
         "IndexConfigs": {"docker.io": hub, **insecure},
         "Mirrors": mirrors,
     }
+
+
+async def encryption(call: Call) -> Answer:
+    """The UDP ports of this node's encrypted networks, if any, and what it lacks for them."""
+    network = call.node.standalone.network
+    with trio.move_on_after(SUMMARY_SECONDS):  # `init` and `join` ask at once
+        await network.wait_assigned()
+    network.surroundings.look_at_ports()
+    return json_response({"Ports": list(network.tunnel_ports), "Error": network.encryption_fault})
 
 
 async def _swarm_info(node: LocalNode) -> dict[str, Any]:
@@ -437,5 +447,6 @@ ROUTES = (
     Route("GET", "/_ping", ping, Right.PUBLIC),
     Route("GET", "/version", version, Right.PUBLIC),
     Route("GET", "/info", info, Right.NODE),
+    Route("GET", "/swarmlet/encryption", encryption, Right.NODE),
     Route("GET", "/events", events, Right.NODE),
 )

@@ -44,23 +44,32 @@ class _Seen:
     outgoing: bool = False  # ufw drops that by default, too
 
 
-def firewall(group: str, port: int, data_path_port: int, address: str = "") -> Finding:
+def tunnel_ports(port: int) -> tuple[int, int]:
+    """The UDP ports of encrypted networks, on a node whose own is *port*."""
+    return port + 1, port + 2
+
+
+def firewall(
+    group: str, port: int, data_path_port: int, address: str = "", *, encrypts: bool = False
+) -> Finding:
     """Find chains that drop what no rule allows; of ufw, firewalld and iptables-legacy, read the
     rules, too.
 
-    *address* is that by which other nodes reach this one, if it is known.
+    *address* is that by which other nodes reach this one, if it is known. If the swarm *encrypts*,
+    WireGuard's ports have to pass as well.
     """
     seen, detail, optional = _Seen(error=NOT_TRIED), "drops nothing by default", False
     named: list[str] = []
+    udp = (data_path_port, *(tunnel_ports(port) if encrypts else ()))
     if os.geteuid() == 0:
         try:
             named, card = named_links(Naming()), card_of(address)
-            seen = _look(open_nft(), port, data_path_port, named=named, card=card)
+            seen = _look(open_nft(), port, *udp, named=named, card=card)
             detail, optional = f"{seen.name} lets the swarm pass" if seen.name else detail, True
             if (legacy := _legacy_listings()) is None:
                 detail += "; the rules of iptables-legacy were not read"
             elif legacy and seen.error is None:
-                ports, version = (port, data_path_port), 6 if ":" in address else 4
+                ports, version = (port, *udp), 6 if ":" in address else 4
                 seen = _look_at_legacy(legacy, ports, version, named=named, card=card)
                 if any(Table(one).stops("INPUT", Packet()) for one in legacy.values()):
                     detail = "iptables-legacy lets the swarm pass"  # shown if there is no error
@@ -118,9 +127,9 @@ def _legacy_listings() -> dict[int, str] | None:
 def _stopped(table: Table, ports: Sequence[int], *, named: Sequence[str], card: str) -> list[str]:
     """What of the swarm's traffic ends in *table*. Pure.
 
-    *ports* are the node's and the data path's; none for IPv6 where the nodes do not use that.
+    *ports* are the node's, then those of UDP alone; none for IPv6 if the nodes do not use that.
     """
-    ways = zip((*ports[:1], *ports), ("tcp", "udp", "udp"), strict=False)
+    ways = [*((port, "tcp") for port in ports[:1]), *((port, "udp") for port in ports)]
     found = [
         f"port {port}/{protocol}"
         for port, protocol in ways
@@ -155,7 +164,7 @@ def _look_at_legacy(
     return _Seen("ufw" if is_ufw else "", "; ".join(errors) or None)
 
 
-def _look(nft: Nft, port: int, data_path_port: int, *, named: Sequence[str], card: str) -> _Seen:
+def _look(nft: Nft, port: int, *udp: int, named: Sequence[str], card: str) -> _Seen:
     listing = nft("list chains\n")
     chains, zone, outgoing = dropping(listing), "", False
     if "table inet firewalld " in listing:  # its chains accept by default, and end with a reject
@@ -173,7 +182,7 @@ def _look(nft: Nft, port: int, data_path_port: int, *, named: Sequence[str], car
         return _Seen(error=f"drops by default in {', '.join(chains)}" if chains else None)
     is_trusted = re.search(r"^\s*accept$", incoming, re.MULTILINE)
     where = f" in zone {zone}" if zone else ""
-    ports = (port, ("tcp", "udp")), (data_path_port, ("udp",))
+    ports = (port, ("tcp", "udp")), *((one, ("udp",)) for one in udp)
     lacking = [] if is_trusted else [f"port {one}{where}" for one in _closed(incoming, ports)]
     if outgoing and _closed(sent, ports):
         lacking.append("what goes out to other nodes")

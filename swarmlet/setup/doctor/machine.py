@@ -17,7 +17,7 @@ from pathlib import Path
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import node, traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
-from swarmlet.setup.doctor.firewalls import card_of, firewall, rules_for_docker
+from swarmlet.setup.doctor.firewalls import card_of, firewall, rules_for_docker, tunnel_ports
 
 RIGHTS, TOOLS, NETWORK, DISK, CLOCK, MEMORY = (
     "rights",
@@ -39,7 +39,10 @@ PROGRAMS = {
         "the stock client at swarmlet's socket",
         "apt-get install docker-cli (from Debian 13 on), or Docker's own package docker-ce-cli",
     ),
-    "wireguard-go": ("encrypted networks without the kernel's", "apt-get install wireguard-go"),
+    "wireguard-go": (
+        "overlay networks, if the kernel has no WireGuard to encrypt them",
+        "apt-get install wireguard-go",
+    ),
 }
 GIB = 1 << 30
 #: Free bytes: less than the first and images hardly fit, less than the second and the log does not.
@@ -150,6 +153,17 @@ def data_port(port: int, daemon: node.Daemon, run_dir: Path) -> Finding:
         detail = "in use by another program; no harm if the swarm has another data-path-port"
         return replace(found, status=Status.DEGRADED, detail=detail)
     return found
+
+
+def encryption(port: int, daemon: node.Daemon) -> list[Finding]:
+    """What a node lacks for its swarm's encrypted networks; outside of one, their ports."""
+    why = "encrypted networks (WireGuard)"
+    if daemon.encryption_fault:
+        fix = "see to that, or `swarmlet update --encrypt-networks=false` on a manager"
+        return [feature(NETWORK, "encryption", daemon.encryption_fault, why=why, fix=fix)]
+    if daemon.in_swarm or daemon.silence:
+        return []
+    return [_port(socket.SOCK_DGRAM, one, why, "--listen") for one in tunnel_ports(port)]
 
 
 def _port(kind: int, number: int, why: str, option: str) -> Finding:
@@ -328,7 +342,8 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         data_port(data_path_port, daemon, run_dir),
         *addresses(daemon),
         host_name(socket.gethostname()),
-        firewall(NETWORK, port, data_path_port, daemon.address),
+        firewall(NETWORK, port, data_path_port, daemon.address, encrypts=daemon.encrypts),
+        *encryption(port, daemon),
         *rules_for_docker(NETWORK),
         *traffic.settings(NETWORK),
         *traffic.routing(NETWORK),

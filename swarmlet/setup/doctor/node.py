@@ -26,6 +26,8 @@ class Daemon:
     address: str = ""  # by which other nodes reach it
     data_path_port: int | None = None  # of its swarm: only a manager tells
     warnings: tuple[str, ...] = ()  # about the addresses of its networks
+    encrypts: bool = True  # its swarm does, or a new one would
+    encryption_fault: str = ""
 
 
 def ask(run_dir: Path) -> Daemon:
@@ -48,8 +50,13 @@ def ask(run_dir: Path) -> Daemon:
         networks = []
         with suppress(ClientError):
             networks = client.get("/networks")
+        encryption = {}
+        with suppress(ClientError):
+            encryption = client.get("/swarmlet/encryption")
     return Daemon(
         in_swarm=swarm["LocalNodeState"] != "inactive",
+        encrypts=bool(encryption.get("Ports")) or swarm["LocalNodeState"] != "active",
+        encryption_fault=encryption.get("Error", ""),
         address=swarm.get("NodeAddr") or "",
         data_path_port=(swarm.get("Cluster") or {}).get("DataPathPort"),
         warnings=tuple(text for network in networks for text in network.get("Warnings") or ()),
