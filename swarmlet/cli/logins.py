@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.base import prompt, read_password
 from swarmlet.cli.declare import argument, command, option, pass_app
+from swarmlet.docker.localauth import REGISTRY_AUTH, beside_socket
 from swarmlet.docker.logins import LoginError, Logins, credentials, registry_of, server_name
 
 TYPE_CHECKING = False
@@ -55,7 +56,8 @@ def auth_header(image: str) -> dict[str, str]:
 def login(app: App, server: str, username: str, password: str, password_stdin: bool) -> None:
     """Log in to a registry; to Docker Hub if none is named.
 
-    The login is kept where Docker's client keeps it.
+    The login is kept where Docker's client keeps it. The swarm's own registry, localhost:5000,
+    asks for nothing: its password is read from the file beside the daemon's socket.
 
     swarmlet login registry.example.com
     """
@@ -63,6 +65,8 @@ def login(app: App, server: str, username: str, password: str, password_stdin: b
         raise Misuse("--password and --password-stdin exclude each other")
     if password_stdin and not username:
         raise Misuse("--password-stdin needs --username")
+    if not (username or password) and (own := _own_login(app, server)):
+        username, password = own["username"], own["password"]
     if not (username and (password or password_stdin)) and not sys.stdin.isatty():
         raise Failure("there is no terminal to ask at; give --username and --password-stdin")
     username = username or prompt("Username")
@@ -76,6 +80,14 @@ def login(app: App, server: str, username: str, password: str, password_stdin: b
     if os.sep in where:
         progress(f"The password is stored unencrypted in {where}.")
     emit("Login Succeeded")
+
+
+def _own_login(app: App, server: str) -> dict[str, str] | None:
+    """Return the login of *server* if that is this host's registry or mirror."""
+    try:
+        return Logins(beside_socket(app.host, REGISTRY_AUTH)).find(server_name(server))
+    except LoginError:
+        return None
 
 
 @command()

@@ -40,6 +40,7 @@ from swarmlet.daemon.collecting import collect_images
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
 from swarmlet.daemon.events import EventBus, TaskEvents
 from swarmlet.daemon.overlays import SwarmNetworks
+from swarmlet.daemon.passwords import Passwords
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.daemon.taskimages import images_of_tasks
@@ -75,6 +76,7 @@ class Daemon:
     def __init__(self, settings: Settings, boundary: Boundary = UNMARKED) -> None:
         self.settings = settings
         self.boundary = boundary
+        self._passwords = Passwords(settings.state_dir)
         self.images = ImageStore(
             settings.state_dir / IMAGES_FOLDER,
             registries=RegistryPolicy.of(settings.insecure_registries, settings.registry_mirrors),
@@ -134,6 +136,7 @@ class Daemon:
             lambda: self.node,
             self._respond,
             self.network.surroundings.let_yield,
+            self._passwords.of,
             self.settings.state_dir / "local" / "registry-port-taken",
         )
         async with trio.open_nursery() as foundation, AsyncExitStack() as stack:
@@ -151,6 +154,7 @@ class Daemon:
             foundation.start_soon(of_tasks.run)
             foundation.start_soon(self.boundary.keep_up, watch_oom_kills, self.supervisor.table)
             await self.standalone.load()
+            self._passwords.publish(self.settings.run_dir, self.settings.registry_port)
             await foundation.start(self.standalone.run)
             late_names = LateNames(self.supervisor, self._takes_domains)
             foundation.start_soon(self.boundary.keep_up, late_names.run)

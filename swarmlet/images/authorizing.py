@@ -14,6 +14,7 @@ from swarmlet.images.credentials import Credentials
 from swarmlet.images.document import read_document
 from swarmlet.images.errors import BadManifest, RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.http import HttpClient
+from swarmlet.images.policy import OWN_REALM, OWN_USER
 
 #: Seconds that a token is believed to live when its maker does not say.
 TOKEN_LIFE = 60
@@ -39,6 +40,7 @@ class Authorization:
         self._until = 0.0
         self.wants_identity_token = False  # at a login: clients keep it, and not the password
         self.identity_token = ""
+        self.own_password = ""  # if the host is where this daemon serves its registry
 
     @property
     def headers(self) -> dict[str, str]:
@@ -51,6 +53,9 @@ class Authorization:
         *insecure*: the token service may do without TLS.
         """
         challenges = read_challenges_untrusted(challenge)
+        # A container that publishes our port answers in our place, with a realm of its own.
+        if self.own_password and challenges.get("basic", {}).get("realm") == OWN_REALM:
+            self._credentials = Credentials(OWN_USER, self.own_password)
         if self._credentials.registry_token:
             self._use(f"Bearer {self._credentials.registry_token}", float("inf"))
         elif "bearer" in challenges:

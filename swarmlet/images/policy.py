@@ -12,6 +12,15 @@ from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.quickclass import dataclass
 
 CERTIFICATES = Path("/etc/docker/certs.d")
+#: Where this node serves the swarm's registry, and the mirror for other engines on the same port.
+OWN_HOST, MIRROR_HOST = "127.0.0.1", "127.0.0.2"
+#: The user of both, and the realm in which they ask for the password.
+OWN_USER = OWN_REALM = "swarmlet"
+
+
+def own_hosts(port: int) -> tuple[str, ...]:
+    """Return how images name the swarm's registry at *port*; nothing if there is none."""
+    return (f"localhost:{port}", f"{OWN_HOST}:{port}") if port else ()
 
 
 def plain_host(host: str) -> str:
@@ -28,11 +37,14 @@ class RegistryPolicy:
             TLS; or subnets of such hosts. Hosts on the loopback device are so anyway.
         mirrors: For a registry, others that are asked first, such as a cache in the building.
         certificates: A folder per host with CAs (*.crt), as Docker's certs.d.
+        own_passwords: By host, those of the registry and the mirror that this daemon serves. It
+            fills them in once it has their ports.
     """
 
     insecure: frozenset[str] = frozenset()
     mirrors: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     certificates: Path = CERTIFICATES
+    own_passwords: dict[str, str] = field(default_factory=dict, repr=False, compare=False)
 
     def is_insecure(self, host: str) -> bool:
         """Whether *host* ("name:port") is named, or lies by its address in a subnet that is."""

@@ -48,7 +48,7 @@ from swarmlet.images.manifest import (
     Platform,
     decode_manifest_untrusted,
 )
-from swarmlet.images.policy import RegistryPolicy
+from swarmlet.images.policy import RegistryPolicy, plain_host
 from swarmlet.images.reference import (
     DEFAULT_REGISTRY,
     DEFAULT_TAG,
@@ -120,10 +120,10 @@ class Registry:
         """
         self._reference = reference
         self._credentials = credentials or Credentials()
-        name = host or reference.registry
+        name, policy = host or reference.registry, policy or RegistryPolicy()
         self._endpoint = Endpoint(
             HUB if name == DEFAULT_REGISTRY else name,
-            policy or RegistryPolicy(),
+            policy,
             way_out=LOAD_IT if reference.repository and not scopes else "",
             connect_timeout=MIRROR_PATIENCE if host else CONNECT_TIMEOUT,
         )
@@ -135,6 +135,7 @@ class Registry:
         self._own = Authorization(
             self._client, self._host, self._credentials, reference.repository, scopes
         )
+        self._own.own_password = policy.own_passwords.get(plain_host(self._host), "")
         self._others: dict[Origin, Authorization] = {}
         self._root_challenge: str | None = None  # that of /v2/, once it was asked
 
@@ -304,6 +305,7 @@ class Registry:
             RegistryDenied, RegistryUnavailable, RegistryError: Why not.
         """
         self._own.wants_identity_token = True
+        self._own.own_password = ""  # it would make every login succeed
         async with self.ask("GET", "", {}) as response:
             if response.status in (401, 403):
                 status = "401 Unauthorized" if response.status == 401 else "403 Forbidden"

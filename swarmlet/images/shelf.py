@@ -25,6 +25,7 @@ from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, read_object, write_document
 from swarmlet.images.errors import BadManifest, BlobNotFound, ImageError
 from swarmlet.images.manifest import DEPTH_MAX, FOREIGN_LAYER, Descriptor, read_descriptor
+from swarmlet.images.policy import own_hosts
 from swarmlet.images.reference import Digest, Reference, digest_of, is_digest
 from swarmlet.images.transfer import Workers
 from swarmlet.quickclass import dataclass
@@ -96,7 +97,7 @@ class Shelf:
 
     def tag_in(self, reference: Reference) -> str:
         """Return "shop:2" for localhost:5000/shop:2; "" for a name of another registry."""
-        own = {f"localhost:{self.port}", f"127.0.0.1:{self.port}"} if self.port else set()
+        own = own_hosts(self.port)
         return f"{reference.repository}:{reference.tag}" if reference.registry in own else ""
 
     def names(self, repository: str, tag: str) -> tuple[str, ...]:

@@ -65,6 +65,7 @@ RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
     *("netns", "leeway", "sysctls", "sysctls.new", "mnt", "in-hand", "ends.json", "fatal-signal"),
     *("unready", "swarmlet.sock.resting", "reserved-ports", "reserved-ports.new", "log-tls"),
+    *("registry-auth.json", "gateway-password"),
 )
 MNT_DETACH, UMOUNT_NOFOLLOW = 2, 8  # <sys/mount.h>
 

@@ -361,8 +361,8 @@ async def test_docker_builds_with_buildx_and_compose() -> None:
         (folder / "a").write_text("hello\n")
         pushed = ("docker", "build", "--push", "-t", "localhost:5000/shop:2", str(folder))
         await b.host.run("env", home, *pushed)
-        seen = await b.host.run("curl", "-s", "localhost:5000/v2/shop/tags/list")
-        assert '"tags": ["2"]' in seen.stdout
+        seen = await b.swarmlet("manifest", "inspect", "localhost:5000/shop:2")
+        assert '"layers"' in seen.stdout
         out = f"{folder}/out"
         await b.docker("rmi", "shop:1", "localhost:5000/shop:2")
         kept = await b.host.run("env", home, "docker", "build", "-q", str(folder))

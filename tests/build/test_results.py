@@ -92,7 +92,7 @@ async def test_a_build_delivers_its_own_image_when_another_takes_its_name(tmp_pa
                 pass
         assert await slow.wait() == 0
         saved = await b.host.run("tar", "xOf", f"{tmp_path}/saved.tar", "manifest.json")
-        pushed = await b.host.run("curl", "-s", "localhost:5000/v2/shop/manifests/1")
+        pushed = await b.swarmlet("manifest", "inspect", names[0])
         (image,), id_ = json.loads(saved.stdout), (tmp_path / "id").read_text()
         assert id_ in pushed.stdout
         assert (image["Config"][-64:], image["RepoTags"]) == (id_[-64:], names)

@@ -16,6 +16,7 @@ d() { "$programs/docker" "$@"; }
 is() { [ "$1" = "$2" ] || { echo "$1 is not $2"; exit 1; }; }
 raw() { d buildx imagetools inspect --raw "localhost:5000/$1"; }
 
+swarmlet login localhost:5000 # imagetools asks the registry itself
 cd shop
 printf 'FROM busybox\nRUN (hostname; grep -c box /etc/hosts) > /said\n' > Dockerfile
 printf 'FROM busybox\nCOPY Dockerfile /\n' > Copy

@@ -20,8 +20,8 @@ resource "docker_registry_image" "pushed" {
   keep_remotely        = true
   auth_config {
     address  = "http://localhost:5000"
-    username = "a"
-    password = "b"
+    username = "swarmlet"
+    password = jsondecode(file("/run/swarmlet/registry-auth.json")).auths["localhost:5000"].password
   }
 }
 resource "docker_tag" "tag" {

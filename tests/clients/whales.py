@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -254,6 +255,8 @@ def registries() -> None:
     client.push(name, quiet=True)
     client.image.remove(name)
     assert whole(client.pull(name, quiet=True)).id == client.image.inspect(IMAGE).id
+    # These two commands ask the registry themselves, not through the daemon.
+    subprocess.run(["swarmlet", "login", REGISTRY], check=True)
     assert client.buildx.imagetools.inspect(name).layers
     both = client.manifest.create(f"{REGISTRY}/whale:list", [name], insecure=True)
     assert whole(both).manifests[0].platform.os == "linux"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import json
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 import trio
@@ -52,7 +52,7 @@ async def test_tags_come_along_whichever_answer_is_lost(
         await store.shelf.put("shop", tag, IMAGE.manifest, OCI_MANIFEST)
     leader, node = Leader(lost), Mock(cluster_id="one")
     node.agent.link.wait_connected = trio.lowlevel.checkpoint
-    own = registry.NodeRegistry(5000, store, lambda: node, leader.respond, Mock())
+    own = registry.NodeRegistry(5000, store, lambda: node, leader.respond, Mock(), str)
 
     await own.tell_swarm(node, trio.Event())
     assert leader.tags == {"shop:1": IMAGE.digest, "shop:2": IMAGE.digest, "shop:taken": ANOTHER}
@@ -76,11 +76,12 @@ async def test_a_port_that_another_program_had_is_tried_once_after_the_boot(
         task_status.started()
 
     monkeypatch.setattr(registry, "serve_tcp", serve)
+    monkeypatch.setattr(registry, "_reserve_ipv6_loopback", Mock())
     monkeypatch.setattr(registry, "boot_seconds_left", lambda: 100)
     (taken := tmp_path / "taken").touch()
-    own = registry.NodeRegistry(5000, Mock(), lambda: None, Mock(), Mock(), taken)
+    own = registry.NodeRegistry(5000, MagicMock(), lambda: None, Mock(), Mock(), str, taken)
     async with trio.open_nursery() as nursery:
         await nursery.start(own.run)
         assert (trio.current_time(), bool(own.fault)) == (0, True)
-    assert [at for host, at in tries if host == registry.HOST] == [100]
+    assert [at for host, at in tries if host == registry.OWN_HOST] == [100]
     assert (taken.exists(), bool(own.fault)) == (has_come, has_come)

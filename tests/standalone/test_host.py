@@ -147,6 +147,6 @@ async def test_a_published_port_is_in_use_for_programs_of_the_host() -> None:
         assert "already" in await b.refused("start", "web")
         # The daemon's registry has got its port, though the container was there first.
         await eventually(
-            lambda: b.host.run("curl", "-sf", "http://127.0.0.1:5000/v2/", check=False),
-            until=lambda done: done.code == 0,
+            lambda: b.host.run("curl", "-s", "http://127.0.0.1:5000/v2/", check=False),
+            until=lambda done: "swarmlet login" in done.stdout,
         )

@@ -84,6 +84,7 @@ async def test_registries_tell_what_no_node_has(tmp_path: Path) -> None:
     async with swarm(1, 2, image=False, prepare=partial(as_a_pi, tmp_path)) as s:
         h1, h2, _ = s.hosts
         copy = ("skopeo", "--insecure-policy", "copy", "--all", "--dest-tls-verify=false")
+        await h2.run("swarmlet", "login", "localhost:5000")
         await h2.run(*copy, f"oci-archive:{tmp_path}/arm64", "docker://localhost:5000/pi:1")
         assert await hosts_for(s, "pi", "localhost:5000/pi:1") == ["h3"]
 

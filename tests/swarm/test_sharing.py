@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
@@ -137,8 +138,11 @@ async def test_builds_mounts_and_the_mirror_take_images_from_other_nodes(tmp_pat
         said = await eventually(lambda: h2.run(*run, "cat", "/name", "/other", "/m/name"))
         assert said.stdout.split() == ["base", "copied", "mounted"]
 
+        # Docker's daemon cannot log in to a mirror, so the password is in the address.
+        logins = json.loads(h2.outside(h2.run_dir / "registry-auth.json").read_text())["auths"]
+        mirror = f"http://127.0.0.2:5000/{logins['127.0.0.2:5000']['password']}"
         for name, reference in (("tagged", "latest"), ("pinned", digests["pinned"])):
-            url = f"http://127.0.0.2:5000/v2/registry.invalid/{name}/manifests/{reference}"
+            url = f"{mirror}/v2/registry.invalid/{name}/manifests/{reference}"
             said = await eventually(partial(h2.run, "curl", "--silent", "--fail", url))
             assert f"sha256:{sha256(said.stdout.encode()).hexdigest()}" == digests[name]
 

@@ -339,10 +339,10 @@ def clear_way(path: Path) -> None:
         raise OSError(errno.EEXIST, "is in the way of the API's socket; remove it", str(path))
 
 
-def open_to_group(path: Path) -> None:
+def open_to_group(path: Path, mode: int = SOCKET_MODE) -> None:
     if (group := _socket_group()) is not None:
         os.chown(path, -1, group)
-    path.chmod(SOCKET_MODE)
+    path.chmod(mode)
 
 
 def _remove(path: Path) -> None:

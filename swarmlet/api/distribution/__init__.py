@@ -2,6 +2,7 @@
 
 `docker push localhost:5000/shop:2` on one node, and every node of the swarm can run that.
 
+    access.py         who is served
     serving.py        from a request to its answer, in the protocol's words
     repositories.py   what it asks of the daemon: what tags mean, and who has the blobs
 
@@ -12,5 +13,5 @@ and passes it on while it comes.
 Where we differ from Docker's registry
     - One store for all repositories: a blob that is there is there for each of them.
     - Blobs cannot be deleted: they go when no manifest needs them any more.
-    - No users: programs on this host are served, web pages in its browsers are not.
+    - One user, whose password those can read who may use the daemon's socket.
 """

@@ -76,20 +76,20 @@ class Registry:
         try:
             answer = await self._respond(request)
         except Refusal as error:
-            answer = _refuse(error.status, error.code, str(error))
+            answer = refuse(error.status, error.code, str(error))
         except ApiError as error:
             code = {403: "DENIED", 503: "UNAVAILABLE"}.get(error.status, "UNKNOWN")
-            answer = _refuse(error.status, code, str(error))
+            answer = refuse(error.status, code, str(error))
         except ImageError as error:
             code = next((code for kind, code in CODES if isinstance(error, kind)), "UNKNOWN")
             status = 416 if isinstance(error, OutOfOrder) else image_status(error)
-            answer = _refuse(status, code, str(error))
+            answer = refuse(status, code, str(error))
         except OSError as error:
-            answer = _refuse(500, "UNKNOWN", str(error))
+            answer = refuse(500, "UNKNOWN", str(error))
         except Exception as error:
             logger.error("request failed method=%s path=%s", request.method, request.path)
             logger.error("the reason", exc_info=error)
-            answer = _refuse(500, "UNKNOWN", "a bug in the daemon; its log has the details")
+            answer = refuse(500, "UNKNOWN", "a bug in the daemon; its log has the details")
         if isinstance(answer, Response):
             return Response(answer.status, answer.body, (*VERSION, *answer.headers))
         assert isinstance(answer, Streamed)
@@ -434,6 +434,6 @@ def _stored(name: str, digest: Digest) -> Response:
     return Response(201, b"", headers)
 
 
-def _refuse(status: int, code: str, message: str) -> Response:
+def refuse(status: int, code: str, message: str) -> Response:
     document = {"errors": [{"code": code, "message": message, "detail": None}]}
     return Response(status, json.dumps(document).encode(), JSON)
