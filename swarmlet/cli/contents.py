@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 
 from swarmlet.cli.app import App, Failure, emit, progress
 from swarmlet.cli.base import format_option, quiet_option
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from swarmlet.inventory.osv import Finding
 
 LEVELS = ("negligible", "low", "medium", "high", "critical")
+#: The exit code of a scan that found nothing to fail on, but could not check everything.
+NOT_CHECKED = 3
 COLUMNS = (
     ("VULNERABILITY", "ID"),
     ("SEVERITY", "Severity"),
@@ -102,7 +105,16 @@ def sbom(app: App, name: str, form: str) -> None:
 @option(
     "--fail-on",
     type=Choice(*LEVELS),
-    help="Exit with code 1 if a vulnerability is at least this severe.",
+    help="Exit with code 1 if a vulnerability is at least this severe, or has no severity.",
+)
+@option("--allow-unrated", is_flag=True, help="Let vulnerabilities without a severity pass.")
+@option("--allow-unchecked", is_flag=True, help="Let packages pass that could not be checked.")
+@option(
+    "--max-age",
+    type=int,
+    default=30,
+    metavar="DAYS",
+    help="Records that are older check nothing (default 30).",
 )
 @option(
     "--ignore-file",
@@ -118,6 +130,9 @@ def scan(
     name: str,
     place: str,
     fail_on: str | None,
+    allow_unrated: bool,
+    allow_unchecked: bool,
+    max_age: int,
     ignore_file: str | None,
     format_: str,
     quiet: bool,
@@ -125,7 +140,8 @@ def scan(
     """Look up which packages of an image have known vulnerabilities. It needs no internet.
 
     It reads the records of https://osv.dev from a folder. Download an archive there for each kind
-    of package that the image has: Debian/all.zip, PyPI/all.zip and so on.
+    of package that the image has: Debian/all.zip, PyPI/all.zip and so on. It exits with code 3 if
+    packages could not be checked, because there are no recent records for their release.
 
     swarmlet image scan --db /srv/osv --fail-on high shop:1
     """
@@ -133,8 +149,10 @@ def scan(
     from swarmlet.images.errors import ImageError
 
     ignored: frozenset[str] = frozenset()
+    newest: dict[str, date] = {}
     with _explained():
-        from swarmlet.inventory import exports, osv
+        from swarmlet.inventory import coverage, exports, osv
+        from swarmlet.inventory.ecosystems import ecosystem_of
         from swarmlet.inventory.packages import read_contents
 
         if ignore_file is not None:
@@ -148,31 +166,42 @@ def scan(
         [image] = _read(app, [name])
         try:
             contents = read_contents(image.tree)
-            report = osv.scan(contents, exports.read_for(place, contents))
+            report = osv.scan(contents, exports.read_for(place, contents, newest))
         except (ImageError, exports.ExportError) as exc:
             raise Failure(f"{name}: {exc}") from None
-    findings = [one for one in report.findings if not one.names & ignored]
+    findings = [one for one in report.findings if not one.is_among(ignored)]
     show([_row(one) for one in findings], COLUMNS, format_, quiet=quiet)
-    for package in report.incomparable:
-        progress(f"warning: {package.name}: its version {package.version!r} cannot be compared")
-    if not contents.packages:
-        progress("warning: the image has no list of packages, so nothing could be looked up")
-    if report.unknown:
-        where = contents.distribution.name or "an unknown distribution"
-        progress(
-            f"warning: OSV has no records for {where}: {len(report.unknown)} packages were not"
-            " looked up"
-        )
+    today = datetime.now(UTC).date()
+    unchecked = coverage.unchecked_packages(contents, report, newest, today, max_age)
+    for reason, count in Counter(unchecked.values()).items():
+        progress(f"warning: {_counted(count, 'package', 'packages')} not checked: {reason}")
+    if missing := coverage.missing_list(contents):
+        progress(f"warning: {missing}")
+    used = {ecosystem_of(package, contents.distribution) for package in contents.packages}
+    dates = [newest[ecosystem] for ecosystem in used & newest.keys()]
     left_out = len(report.findings) - len(findings)
-    count = len(contents.packages)
     progress(
-        f"{count} package{'' if count == 1 else 's'},"
-        f" {len(findings)} vulnerabilit{'y' if len(findings) == 1 else 'ies'}"
+        _counted(len(contents.packages), "package", "packages")
+        + (f" ({len(unchecked)} not checked)" if unchecked else "")
+        + f", {_counted(len(findings), 'vulnerability', 'vulnerabilities')}"
         + (f", {left_out} ignored" if left_out else "")
+        + (f"; records of {min(dates)}" if dates else "")
     )
-    severe = [one for one in findings if fail_on and one.rank >= osv.SEVERITIES.index(fail_on)]
-    if severe:
-        raise Failure(f"{len(severe)} {'is' if len(severe) == 1 else 'are'} {fail_on} or worse")
+    if fail_on:
+        if severe := sum(one.rank >= osv.SEVERITIES.index(fail_on) for one in findings):
+            raise Failure(f"{_counted(severe, 'is', 'are')} {fail_on} or worse")
+        unrated = sum(one.severity == "unknown" for one in findings)
+        if unrated and not allow_unrated:
+            raise Failure(
+                f"{_counted(unrated, 'has', 'have')} no severity and may be {fail_on} or worse;"
+                " judge each for --ignore-file, or give --allow-unrated"
+            )
+    if (unchecked or missing) and not allow_unchecked:
+        raise Failure(f"not all of {name} was checked; --allow-unchecked accepts that", NOT_CHECKED)
+
+
+def _counted(count: int, one: str, several: str) -> str:
+    return f"{count} {one if count == 1 else several}"
 
 
 def _row(finding: Finding) -> dict[str, str]:

@@ -12,6 +12,7 @@ vulnerabilities come from an export of OSV (https://osv.dev) that was copied the
     documents.py    packages become an SPDX or a CycloneDX document
     ecosystems.py   how OSV calls where a package comes from, and the order of versions there
     osv.py          records of vulnerabilities: the packages that have them, and how bad they are
+    coverage.py     which packages a scan has not checked, and why
     exports.py      where the records are: a folder or a web server
     differences.py  two images beside each other
 

@@ -12,14 +12,15 @@ import tempfile
 import zipfile
 import zlib
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.files.fetching import NotFetched, fetch
-from swarmlet.inventory.ecosystems import ecosystem_of, names_of
+from swarmlet.inventory.ecosystems import canonical, canonical_name, ecosystem_of, names_of
 from swarmlet.inventory.packages import Contents
 
 WEB = ("http://", "https://")
@@ -28,14 +29,16 @@ PATIENCE = 30.0
 _NAME = re.compile(rb'"name"\s*:\s*"([^"\\]+)"')
 #: One that is written another way, such as "@babel\/core".
 _ESCAPED = re.compile(rb'"name"\s*:\s*"[^"\\]*\\')
+_ECOSYSTEM = re.compile(rb'"ecosystem"\s*:\s*"([^"]+)"')
+_MODIFIED = re.compile(rb'"modified"\s*:\s*"(\d{4}-\d\d-\d\d)')
 
 
 class ExportError(Exception):
     """The records cannot be had; says what to do."""
 
 
-def read_for(place: str, contents: Contents) -> Iterator[Any]:
-    """Yield what *place* has about the packages of an image. Raises ExportError."""
+def read_for(place: str, contents: Contents, newest: dict[str, date]) -> Iterator[Any]:
+    """Yield what *place* has about the packages of an image, as read_records()."""
     # An image without packages needs no records, but a misspelt place should not look like a scan.
     if not place.startswith(WEB) and not Path(place).is_dir():
         raise ExportError(f"{place} is not a folder: it should hold the export of osv.dev")
@@ -44,20 +47,30 @@ def read_for(place: str, contents: Contents) -> Iterator[Any]:
         if ecosystem := ecosystem_of(package, contents.distribution):
             ecosystems.add(ecosystem.partition(":")[0])
             names |= set(names_of(package))
-    yield from read_records(place, ecosystems, names)
+    yield from read_records(place, ecosystems, names, newest)
 
 
-def read_records(place: str, ecosystems: Collection[str], names: Collection[str]) -> Iterator[Any]:
+def read_records(
+    place: str, ecosystems: Collection[str], names: Collection[str], newest: dict[str, date]
+) -> Iterator[Any]:
     """Yield the records of *ecosystems* that speak of one of *names*. Raises ExportError.
 
+    *newest* gets the date of the last record of each release, whichever package that is about.
     Most records are not looked at any closer: there are hundreds of thousands.
     """
-    wanted = {name.encode() for name in names}
+    wanted = set(names)
     for ecosystem in sorted(ecosystems):
-        for what, data in _documents(place, ecosystem):
+        for what, data, written in _documents(place, ecosystem):
             if json.detect_encoding(data) != "utf-8":  # as Windows saves it
                 data = data.decode(json.detect_encoding(data), "replace").encode()
-            if wanted.isdisjoint(_NAME.findall(data)) and not _ESCAPED.search(data):
+            modified = _modified(data) or written
+            for stated in set(_ECOSYSTEM.findall(data)):
+                release = canonical(stated.decode(errors="replace"))
+                newest[release] = max(modified, newest.get(release, modified))
+            named = (name.decode(errors="replace") for name in set(_NAME.findall(data)))
+            if wanted.isdisjoint(
+                canonical_name(ecosystem, name) for name in named
+            ) and not _ESCAPED.search(data):
                 continue
             try:
                 yield parse_json(data)
@@ -65,7 +78,16 @@ def read_records(place: str, ecosystems: Collection[str], names: Collection[str]
                 raise ExportError(f"{what} is not a record of OSV's: {error}") from None
 
 
-def _documents(place: str, ecosystem: str) -> Iterator[tuple[str, bytes]]:
+def _modified(data: bytes) -> date | None:
+    """The record's own date. That of its file is often only when it was copied."""
+    with suppress(ValueError):
+        if found := _MODIFIED.search(data):
+            return date.fromisoformat(found[1].decode())
+    return None
+
+
+def _documents(place: str, ecosystem: str) -> Iterator[tuple[str, bytes, date]]:
+    """Yield the name, the content and the date of each file."""
     if place.startswith(WEB):
         with _downloaded(f"{place.rstrip('/')}/{quote(ecosystem)}/all.zip") as file:
             yield from _of_archive(file)
@@ -82,15 +104,19 @@ def _documents(place: str, ecosystem: str) -> Iterator[tuple[str, bytes]]:
             f" https://osv-vulnerabilities.storage.googleapis.com/{quote(ecosystem)}/all.zip"
         )
     for record in records:
-        yield str(record), record.read_bytes()
+        written = datetime.fromtimestamp(record.stat().st_mtime, UTC).date()
+        yield str(record), record.read_bytes(), written
 
 
-def _of_archive(path: Path) -> Iterator[tuple[str, bytes]]:
+def _of_archive(path: Path) -> Iterator[tuple[str, bytes, date]]:
     try:
         with zipfile.ZipFile(path) as archive:
-            for name in archive.namelist():
-                if name.endswith(".json"):
-                    yield f"{name} in {path}", archive.read(name)
+            for entry in archive.infolist():
+                if entry.filename.endswith(".json"):
+                    written = date.min
+                    with suppress(ValueError):  # some programs write zeros
+                        written = date(*entry.date_time[:3])
+                    yield f"{entry.filename} in {path}", archive.read(entry), written
     except (OSError, EOFError, zipfile.BadZipFile, zlib.error) as error:
         raise ExportError(f"{path} cannot be read: {error}") from None
 

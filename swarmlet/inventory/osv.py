@@ -13,7 +13,7 @@ from typing import Any, TypeAlias
 
 from cvss import CVSS2, CVSS3, CVSS4, CVSSError
 
-from swarmlet.inventory.ecosystems import ecosystem_of, is_same, names_of, order
+from swarmlet.inventory.ecosystems import canonical_name, ecosystem_of, is_same, names_of, order
 from swarmlet.inventory.packages import Contents, Package
 from swarmlet.quickclass import dataclass
 
@@ -51,28 +51,27 @@ class Finding:
     def rank(self) -> int:
         return SEVERITIES.index(self.severity)
 
+    def is_among(self, names: frozenset[str]) -> bool:
+        """Whether *names* have it. An advisory about several CVEs needs its id, or all of them."""
+        cves = {name for name in self.names if name.startswith("CVE-")}
+        if len(cves) > 1:
+            return self.id in names or cves <= names
+        return not self.names.isdisjoint(names)
+
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The worst first. *incomparable*: packages whose version is not one in their ecosystem.
-
-    *unknown*: those of a distribution that OSV has no records of, or whose release is not told.
-    """
+    """The worst first. *incomparable*: packages whose version cannot be compared with a record."""
 
     findings: tuple[Finding, ...]
     incomparable: tuple[Package, ...]
-    unknown: tuple[Package, ...]
 
 
 def scan(contents: Contents, records: Iterable[Record]) -> Report:
     """Return which of *records* concern the packages of an image."""
     known: dict[str, list[tuple[Package, str]]] = {}
-    unknown = []
     for package in contents.packages:
-        ecosystem = ecosystem_of(package, contents.distribution)
-        if not ecosystem:
-            unknown.append(package)
-        elif package.version:
+        if ecosystem := ecosystem_of(package, contents.distribution):
             for name in names_of(package):
                 known.setdefault(name, []).append((package, ecosystem))
     found: dict[Package, list[Finding]] = {}
@@ -80,47 +79,76 @@ def scan(contents: Contents, records: Iterable[Record]) -> Report:
     for record in records:
         if record.get("withdrawn") or record["id"].startswith(NOT_OF_SECURITY):
             continue
-        for affected in record.get("affected", ()):
-            stated = affected.get("package", {})
-            for package, ecosystem in known.get(stated.get("name", ""), ()):
-                if not is_same(stated.get("ecosystem", ""), ecosystem):
-                    continue
-                try:
-                    fixed = _fix(package, affected)
-                except ValueError:
-                    incomparable.add(package)
-                    continue
-                if fixed is not None:
-                    finding = _finding(package, record, affected, fixed)
-                    found.setdefault(package, []).append(finding)
+        for package, version, affected in _mentions(record, known):
+            try:
+                fixed = _fix(package.kind, version, affected)
+            except ValueError:
+                incomparable.add(package)
+                continue
+            if fixed is not None:
+                found.setdefault(package, []).append(_finding(package, record, affected, fixed))
     findings = [one for several in found.values() for one in _each_once(several)]
     findings.sort(key=lambda one: (-one.rank, one.package.name, one.id))
-    return Report(tuple(findings), tuple(sorted(incomparable)), tuple(unknown))
+    return Report(tuple(findings), tuple(sorted(incomparable)))
 
 
-def _fix(package: Package, affected: Record) -> str | None:
-    """Return the version that fixes it, "" if none does; None if *package* is not concerned."""
-    version = package.source_version or package.version
-    ours = order(package.kind, version)
+def _mentions(
+    record: Record, known: Mapping[str, Sequence[tuple[Package, str]]]
+) -> Iterator[tuple[Package, str, Record]]:
+    """Yield each package that *record* is about, its version to compare, and the record's entry."""
+    found = []
+    for affected in record.get("affected", ()):
+        stated = affected.get("package", {})
+        ecosystem = stated.get("ecosystem", "")
+        name = canonical_name(ecosystem, stated.get("name", ""))
+        for package, ours in known.get(name, ()):
+            if is_same(ecosystem, ours):
+                found.append((package, name, affected))
+    # An RPM can have another epoch and version than its source, so its own entry goes first.
+    by_own_name = {one for one, name, _ in found if one.kind == "rpm" and name == one.name}
+    for package, name, affected in found:
+        if package not in by_own_name:
+            yield package, package.source_version or package.version, affected
+        elif name == package.name:
+            yield package, package.version, affected
+
+
+def _fix(kind: str, version: str, affected: Record) -> str | None:
+    """Return the version that fixes it, "" if none does; None if *version* is not concerned.
+
+    Raises ValueError if that is not known, because a version is not one in its ecosystem.
+    """
+    failure = None if version else ValueError("the package has no version")
     for range_ in affected.get("ranges", ()):
-        if range_.get("type") == "GIT":
-            continue
-        events = [event for event in range_.get("events", ()) if "limit" not in event]
-        is_affected, fixes = False, []
-        for kind, text in sorted(
-            (pair for event in events for pair in event.items()),
-            key=lambda pair: _Place(package.kind, pair[1]),
-        ):
-            if kind == "introduced":
-                is_affected |= text == "0" or ours >= order(package.kind, text)
-            elif kind == "fixed":
-                is_affected &= ours < order(package.kind, text)
-                fixes += [text] if ours < order(package.kind, text) else []
-            elif kind == "last_affected":
-                is_affected &= ours <= order(package.kind, text)
-        if is_affected:
-            return fixes[0] if fixes else ""
-    return "" if version in affected.get("versions", ()) else None
+        try:
+            if range_.get("type") != "GIT" and (fix := _fix_in(kind, version, range_)) is not None:
+                return fix
+        except ValueError as error:
+            failure = error
+    if version in affected.get("versions", ()):
+        return ""
+    if failure is not None:
+        raise failure
+    return None
+
+
+def _fix_in(kind: str, version: str, range_: Record) -> str | None:
+    """The same for one range."""
+    events = [event for event in range_.get("events", ()) if "limit" not in event]
+    is_affected, fixes = False, []
+    for event, text in sorted(
+        (pair for one in events for pair in one.items()),
+        key=lambda pair: _Place(kind, pair[1]),
+    ):
+        if event == "introduced":
+            is_affected |= text == "0" or order(kind, version) >= order(kind, text)
+        elif event == "last_affected":
+            is_affected &= order(kind, version) <= order(kind, text)
+        elif event == "fixed" and order(kind, version) < order(kind, text):
+            fixes.append(text)
+        elif event == "fixed":
+            is_affected = False
+    return next(iter(fixes), "") if is_affected else None
 
 
 class _Place:
@@ -167,6 +195,12 @@ def _severity(record: Record, affected: Record) -> str:
             word = WORDS.get(word, word)
             if word in SEVERITIES:
                 return word
+    # Red Hat's is in a link to its classification, AlmaLinux's and Rocky's begins the summary.
+    links = (reference.get("url", "") for reference in record.get("references", ()))
+    words = [link.partition("/updates/classification/#")[2] for link in links]
+    for word in map(str.lower, (*words, record.get("summary", "").partition(":")[0])):
+        if (word := WORDS.get(word, word)) in SEVERITIES:
+            return word
     return "unknown"
 
 

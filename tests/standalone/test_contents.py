@@ -50,6 +50,19 @@ async def test_what_is_in_an_image_and_what_is_wrong_with_it(tmp_path: Path) -> 
         assert "0 vulnerabilities, 1 ignored" in ignoring.stderr
         assert "0 vulnerabilities" in (await b.swarmlet(*scan, "shop:2")).stderr
 
+        # Neither a finding without a severity passes, nor an image that old records say nothing of.
+        del hole["database_specific"]
+        (tmp_path / "osv" / "Alpine" / "1.json").write_text(json.dumps(hole))
+        unrated = await b.swarmlet(*scan, "shop:1", check=False)
+        assert (unrated.code, "1 has no severity" in unrated.stderr) == (1, True)
+        hole["modified"] = "2013-01-02T00:00:00Z"
+        (tmp_path / "osv" / "Alpine" / "1.json").write_text(json.dumps(hole))
+        old = await b.swarmlet(*scan, "shop:2", check=False)
+        assert old.code == 3
+        assert "2 packages (2 not checked), 0 vulnerabilities; records of 2013-01-02" in old.stderr
+        await b.swarmlet(*scan, "--allow-unchecked", "--allow-unrated", "shop:1")
+        await b.swarmlet(*scan, "--max-age", "99999", "shop:2")
+
         files = await b.swarmlet("image", "diff", "shop:1", "shop:2")
         assert files.stdout == "A /etc/motd\nC /lib/apk/db/installed\n"
         packages = await b.swarmlet("image", "diff", "--packages", "shop:1", "shop:2")
