@@ -8,6 +8,7 @@ of the clock are those of the processor, of all daemons and helpers, which count
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import time
@@ -120,6 +121,10 @@ class Bench:
     async def _ask(self, method: str, path: str, body: str = "") -> str:
         """Return the whole answer; "" if nothing listens."""
         head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n"
+        if path.startswith("/system/"):
+            password = self._host.outside(self._host.run_dir / "gateway-password").read_bytes()
+            login = base64.b64encode(b"admin:" + password.strip()).decode()
+            head += f"Authorization: Basic {login}\r\n"
         with trio.fail_after(PATIENCE):
             try:
                 stream = await self.door.connect("127.0.0.1", PORT)

@@ -14,7 +14,7 @@ from swarmlet.cli.parsing import parse_duration, parse_pair
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
-    from http.client import HTTPResponse
+    from http.client import HTTPConnection, HTTPResponse
     from typing import Any
 
 GATEWAY = "http://127.0.0.1:8080"
@@ -48,10 +48,31 @@ _password = option(
     "--password-file",
     default="",
     metavar="PATH",
-    help="File with the password of the user admin, for all but calls of functions.",
+    help="File with the password of the user admin, in place of the generated one.",
+)
+@option(
+    "--trusted-proxy",
+    "proxies",
+    multiple=True,
+    metavar="ADDRESS",
+    help="Address or subnet of a proxy whose X-Forwarded-For is passed on.",
+)
+@option(
+    "--allow-callback",
+    "callbacks",
+    multiple=True,
+    metavar="HOST[:PORT]",
+    help="Let callbacks go there, although it is this host or link-local.",
 )
 @pass_app
-def serve(app: App, listen: str, timeout: int | str, password_file: str) -> None:
+def serve(
+    app: App,
+    listen: str,
+    timeout: int | str,
+    password_file: str,
+    proxies: tuple[str, ...],
+    callbacks: tuple[str, ...],
+) -> None:
     """Serve functions over HTTP, for `faas-cli` and for callers, until SIGTERM.
 
     Runs on a manager, and may run on several.
@@ -61,7 +82,8 @@ def serve(app: App, listen: str, timeout: int | str, password_file: str) -> None
     from swarmlet.functions.serving import run
 
     seconds = (parse_duration(timeout) if isinstance(timeout, str) else timeout) / 1e9
-    run(app.host, listen, seconds, _read_password(password_file))
+    password = _read_password(password_file)
+    run(app.host, listen, seconds, password, proxies=proxies, callbacks=callbacks)
 
 
 @command(options_first=True)
@@ -104,7 +126,7 @@ def deploy(app: App, name: str, image: str, **options: Any) -> None:
         "constraints": list(options["constraints"]),
         "network": options["network"],
     }
-    gateway = _Gateway(options)
+    gateway = _Gateway(options, app)
     gateway.ask("POST", target, document)
     emit(f"{gateway.url}/function/{name}")
 
@@ -114,7 +136,8 @@ def deploy(app: App, name: str, image: str, **options: Any) -> None:
 @format_option
 @_gateway
 @_password
-def ls(quiet: bool, format_: str, **options: Any) -> None:
+@pass_app
+def ls(app: App, quiet: bool, format_: str, **options: Any) -> None:
     """List functions.
 
     swarmlet function ls --format json
@@ -126,7 +149,7 @@ def ls(quiet: bool, format_: str, **options: Any) -> None:
             "Invocations": str(function["invocationCount"]),
             "Replicas": f"{function['availableReplicas']}/{function['replicas']}",
         }
-        for function in _Gateway(options).ask("GET", "/system/functions")
+        for function in _Gateway(options, app).ask("GET", "/system/functions")
     ]
     show(rows, COLUMNS, format_, quiet=quiet, key="Name")
 
@@ -172,7 +195,8 @@ def invoke(
 @_gateway
 @_password
 @argument("name")
-def logs(name: str, follow: bool, tail: str, since: str, **options: Any) -> None:
+@pass_app
+def logs(app: App, name: str, follow: bool, tail: str, since: str, **options: Any) -> None:
     """Show what a function has written.
 
     swarmlet function logs --follow figlet
@@ -182,7 +206,7 @@ def logs(name: str, follow: bool, tail: str, since: str, **options: Any) -> None
 
     query = urlencode({"name": name, "follow": int(follow), "tail": tail, "since": since})
     rest = b""
-    for piece in _Gateway(options).stream("GET", f"/system/logs?{query}"):
+    for piece in _Gateway(options, app).stream("GET", f"/system/logs?{query}"):
         *lines, rest = (rest + piece).split(b"\n")
         for line in lines:
             entry = json.loads(line)
@@ -193,12 +217,13 @@ def logs(name: str, follow: bool, tail: str, since: str, **options: Any) -> None
 @_gateway
 @_password
 @argument("names", nargs=-1, required=True)
-def rm(names: tuple[str, ...], **options: Any) -> None:
+@pass_app
+def rm(app: App, names: tuple[str, ...], **options: Any) -> None:
     """Remove functions.
 
     swarmlet function rm figlet nodeinfo
     """
-    gateway = _Gateway(options)
+    gateway = _Gateway(options, app)
 
     def remove(name: str) -> None:
         gateway.ask("DELETE", "/system/functions", {"functionName": name})
@@ -208,19 +233,25 @@ def rm(names: tuple[str, ...], **options: Any) -> None:
 
 
 class _Gateway:
-    """The gateway that the options name."""
+    """The gateway that the options name. With *app* it finds this host's generated password."""
 
-    def __init__(self, options: Mapping[str, Any]) -> None:
+    def __init__(self, options: Mapping[str, Any], app: App | None = None) -> None:
         given = options["gateway"] or os.environ.get("OPENFAAS_URL", "") or GATEWAY
         self.url = given.rstrip("/")
         if "://" not in self.url:
             self.url = f"http://{self.url}"
-        self._headers = {}
-        if password := _read_password(options.get("password_file", "")):
-            from base64 import b64encode
+        self._password = _read_password(options.get("password_file", ""))
+        self._app = app
 
-            word = b64encode(f"admin:{password}".encode()).decode()
-            self._headers["Authorization"] = f"Basic {word}"
+    def _login(self, connection: HTTPConnection, prefix: str) -> dict[str, str]:
+        """Return the header with the password, if there is one for this gateway."""
+        from base64 import b64encode
+
+        password = self._password
+        if not password and self._app is not None:
+            password = _generated_password(self._app, connection, prefix)
+        word = b64encode(f"admin:{password}".encode()).decode()
+        return {"Authorization": f"Basic {word}"} if password else {}
 
     def ask(self, method: str, target: str, document: Any = None) -> Any:
         """Return the answer's JSON, if it has any. Raises Failure."""
@@ -249,9 +280,8 @@ class _Gateway:
                     host, parts.port or 443, timeout=ANSWER_SECONDS, context=default_context()
                 )
             connection.response_class = FinalResponse
-            connection.request(
-                method, parts.path + target, body, {**self._headers, **(headers or {})}
-            )
+            login = self._login(connection, parts.path)
+            connection.request(method, parts.path + target, body, {**login, **(headers or {})})
             answer = connection.getresponse()
         except (OSError, ValueError, http.client.HTTPException) as exc:
             advice = "start it with `swarmlet function serve`, or name another with --gateway"
@@ -259,9 +289,37 @@ class _Gateway:
         if answer.status >= 400:
             reason = b"".join(_body_of(answer)).decode(errors="replace").strip()
             if answer.status == 401:
-                reason = "the gateway wants its password, or another one: --password-file PATH"
+                reason = (
+                    "the gateway wants its password: give --password-file PATH, or run this on its"
+                    " host as a user who may use the daemon's socket"
+                )
             raise Failure(reason or f"the gateway answered with status {answer.status}")
         yield from _body_of(answer)
+
+
+def _generated_password(app: App, connection: HTTPConnection, prefix: str) -> str:
+    """Return this host's gateway password if the server proves that it has it already, else ""."""
+    from swarmlet.docker.localauth import (
+        GATEWAY_PASSWORD,
+        NONCE,
+        PROOF,
+        beside_socket,
+        gateway_proof,
+    )
+
+    try:
+        password = beside_socket(app.host, GATEWAY_PASSWORD).read_text().strip()
+    except OSError:
+        return ""
+    nonce = os.urandom(16).hex()
+    connection.request("GET", f"{prefix}/system/info", headers={NONCE: nonce})
+    wanted = gateway_proof(password, nonce, connection.sock.getsockname()[0], connection.port)
+    answer = connection.getresponse()
+    if answer.getheader(PROOF) != wanted:
+        connection.close()
+        return ""
+    answer.read()
+    return password
 
 
 def _body_of(answer: HTTPResponse) -> Iterator[bytes]:

@@ -17,6 +17,8 @@ The life of an asynchronous call
     tries again as retrying.py (pure) says, and sends the answer to the callback.
 
 What always holds
+    - /system needs a password, and knows only the secrets that are meant for functions.
+    - No callback goes to the gateway's own host unless the operator allows it (callbacks.py).
     - A function is a service with a label (spec.py, pure); what is to be remembered is in its
       labels and in the swarm's configs. A lost gateway costs the calls on their way, nothing else.
     - Several gateways serve the same functions, one on each manager for instance.

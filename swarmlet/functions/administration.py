@@ -29,9 +29,12 @@ from swarmlet.functions.scaling import REPLICAS_MAX, USED, Scaling, Used
 from swarmlet.functions.spec import (
     FUNCTION,
     NAMESPACE,
+    OPENFAAS,
+    OWNER,
     check_namespace,
     read_function,
     replicas_of,
+    secrets_for_functions,
     write_function,
 )
 
@@ -87,7 +90,8 @@ class Administration:
         """POST makes a function or, as `faas-cli` expects, replaces it; PUT only replaces it."""
         document, is_update = await request.body.json(), request.method == "PUT"
         asks = request.query.flag("queryRegistry", default=True)  # ours, for a module's file
-        secrets, networks = await self._ids("secrets"), await self._ids("networks")
+        secrets = await self._secret_ids()
+        networks = {row["Name"]: row["Id"] for row in await self._daemon.ask("GET", "/networks")}
         wanted = read_function(document, secrets, networks, self._calls.seconds)
         name = wanted["Name"]
         current = await self._calls.find_service(name)
@@ -99,11 +103,12 @@ class Administration:
         await self._calls.update(current, partial(_with_size, wanted), queryRegistry=asks)
         return Response(200 if is_update else 202)
 
-    async def _ids(self, kind: str) -> dict[str, str]:
-        """The secrets, or networks, by name."""
-        found = await self._daemon.ask("GET", f"/{kind}")
-        key = "Id" if kind == "networks" else "ID"
-        return {(row.get("Spec") or row)["Name"]: row[key] for row in found}
+    async def _secret_ids(self) -> dict[str, str]:
+        """The secrets that are meant for functions, by name. The gateway knows no others."""
+        if not (secrets := await self._daemon.ask("GET", "/secrets")):
+            return {}
+        functions = await self._daemon.ask("GET", "/services", filters={"label": [FUNCTION]})
+        return secrets_for_functions(secrets, functions)
 
     async def _remove(self, name: str) -> Answer:
         function = self._calls.function(name)
@@ -130,7 +135,7 @@ class Administration:
 
     async def _secrets(self, request: Request) -> Answer:
         if request.method == "GET":
-            names = sorted(await self._ids("secrets"))
+            names = sorted(await self._secret_ids())
             return json_response([{"name": name, "namespace": NAMESPACE} for name in names])
         fields = Fields(await request.body.json())
         name = fields.text("name")
@@ -139,10 +144,11 @@ class Administration:
             case "POST":
                 raw = fields.text("rawValue")
                 data = raw or base64.b64encode(fields.text("value").encode()).decode()
-                await self._daemon.ask("POST", "/secrets/create", {"Name": name, "Data": data})
+                spec = {"Name": name, "Data": data, "Labels": {OWNER: OPENFAAS}}
+                await self._daemon.ask("POST", "/secrets/create", spec)
                 return Response(201)
             case "DELETE":
-                known = await self._ids("secrets")
+                known = await self._secret_ids()
                 if name not in known:
                     raise CallFailed(404, f"there is no secret {name[:60]!r}")
                 await self._daemon.ask("DELETE", f"/secrets/{known[name]}")

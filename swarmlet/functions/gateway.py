@@ -8,14 +8,13 @@
 
 from __future__ import annotations
 
-import base64
-import hmac
 import logging
 import platform
 import secrets
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
+from ipaddress import IPv4Network, IPv6Network, ip_address
 from urllib.parse import unquote
 
 import trio
@@ -34,38 +33,61 @@ from swarmlet.api.calls.exchange import (
     Send,
     json_response,
 )
-from swarmlet.api.calls.listening import for_programs, serve_http
+from swarmlet.api.calls.listening import serve_http
+from swarmlet.api.calls.passwords import has_login
 from swarmlet.api.calls.relaying import relay
 from swarmlet.api.calls.room import Room
 from swarmlet.api.calls.upstream import Broken, end_to_end
 from swarmlet.api.client import ClientError, Refused
+from swarmlet.docker.localauth import NONCE, PROOF, gateway_proof
 from swarmlet.fields.errors import SpecError
 from swarmlet.functions.administration import Administration
 from swarmlet.functions.calls import Calls
 from swarmlet.functions.errors import CallFailed, why_failed
 from swarmlet.functions.queue import BODY_BYTES_MAX, Queue, Waiting
 from swarmlet.functions.spec import NAMESPACE
-from swarmlet.images.errors import ImageError
-from swarmlet.images.http import split_url
 
 logger = logging.getLogger(__name__)
 
-#: The user of --password-file, as OpenFaaS names it.
+#: The user of /system, as OpenFaaS names it.
 USER = "admin"
 #: Under way at a time. All may come from one address, and each has a connection to the daemon.
 CALLS_MAX = CLIENTS_PER_USER_MAX - 40
 TEXT = (("Content-Type", "text/plain; charset=utf-8"),)
+#: What only a proxy may say about a caller, beside all headers that begin with X-Forwarded-.
+OF_PROXIES = ("forwarded", "x-real-ip")
 
 
 class Gateway:
-    """Answers requests; *password* is for /system, "" for none."""
+    """Answers requests.
 
-    def __init__(self, daemon: Daemon, *, seconds: float, password: str = "") -> None:
+    Args:
+        password: Is needed for /system.
+        proves: Whether to show clients that it has the password. Only for a generated one: the
+            proof would let a stranger guess a weak one offline.
+        proxies: Callers whose X-Forwarded-For is believed.
+        callbacks: Hosts that callbacks may go to although they are local.
+    """
+
+    def __init__(
+        self,
+        daemon: Daemon,
+        *,
+        seconds: float,
+        password: str,
+        proves: bool = False,
+        proxies: Collection[IPv4Network | IPv6Network] = (),
+        callbacks: Collection[str] = (),
+    ) -> None:
+        assert password
+        self._proves = proves
+        self._proxies = proxies
+        self._port = 0
         self._daemon = daemon
         self._password = password
         self._calls = Calls(daemon, seconds)
         self._room = Room(CALLS_MAX)  # the queue has its own bounds
-        self._queue = Queue(daemon, self._calls)
+        self._queue = Queue(daemon, self._calls, callbacks)
         self._administration = Administration(daemon, self._calls)
 
     async def run(
@@ -78,7 +100,8 @@ class Gateway:
         """Serve until cancelled; started() returns the port. Raises OSError."""
         async with trio.open_nursery() as nursery:
             serve = partial(serve_http, host, port, self.respond)
-            task_status.started(await nursery.start(serve))
+            self._port = await nursery.start(serve)
+            task_status.started(self._port)
             nursery.start_soon(self._calls.keep_sizes)
             nursery.start_soon(self._queue.work)
 
@@ -99,9 +122,7 @@ class Gateway:
                 await self._calls.check_manager()
                 return Response(200, b"OK", TEXT)
             case "system":
-                # Without a password it listens on this host alone, and answers no other name.
-                answer = self._administer if self._password else for_programs(self._administer)
-                return await answer(request)
+                return await self._administer(request)
         return _refusal(404, f"page not found: {request.path[:100]}")
 
     # Functions.
@@ -119,7 +140,7 @@ class Gateway:
             )
             return await begin(status, (*headers, *own))
 
-        headers = (*_forwarded(request), ("X-Call-Id", id_))
+        headers = (*self._forwarded(request), ("X-Call-Id", id_))
         if why := self._room.why_full(name):
             raise CallFailed(429, why)
         with self._room.taken(name), trio.move_on_after(self._calls.seconds):
@@ -135,24 +156,36 @@ class Gateway:
         if request.method != "POST":
             raise ApiError(405, "an asynchronous call is a POST")
         if callback := request.headers.get("x-callback-url", ""):
-            try:
-                split_url(callback)
-            except ImageError as exc:
-                raise ApiError(400, f"X-Callback-Url: {exc}") from None
+            await self._queue.check_callback(callback)
         await self._calls.look(self._calls.function(name))
         body = await request.body.read(BODY_BYTES_MAX)
-        waiting = Waiting(name, "POST", target, _forwarded(request), body, callback)
-        id_ = await self._queue.add(waiting)
+        headers = self._forwarded(request)
+        if given := request.headers.get("x-call-id"):
+            if not given.isascii():
+                raise ApiError(400, "X-Call-Id: must be ASCII")
+            headers += (("X-Call-Id", given),)
+        id_ = await self._queue.add(Waiting(name, "POST", target, headers, body, callback))
         return Response(202, b"", (("X-Call-Id", id_), *TEXT))
+
+    def _forwarded(self, request: Request) -> Headers:
+        """The call's headers without its id, and who asked. Only a trusted proxy may say that."""
+        kept = [line for line in end_to_end(request.lines) if line[0].lower() != "x-call-id"]
+        if not any(ip_address(request.address) in network for network in self._proxies):
+            kept = [line for line in kept if not _is_of_proxies(line[0])]
+        names = {name.lower() for name, _ in kept}
+        told = (
+            ("X-Forwarded-For", request.address),
+            ("X-Forwarded-Host", request.headers.get("host", "")),
+        )
+        return (*kept, *(line for line in told if line[0].lower() not in names))
 
     # The operator's.
 
     async def _administer(self, request: Request) -> Answer:
         if "origin" in request.headers:
             raise ApiError(403, "web pages may call functions, and nothing else here")
-        if self._password and not self._is_operator(request):
-            challenge = ("WWW-Authenticate", 'Basic realm="Restricted"')
-            return Response(401, b"invalid credentials\n", (challenge, *TEXT))
+        if not has_login(request, USER, self._password):
+            return self._unauthorized(request)
         path = request.path.removeprefix("/system/")
         match request.method, path:
             case "GET", "info":
@@ -164,10 +197,11 @@ class Gateway:
                 return json_response([NAMESPACE])
         return await self._administration.respond(request, path)
 
-    def _is_operator(self, request: Request) -> bool:
-        scheme, _, given = request.headers.get("authorization", "").partition(" ")
-        wanted = base64.b64encode(f"{USER}:{self._password}".encode())
-        return scheme.lower() == "basic" and hmac.compare_digest(given.encode("latin-1"), wanted)
+    def _unauthorized(self, request: Request) -> Response:
+        headers: Headers = (("WWW-Authenticate", 'Basic realm="Restricted"'), *TEXT)
+        if self._proves and (nonce := request.headers.get(NONCE.lower())):
+            headers += ((PROOF, gateway_proof(self._password, nonce, request.address, self._port)),)
+        return Response(401, b"invalid credentials\n", headers)
 
 
 def _name_of(text: str) -> str:
@@ -178,14 +212,10 @@ def _name_of(text: str) -> str:
     return name
 
 
-def _forwarded(request: Request) -> Headers:
-    """The call's headers without its id, and who asked, unless a proxy has said that already."""
-    kept = (line for line in end_to_end(request.lines) if line[0].lower() != "x-call-id")
-    told = (
-        ("X-Forwarded-For", request.address),
-        ("X-Forwarded-Host", request.headers.get("host", "")),
-    )
-    return (*kept, *(line for line in told if line[0].lower() not in request.headers))
+def _is_of_proxies(header: str) -> bool:
+    # A watchdog makes the same variable of X_Forwarded_For.
+    name = header.lower().replace("_", "-")
+    return name.startswith("x-forwarded-") or name in OF_PROXIES
 
 
 async def _or_refusal[T](

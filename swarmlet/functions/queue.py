@@ -19,7 +19,9 @@ import logging
 import secrets
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -27,16 +29,17 @@ import trio
 
 from swarmlet.api.asking import Daemon
 from swarmlet.api.calls.exchange import Body, Headers, values_of
-from swarmlet.api.calls.upstream import Broken
+from swarmlet.api.calls.upstream import Broken, end_to_end
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.keys import default_context
+from swarmlet.functions.callbacks import callback_addresses
 from swarmlet.functions.calls import Calls
 from swarmlet.functions.errors import CallFailed, why_failed
 from swarmlet.functions.retrying import Retrying
 from swarmlet.functions.spec import annotations_of
 from swarmlet.images.errors import ImageError
-from swarmlet.images.http import HttpClient
+from swarmlet.images.http import HttpClient, split_url
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
 
@@ -56,6 +59,10 @@ LOOK_SECONDS = 5.0
 #: Beyond a call's own time, until another gateway may take it.
 SPARE_SECONDS = 30.0
 CALLBACK_TRIES, CALLBACK_PAUSE = 5, 1.0
+#: For the name of a callback, while its caller waits.
+RESOLVE_SECONDS = 2.0
+#: Headers of a function's answer that would change how the request to its callback is sent.
+NOT_FOR_CALLBACKS = frozenset({"host", "content-length", "expect"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +75,11 @@ class Waiting:
     headers: Headers
     body: bytes
     callback: str = ""
+
+    @property
+    def given_id(self) -> str:
+        """The id that the caller has chosen; "" if it has not."""
+        return next(iter(values_of(self.headers, "x-call-id")), "")
 
     def pack(self) -> bytes:
         packed: bytes = msgpack.packb(
@@ -90,7 +102,9 @@ class Waiting:
 class Queue:
     """Keeps calls with the managers, and makes those that are due."""
 
-    def __init__(self, daemon: Daemon, calls: Calls) -> None:
+    def __init__(self, daemon: Daemon, calls: Calls, allowed: Collection[str] = ()) -> None:
+        """Callbacks may go to the *allowed* hosts although they are local."""
+        self._resolve = partial(callback_addresses, allowed)
         self._daemon = daemon
         self._calls = calls
         self._due: dict[str, tuple[str, float]] = {}  # id of a config -> function, time
@@ -98,6 +112,18 @@ class Queue:
         self._at_work: set[str] = set()
         self._odd: set[str] = set()  # configs that are no calls
         self._bell = trio.Event()
+
+    async def check_callback(self, url: str) -> None:
+        """Raise CallFailed if no answer would be sent to *url*, so that the caller learns of it.
+
+        A name that does not resolve now passes: each connection is checked again.
+        """
+        try:
+            origin, _ = split_url(url)
+        except ImageError as exc:
+            raise CallFailed(400, f"X-Callback-Url: {exc}") from None
+        with suppress(OSError, UnicodeError), trio.move_on_after(RESOLVE_SECONDS):
+            await self._resolve(origin)
 
     async def add(self, call: Waiting) -> str:
         """Keep *call*, and return its id. Raises CallFailed, ClientError."""
@@ -112,7 +138,7 @@ class Queue:
         made = await self._daemon.ask("POST", "/configs/create", document)
         self._due[made["ID"]] = call.function, 0.0
         self._ring()
-        return id_
+        return call.given_id or id_
 
     def _ring(self) -> None:
         self._bell.set()
@@ -188,7 +214,7 @@ class Queue:
                 raise
             self._due.pop(config, None)  # another one has it
             return
-        id_ = kept["Spec"]["Name"].removeprefix("call-")
+        id_ = call.given_id or kept["Spec"]["Name"].removeprefix("call-")
         began = trio.current_time()
         status, headers, body = await self._ask(call, id_)
         seconds = trio.current_time() - began
@@ -225,13 +251,14 @@ class Queue:
         """Return status, headers and body of the function's answer, or why there is none."""
         text = f"function {call.function} did not answer within {self._calls.seconds:g} s"
         status, body = 504, b""
+        headers = call.headers if call.given_id else (*call.headers, ("X-Call-Id", id_))
         with trio.move_on_after(self._calls.seconds):
             try:
                 async with self._calls.reach(call.function) as upstream:
                     head = await upstream.request(
                         call.method,
                         call.target,
-                        headers=(*call.headers, ("X-Call-Id", id_)),
+                        headers=headers,
                         body=Body.of(call.body),
                         length=len(call.body),
                     )
@@ -249,15 +276,22 @@ class Queue:
         self, call: Waiting, id_: str, status: int, seconds: float, headers: Headers, body: bytes
     ) -> None:
         """Send the answer to the call's callback."""
-        kind = next(iter(values_of(headers, "content-type")), "text/plain")
+        answered = {
+            name.lower(): ", ".join(values_of(headers, name.lower()))
+            for name, _ in end_to_end(headers)
+            if name.lower() not in NOT_FOR_CALLBACKS
+        }
         sent: Mapping[str, str] = {
-            "content-type": kind,
+            "content-type": "text/plain",
+            **{name: value for name, value in answered.items() if value.isascii()},
             "x-call-id": id_,
             "x-duration-seconds": f"{seconds:.6f}",
             "x-function-name": call.function,
             "x-function-status": str(status),
         }
-        client = HttpClient(lambda _: default_context(), advice="correct it there")
+        client = HttpClient(
+            lambda _: default_context(), advice="correct it there", resolve=self._resolve
+        )
         try:
             for number in range(CALLBACK_TRIES):
                 try:
@@ -265,6 +299,9 @@ class Queue:
                         if answer.status < 500:
                             return
                         reason = f"status {answer.status}"
+                except CallFailed as exc:
+                    reason = str(exc)
+                    break
                 except ImageError as exc:
                     reason = str(exc)
                 await trio.sleep(CALLBACK_PAUSE * 2**number)

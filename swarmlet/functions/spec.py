@@ -7,7 +7,7 @@ and `update` work with it. What a service has no field for is in further labels 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from swarmlet.cli.parsing import NANOSECONDS, parse_cpus
@@ -19,6 +19,8 @@ from swarmlet.functions.scaling import Scaling
 
 #: The label that makes a service a function; its value is the function's name.
 FUNCTION = "com.openfaas.function"
+#: The label of a secret that is meant for functions, and its value.
+OWNER, OPENFAAS = "com.openfaas.owner", "openfaas"
 #: Before the name of an annotation, which is a label here.
 ANNOTATION = "com.openfaas.annotation."
 #: The one namespace that there is, by the name that faas-cli shows.
@@ -100,7 +102,11 @@ def check_namespace(name: str) -> None:
 
 def _secret(name: str, known: Mapping[str, str]) -> dict[str, Any]:
     if name not in known:
-        raise SpecError("secrets", f"there is no secret {name[:60]!r}; create it first")
+        raise SpecError(
+            "secrets",
+            f"there is no secret {name[:60]!r} for functions; create it with `faas-cli secret"
+            f" create`, or with `swarmlet secret create --label {OWNER}={OPENFAAS}`",
+        )
     file = {"Name": f"{SECRETS}/{name}", "UID": "0", "GID": "0", "Mode": 0o444}
     return {"SecretID": known[name], "SecretName": name, "File": file}
 
@@ -152,6 +158,19 @@ def write_function(
         "replicas": replicas_of(service),
         "availableReplicas": available,
         "createdAt": service["CreatedAt"],
+    }
+
+
+def secrets_for_functions(
+    secrets: Iterable[Mapping[str, Any]], functions: Iterable[Mapping[str, Any]]
+) -> dict[str, str]:
+    """Return the ids by name of those *secrets* that have the label, or that a function has."""
+    containers = (one["Spec"]["TaskTemplate"]["ContainerSpec"] for one in functions)
+    used = {secret["SecretID"] for one in containers for secret in one.get("Secrets") or ()}
+    return {
+        secret["Spec"]["Name"]: secret["ID"]
+        for secret in secrets
+        if secret["ID"] in used or (secret["Spec"].get("Labels") or {}).get(OWNER) == OPENFAAS
     }
 
 

@@ -11,8 +11,9 @@ from __future__ import annotations
 import os
 import re
 import select
+import socket
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from functools import partial
 from string import punctuation
@@ -167,6 +168,7 @@ class HttpClient:
 
     *advice* says what to do about a certificate that does not hold, *way_out* about a host that
     cannot be reached. *may_lack_tls* tells to which hosts a redirect may leave TLS.
+    *resolve* gives the addresses of a server, or raises to keep a request or a redirect from it.
     """
 
     def __init__(
@@ -177,7 +179,9 @@ class HttpClient:
         way_out: str = "",
         connect_timeout: float = CONNECT_TIMEOUT,
         may_lack_tls: Callable[[str], bool] | None = None,
+        resolve: Callable[[Origin], Awaitable[list[str]]] | None = None,
     ) -> None:
+        self._resolve = resolve
         self._may_lack_tls = may_lack_tls
         self._tls = tls
         self._advice = advice
@@ -266,7 +270,7 @@ class HttpClient:
         try:
             with trio.fail_after(self._connect_timeout):
                 at = proxy or origin
-                plain = await trio.open_tcp_stream(at.host, at.port)
+                plain = await self._open_tcp(origin, proxy)
                 await self._check_address(plain, at.host)
                 stream: trio.abc.Stream = plain
                 if proxy and proxy.has_tls:
@@ -291,6 +295,19 @@ class HttpClient:
             ) from error
         passes_requests = proxy and origin.scheme == "http" and not proxy.is_socks
         return _Connection(origin, stream, proxy if passes_requests else None)
+
+    async def _open_tcp(self, origin: Origin, proxy: Proxy | None) -> trio.SocketStream:
+        if proxy is not None:
+            if self._resolve is not None:
+                with suppress(socket.gaierror):  # only the proxy may know names of the outside
+                    await self._resolve(origin)
+            return await trio.open_tcp_stream(proxy.host, proxy.port)
+        # The name is not resolved a second time: that answer could be another one.
+        *first, last = await self._resolve(origin) if self._resolve else [origin.host]
+        for address in first:
+            with suppress(OSError), trio.move_on_after(self._connect_timeout / (len(first) + 1)):
+                return await trio.open_tcp_stream(address, origin.port)
+        return await trio.open_tcp_stream(last, origin.port)
 
     async def _check_address(self, stream: trio.SocketStream, host: str) -> None:
         if host in self.only_at and stream.socket.getpeername()[0] not in self.only_at[host]:

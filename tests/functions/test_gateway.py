@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import replace
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, cast
 from unittest.mock import AsyncMock, patch
@@ -263,15 +264,23 @@ async def test_calls_at_the_same_time_share_a_look(autojump_clock: MockClock) ->
     assert gateway.looks == 2
 
 
-async def test_a_call_for_later_tells_its_caller_and_has_one_id() -> None:
-    gateway = Served(cast(Daemon, Pretended()), seconds=60)
+@pytest.mark.parametrize("proxy", ["192.0.2.0/24", "198.51.100.1"])
+async def test_a_call_keeps_its_id_and_only_a_trusted_proxy_names_the_caller(proxy: str) -> None:
+    daemon = cast(Daemon, Pretended())
+    gateway = Served(daemon, seconds=60, password="p", proxies=[ip_network(proxy)])
+    claimed = dict.fromkeys(("x-forwarded-for", "x_forwarded_for", "x-real-ip"), "10.0.0.1")
     queue = gateway._queue = AsyncMock()
-    headers = {"host": "gateway", "x-call-id": "of the caller"}
+    headers = {"host": "gateway", "x-call-id": "of the caller", **claimed}
     request = request_of("POST", "/async-function/web")
     lines = tuple(headers.items())
     await gateway.respond(replace(request, address="192.0.2.7", headers=headers, lines=lines))
     (kept,) = queue.add.call_args.args
-    assert kept.headers == (("X-Forwarded-For", "192.0.2.7"), ("X-Forwarded-Host", "gateway"))
+    caller = claimed if proxy == "192.0.2.0/24" else {"X-Forwarded-For": "192.0.2.7"}
+    assert kept.headers == (
+        *caller.items(),
+        ("X-Forwarded-Host", "gateway"),
+        ("X-Call-Id", "of the caller"),
+    )
 
 
 @pytest.mark.parametrize("tasks", [{}, {"new": "preparing"}], ids=["not placed", "placed"])
@@ -324,7 +333,7 @@ async def test_functions_that_hang_leave_room_for_others(autojump_clock: MockClo
                 await trio.sleep_forever()
             return await super().ask(method, path, document, **query)
 
-    gateway = Served(cast(Daemon, Hanging()), seconds=60)
+    gateway = Served(cast(Daemon, Hanging()), seconds=60, password="p")
     begin = AsyncMock()
 
     async def call(name: str) -> int:

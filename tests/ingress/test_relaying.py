@@ -86,7 +86,7 @@ class Swarm:
 async def serving(kind: str, server: Server) -> AsyncIterator[Swarm]:
     swarm = Swarm(server)
     daemon = cast(Daemon, swarm)
-    respond = Gateway(daemon, seconds=300).respond
+    respond = Gateway(daemon, seconds=300, password="p").respond
     async with trio.open_nursery() as nursery:
         if kind == "ingress":
             ingress = Ingress(daemon, Handshakes())

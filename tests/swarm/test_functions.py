@@ -34,7 +34,7 @@ if [ "$fprocess" = yes ]; then
 fi
 echo "runs $fprocess" >&2
 body=$($fprocess)
-printf 'Content-Type: text/plain\\r\\n\\r\\n%s' "$body"
+printf 'Content-Type: text/plain\\r\\nX-Result: 42\\r\\n\\r\\n%s' "$body"
 """
 COMMAND = 'CMD ["httpd", "-f", "-p", "8080", "-h", "/fn"]'
 #: The same at the container's own address alone.
@@ -49,8 +49,23 @@ class Handler(http.server.BaseHTTPRequestHandler):
         print(self.headers["x-function-status"], body, file=open(sys.argv[1], "a"), flush=True)
         self.send_response(200)
         self.end_headers()
-http.server.HTTPServer(("127.0.0.1", 9000), Handler).serve_forever()
+http.server.HTTPServer(("0.0.0.0", 9000), Handler).serve_forever()
 """
+#: Redirects /away to its own loopback address, and writes the path and some headers of the rest.
+REDIRECTOR = """
+import http.server, sys
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["content-length"]))
+        heard = [self.headers[name] for name in ("x-call-id", "x-result", "authorization")]
+        print(self.path, *heard, file=open(sys.argv[1], "a"), flush=True)
+        self.send_response(307 if self.path == "/away" else 200)
+        self.send_header("Location", "http://127.0.0.1:9000/redirected")
+        self.end_headers()
+    do_GET = lambda self: (self.headers.add_header("content-length", "0"), self.do_POST())
+http.server.HTTPServer(("0.0.0.0", 9000), Handler).serve_forever()
+"""
+PASSWORD = "/run/swarmlet/gateway-password"
 
 
 async def load_image(s: Swarm) -> None:
@@ -67,7 +82,8 @@ async def load_image(s: Swarm) -> None:
 
 async def serve(host: Host, gateway: str = GATEWAY, longest: str = "20s") -> None:
     listen = gateway.removeprefix("http://")
-    await host.popen("swarmlet", "function", "serve", "--listen", listen, "--timeout", longest)
+    options = ("--listen", listen, "--timeout", longest, "--allow-callback", "127.0.0.9:9000")
+    await host.popen("swarmlet", "function", "serve", *options)
     healthy = ("curl", "--silent", "--fail", f"{gateway}/healthz")
     await eventually(lambda: host.run(*healthy, check=False), until=lambda done: done.code == 0)
 
@@ -77,6 +93,8 @@ async def ask(
 ) -> tuple[int, str]:
     """Return the status and the body of the answer."""
     words = ["curl", "--silent", "--request", method, "--write-out", "\n%{http_code}"]
+    if path.startswith("/system/"):
+        words += ["--user", f"admin:{host.outside(PASSWORD).read_text().strip()}"]
     if document is not None:
         body = document if isinstance(document, str) else json.dumps(document)
         words += ["--data", body]
@@ -90,6 +108,57 @@ async def deploy(host: Host, name: str, process: str, **more: Any) -> None:
     if status == 404:  # it is new
         status, _ = await ask(host, "POST", "/system/functions", document)
     assert status in (200, 202)
+
+
+async def test_the_gateway_gives_strangers_no_secret_and_no_way_into_its_host() -> None:
+    async with swarm(1, 0, image=False) as s:
+        host, run = s.first, partial(s.first.run, "swarmlet")
+        await load_image(s)
+        await serve(host)
+        for login in ((), ("--user", "admin:"), ("--user", "admin:guessed")):
+            said = await host.run("curl", "-si", *login, f"{GATEWAY}/system/secrets")
+            assert said.stdout.startswith("HTTP/1.1 401")
+        nobody = ("setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups")
+        assert (await host.run(*nobody, "cat", PASSWORD, check=False)).code
+
+        # With the password, it knows only the secrets of functions.
+        for name in ("db", "given"):
+            await run("secret", "create", name, "-", stdin="precious")
+        label = ("--label", "com.openfaas.owner=openfaas")
+        await run("secret", "create", *label, "marked", "-", stdin="x")
+        await ask(host, "POST", "/system/secrets", {"name": "made", "value": "x"})
+        deploying = ("function", "deploy", "--image", "fn", "--env-process", "cat")
+        refused = await run(*deploying, "--secret", "db", "echo", check=False)
+        assert "no secret 'db' for functions" in refused.stderr
+        assert (await ask(host, "DELETE", "/system/secrets", {"name": "db"}))[0] == 404
+        await run(*deploying, "--secret", "marked", "echo")
+        await run("service", "update", "--detach", "--secret-add", "given", "echo")
+        listed = json.loads((await ask(host, "GET", "/system/secrets"))[1])
+        assert [secret["name"] for secret in listed] == ["given", "made", "marked"]
+
+        # Callbacks go to no address of this host, however it is written, and by no redirect.
+        told = Path(s.lab.folder) / "told"
+        await host.popen("python3", "-c", REDIRECTOR, str(told))
+        await wait_listening(host, 9000)
+        for address in ("192.0.2.1/24", "192.0.2.2/24", "169.254.7.7/32"):
+            await host.run("ip", "address", "add", address, "dev", "eth0")
+        await host.run("ip", "address", "add", "2001:db8::1/64", "dev", "eth0", "nodad")
+
+        async def call(url: str) -> str:
+            headers = ("-H", f"X-Callback-Url: {url}", "-H", "X-Call-Id: order-7")
+            later = ("curl", "-s", "--data", "x", *headers, f"{GATEWAY}/async-function/echo")
+            return (await host.run(*later)).stdout
+
+        own = ("localhost", "127.1", "2130706433", "0.0.0.0", "[::1]", "[::ffff:127.0.0.1]")
+        for name in (*own, host.address, "192.0.2.2", "169.254.7.7", "[2001:db8::1]"):
+            assert "callbacks do not go to" in await call(f"http://{name}:9000/"), name
+        assert await call("http://127.0.0.9:9000/away") == ""
+        await eventually(lambda: run("config", "ls", "-q"), until=lambda done: not done.stdout)
+        assert told.read_text() == "/away order-7 42 None\n"
+
+        # The generated password goes to no other program that listens where a gateway might.
+        await run("function", "ls", "--gateway", "127.0.0.1:9000", check=False)
+        assert told.read_text().splitlines()[-1] == "/system/functions None None None"
 
 
 @pytest.mark.costly
@@ -180,7 +249,7 @@ async def test_functions_run_when_they_are_called_whatever_happens_to_the_leader
         told = Path(s.lab.folder) / "told"
         await h2.popen("python3", "-c", RECEIVER, str(told))
         await wait_listening(h2, 9000)
-        callback = ("--header", "X-Callback-Url: http://127.0.0.1:9000/")
+        callback = ("--header", "X-Callback-Url: http://127.0.0.9:9000/")
         later = ("curl", "--silent", "--fail", "--data", "late", *callback)
         await h1.run(*later, f"{GATEWAY}/async-function/nowhere")
         await h1.kill()
