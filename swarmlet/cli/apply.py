@@ -80,7 +80,7 @@ def apply(
     present = look_around(app, filters={"label": [CONFIG_MAP]})
     specs = {name: row["Spec"] for name, row in present.service.items()}
     earlier = replace(earlier_of(present), services=specs)
-    stacks = read_manifests(documents, findings, namespace, earlier)
+    stacks = read_manifests(documents, findings, namespace, earlier, prunes=prune)
     if findings.refusals:
         raise Failure("\n".join(map(str, findings.refusals)))
     for stack in stacks:

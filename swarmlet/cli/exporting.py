@@ -12,6 +12,7 @@ from swarmlet.stack.compose import Stack, read_text
 from swarmlet.stack.exporting import write_compose
 from swarmlet.stack.kubeexporting import write_manifests
 from swarmlet.stack.manifests import read_manifests
+from swarmlet.stack.origins import take_origins
 from swarmlet.stack.remainder import SECTION
 from swarmlet.stack.tree import Findings
 from swarmlet.stack.variables import escaped
@@ -29,6 +30,8 @@ def export_stack(app: App, name: str, output: str, form: str) -> None:
             raise Failure(f"there is neither a stack nor a service {name}; `swarmlet stack ls`")
         services = {name: present.service[name]}
         name = stack_of(services[name]) or name
+    for row in services.values():  # it names objects that the exported file does not have
+        take_origins(row["Spec"])
     write, read = FORMS[form]
     text = write(name, services, present)
     if output == "-":

@@ -45,6 +45,12 @@ def references(spec: Document) -> Iterator[tuple[str, Document]]:
                 yield kind, reference
 
 
+def mounts(spec: Mapping[str, Any], kind: str) -> Iterator[Document]:
+    """The mounts of that *kind* ("bind", "volume") that the containers of a service have."""
+    for container in all_containers(spec):
+        yield from (one for one in container.get("Mounts") or () if one["Type"] == kind)
+
+
 def container_names(services: Sequence[str]) -> dict[str, str]:
     """What the *services* of one task are called as its containers, whose names are narrower."""
     names = {name: name for name in services if COMPANION.match(name)}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import field, replace
 from typing import Any
 
@@ -15,9 +16,9 @@ from swarmlet.files.textfiles import decode
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import (
-    all_containers,
     container_names,
     join,
+    mounts,
     partner_of,
     tell_left_out,
 )
@@ -57,6 +58,12 @@ class Stack:
     inactive: Sequence[str] = ()
     #: of manifests: kind and name of each object that the files have
     objects: Sequence[tuple[str, str]] = ()
+    #: of manifests: service -> "Kind/name" of another object -> what that gives it (origins.py)
+    origins: Mapping[str, Mapping[str, Sequence[str]]] = field(default_factory=dict)
+    #: service -> the external volumes that it mounts
+    external_volumes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    #: sources of binds that the file gives as relative paths: they are made if they are missing
+    relative_paths: Collection[str] = ()
 
 
 def read_stack(
@@ -125,6 +132,9 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
     if not services and not findings.refusals:
         root.refuse("has no services; write them below `services:`")
     _check_order(waits, root.at("services"), name)
+    # An image may be the base of one that depends on its service.
+    with suppress(ValueError):  # a circle, which is refused
+        builds = {full: builds[full] for full in in_order(waits) if full in builds} | builds
     bound = [full for full, spec in services.items() if _binds(spec, project)]
     stack = _with_remainders(Stack(name, services, builds=builds, waits=waits, bound=bound), root)
     tasks = [spec["TaskTemplate"] for spec in stack.services.values()]
@@ -148,8 +158,15 @@ def write_stack(name: str, project: Project, findings: Findings) -> Stack:
                 external[kind].append(real)
             else:
                 found[real] = _payload(kind, name, real, spot, project.sources)
+    volumes = root.at("volumes").entries()
+    outside = {real_name(name, short, spot) for short, spot in volumes if is_external(spot)}
     return replace(
         stack,
+        relative_paths=project.mounted,
+        external_volumes={
+            full: sorted(outside.intersection(one.get("Source") for one in mounts(spec, "volume")))
+            for full, spec in stack.services.items()
+        },
         networks=networks,
         secrets=files["secret"],
         configs=files["config"],
@@ -188,12 +205,10 @@ def _binds(spec: Document, project: Project) -> bool:
     """Whether a service mounts what is beside the file, and does not say itself where it runs."""
     if spec["TaskTemplate"]["Placement"].get("Constraints"):
         return False
-    mounts = (mount for one in all_containers(spec) for mount in one.get("Mounts") or ())
-    sources = [mount["Source"] for mount in mounts if mount["Type"] == "bind"]
     folder = f"{project.folder.rstrip('/')}/"
     return any(
         source in project.mounted or (len(folder) > 1 and f"{source}/".startswith(folder))
-        for source in sources
+        for source in (mount.get("Source", "") for mount in mounts(spec, "bind"))
     )
 
 
@@ -205,7 +220,7 @@ def _make_jobs(services: Spot) -> None:
             if one.at("condition").text() != "service_completed_successfully" or not other:
                 continue
             if partner := partner_of(other, services):
-                if other.at("restart").text("no") == "no":
+                if not other.at("restart").text():
                     other.value["restart"] = "on-failure"
                 other.remark(
                     f"lives in the tasks of {partner}, so {name} does not wait for its end"

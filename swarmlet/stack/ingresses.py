@@ -9,6 +9,7 @@ from typing import Any
 from swarmlet.ingress.certificates import fits, read_hosts
 from swarmlet.ingress.routes import LABEL, write_route
 from swarmlet.quickclass import dataclass
+from swarmlet.stack.origins import note_origin
 from swarmlet.stack.tree import Spot
 
 #: Annotations of the controllers that others have, and of what orders certificates.
@@ -117,3 +118,4 @@ def _add(
     for spec in known.specs:
         before = spec["Labels"].get(LABEL, "")
         spec["Labels"][LABEL] = ", ".join(filter(None, (before, route)))
+        note_origin(spec, backend, route)

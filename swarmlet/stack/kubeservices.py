@@ -12,6 +12,7 @@ from swarmlet.numerals import is_number
 from swarmlet.stack.ingresses import Backend
 from swarmlet.stack.kubeobjects import Manifest
 from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, labelled, scoped
+from swarmlet.stack.origins import note_origin, port_text
 from swarmlet.stack.pods import Document
 from swarmlet.stack.podvariables import INDEX_LABEL, NAME_LABEL
 from swarmlet.stack.tree import Spot
@@ -193,6 +194,7 @@ def _open(kind: str, port: Spot, listening: Sequence[tuple[Document, int]]) -> N
     (spec, inner), *others = listening
     outer = port.at("nodePort" if kind == "NodePort" else "port").number()
     _publish(spec, outer, inner, _protocol(port), "ingress")
+    note_origin(spec, port, port_text(spec["EndpointSpec"]["Ports"][-1]))
     if names := ", ".join(other["Name"] for other, _ in others):
         port.remark(f"from outside the swarm it leads to {spec['Name']} alone, and not to {names}")
 
@@ -251,6 +253,7 @@ def _translate(port: Spot, spec: Document, number: int, inner: int) -> None:
     ports = spec.setdefault("Swarmlet", {}).setdefault("InnerPorts", [])
     written = {"Port": number, "Target": inner, "Protocol": _protocol(port)}
     others = [one for one in ports if (one["Port"], one["Protocol"]) == (number, _protocol(port))]
+    note_origin(spec, port, port_text(written))
     if not others:
         ports.append(written)
     elif written not in others:

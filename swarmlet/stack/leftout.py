@@ -25,6 +25,21 @@ KINDS = {
         "has no meaning here: containers have no accounts in the swarm",
     ),
 }
+#: The API groups of the kinds that are read here; "" is the core group, as in `apiVersion: v1`.
+OWN_GROUPS = ("", "apps", "autoscaling", "batch", "networking.k8s.io")
+#: The other kinds of those groups. A kind that is not among them either is a mistake.
+UNREAD_KINDS = (
+    "Binding",
+    "ComponentStatus",
+    "ControllerRevision",
+    "Event",
+    "IPAddress",
+    "LimitRange",
+    "Node",
+    "PodTemplate",
+    "ResourceQuota",
+    "ServiceCIDR",
+)
 #: What a server adds to an object, and what the one that takes it again passes over.
 SERVER = (
     "status",

@@ -9,6 +9,7 @@ Fields that were not read in the end have no meaning here, and are reported: tre
 
 from __future__ import annotations
 
+import difflib
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
@@ -28,8 +29,9 @@ from swarmlet.stack.compose import Stack
 from swarmlet.stack.ingresses import add_routes, certificate_in
 from swarmlet.stack.kubeobjects import Manifest, data_of, each_object
 from swarmlet.stack.kubeservices import Workload, add_services, gives_up_port, read_ports
-from swarmlet.stack.leftout import KINDS, tell_left_out
+from swarmlet.stack.leftout import KINDS, MISSPELT, OWN_GROUPS, UNREAD_KINDS, tell_left_out
 from swarmlet.stack.naming import DEFAULT, IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
+from swarmlet.stack.origins import AUTOSCALER, note_origin, take_origins
 from swarmlet.stack.payloads import Earlier, Known
 from swarmlet.stack.pods import Document, write_task
 from swarmlet.stack.podvariables import JOB_INDEX, quantity, stateful_fields
@@ -70,6 +72,8 @@ def read_manifests(
     findings: Findings,
     namespace: str = DEFAULT,
     earlier: Earlier | None = None,
+    *,
+    prunes: bool = False,
 ) -> list[Stack]:
     """*namespace* is that of what names none, *earlier* what the swarm has of other manifests."""
     findings.checks_shapes = True
@@ -131,7 +135,7 @@ def read_manifests(
     for one in found:
         if one.kind == "Service" and (outside := one.spot.at("spec", "externalName")):
             tell_other_namespaces(outside, outside.text(), one.namespace, named)
-        _tell_left_out(one, known)
+        _tell_left_out(one, known, prunes=prunes)
     known.keep_all()
     for at, remainder in remainders:
         specs = services.get(at, {})
@@ -176,7 +180,9 @@ def _stack(
     running = known.earlier.services
     first = [full for full in specs if gives_up_port(specs[full], running.get(full, {}))]
     waits: dict[str, dict[str, str]] = {full: {} for full in (*first, *specs)}
-    return Stack(name, specs, networks, files["Secret"], files["Config"], external, waits=waits)
+    origins = {full: take_origins(spec) for full, spec in specs.items()}
+    secrets, configs = files["Secret"], files["Config"]
+    return Stack(name, specs, networks, secrets, configs, external, waits=waits, origins=origins)
 
 
 def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
@@ -355,6 +361,7 @@ def _autoscale(one: Manifest, services: Mapping[str, Document]) -> None:
         else:
             scale[field] = _part_of(wanted.at("averageUtilization"), spec, field)
     spec.setdefault("Swarmlet", {})["Autoscale"] = scale
+    note_origin(spec, one.spot, AUTOSCALER)
     replicas = spec["Mode"]["Replicated"].get("Replicas", 1)
     spec["Mode"] = {"Replicated": {"Replicas": min(max(replicas, scale["Min"]), scale["Max"])}}
 
@@ -372,7 +379,7 @@ def _part_of(spot: Spot, spec: Document, field: str) -> int:
     return total * spot.number(80) // 100
 
 
-def _tell_left_out(one: Manifest, known: Known) -> None:
+def _tell_left_out(one: Manifest, known: Known, *, prunes: bool) -> None:
     if one.kind in WORKLOADS and one.why_idle:
         full = scoped(one.namespace, one.name)
         earlier = f"; {full} of an earlier apply goes on unless it is pruned or removed"
@@ -382,4 +389,24 @@ def _tell_left_out(one: Manifest, known: Known) -> None:
     elif one.kind in (*WORKLOADS, *OTHERS):
         tell_left_out(one.spot)
     elif one.kind not in PLAIN:
+        _tell_unknown_kind(one, known, prunes=prunes)
+
+
+def _tell_unknown_kind(one: Manifest, known: Known, *, prunes: bool) -> None:
+    """Refuse a misspelt kind, and any other that would have its running service pruned."""
+    version, spec = one.spot.at("apiVersion").text(), one.spot.at("spec").value
+    kinds = {kind.lower(): kind for kind in (*WORKLOADS, *OTHERS, *PLAIN, *KINDS, *UNREAD_KINDS)}
+    close = difflib.get_close_matches(one.kind.lower(), kinds, 1, MISSPELT)
+    is_built_in = version.rpartition("/")[0] in OWN_GROUPS and bool(version or close)
+    has_pods = isinstance(spec, Map) and spec.keys() & {"template", "jobTemplate", "containers"}
+    full = scoped(one.namespace, one.name)
+    if is_built_in and one.kind not in UNREAD_KINDS:
+        advice = f"do you mean {kinds[close[0]]}?" if close else "check its spelling"
+        one.spot.refuse(f"Kubernetes has no kind {one.kind!r}; {advice}")
+    elif prunes and has_pods and full in known.earlier.services:
+        one.spot.refuse(
+            f"this kind is not known here, so --prune would remove the service {full}; correct "
+            "the kind, or take the object out of the files"
+        )
+    else:
         one.spot.remark("this kind is not known here")

@@ -32,6 +32,7 @@ from swarmlet.model.specs import IMAGE_USER
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.naming import IMAGE, dns_label, is_same_image, labelled, tagged
+from swarmlet.stack.origins import ORIGINS
 from swarmlet.stack.tree import Spot, path_text
 
 ANNOTATION = "swarmlet.remainder"
@@ -63,7 +64,8 @@ def completed(spec: Document) -> Document:
 def comparable(spec: Document) -> Document:
     """As the daemon reads and shows it, less what says nothing of what runs."""
     made = completed(spec)
-    made["Labels"].pop(IMAGE, None)
+    for label in (IMAGE, ORIGINS):
+        made["Labels"].pop(label, None)
     for container in all_containers(made):
         for key in ("Env", "CapabilityAdd", "CapabilityDrop"):
             if key in container:

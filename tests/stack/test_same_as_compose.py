@@ -104,7 +104,7 @@ def compared(stack: Stack) -> Stack:
             mount.pop("BindOptions", None)
         for secret in container.get("Secrets", ()):
             secret["File"]["Name"] = secret["File"]["Name"].removeprefix("/run/secrets/")
-    return replace(stack, builds={}, bound=())  # its paths are absolute
+    return replace(stack, builds={}, bound=(), relative_paths=())  # its paths are absolute
 
 
 @pytest.mark.parametrize("case", CASES)
