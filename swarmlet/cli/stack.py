@@ -6,6 +6,7 @@ stack_show.py has the commands that only look, and rm.
 from __future__ import annotations
 
 import os
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
@@ -13,7 +14,7 @@ from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.deploying import Deployment, deploy_options, show_changes, survey
 from swarmlet.cli.payloads import read_content
 from swarmlet.stack.compose import Stack, write_stack
-from swarmlet.stack.loading import Project, Sources, load
+from swarmlet.stack.loading import PROJECT_NAME, Project, Sources, load
 from swarmlet.stack.tree import Findings, Unreadable
 from swarmlet.stack.variables import escaped, unfilled
 
@@ -124,8 +125,9 @@ def _load(
     *,
     fills: bool = True,
 ) -> Project:
-    variables = {"COMPOSE_PROJECT_NAME": name} if name else {}
-    sources = Sources(_read_file, {**variables, **os.environ}, os.getcwd(), fills)
+    variables = {PROJECT_NAME: name} if name else {}
+    # A file is read more than once, and may be standard input.
+    sources = Sources(cache(_read_file), {**variables, **os.environ}, os.getcwd(), fills)
     try:
         return load(files or _find_files(), sources, findings, profiles)
     except Unreadable as exc:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import field, replace
 from typing import Any
 
@@ -14,6 +15,7 @@ from swarmlet.files.textfiles import decode
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.longforms import Folder, lengthen
 from swarmlet.stack.merging import merge
+from swarmlet.stack.naming import project_name
 from swarmlet.stack.schema import check
 from swarmlet.stack.tree import (
     Finding,
@@ -30,6 +32,7 @@ from swarmlet.stack.variables import interpolate, read_variables
 from swarmlet.stack.yamltext import read_yaml
 
 SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
+PROJECT_NAME = "COMPOSE_PROJECT_NAME"
 #: Files that one stack may be made of: more include each other.
 FILES_MAX = 200
 
@@ -75,7 +78,8 @@ class Project:
 
     @property
     def name(self) -> str:
-        return text_of(self.tree.get("name"))
+        """As the file says, or else as Compose would call the project."""
+        return text_of(self.tree.get("name")) or self.sources.variables.get(PROJECT_NAME, "")
 
 
 def load(
@@ -84,11 +88,29 @@ def load(
     """Read the files, the later ones over the earlier. Raises Unreadable."""
     folder = posixpath.join(sources.directory, posixpath.dirname(paths[0]))
     sources = sources.join(folder, ".env", wanted=False)
+    if sources.fills and PROJECT_NAME not in sources.variables:
+        name = _written_name(paths, sources) or _usual_name(folder)
+        sources = replace(sources, variables={**sources.variables, PROJECT_NAME: name})
     loader = _Loader(findings)
     tree = loader.load(paths, folder, sources)
     chosen = set(profiles) or set(sources.variables.get("COMPOSE_PROFILES", "").split(","))
     inactive = _take_out_inactive(tree, chosen, findings)
     return Project(tree, sources, posixpath.normpath(folder), loader.mounted, inactive)
+
+
+def _written_name(paths: Sequence[str], sources: Sources) -> str:
+    """The `name:` of the last file that has one. What is wrong with a file is reported later."""
+    for path in reversed(paths):
+        with suppress(OSError, Unreadable):
+            tree = read_yaml(sources.read(path), path)
+            if isinstance(tree, Map) and isinstance(tree.get("name"), str):
+                alone = Map({"name": tree["name"]}, tree.place)
+                return text_of(interpolate(alone, sources.variables, Findings())["name"])
+    return ""
+
+
+def _usual_name(folder: str) -> str:
+    return project_name(posixpath.basename(posixpath.normpath(folder)))
 
 
 class _Loader:

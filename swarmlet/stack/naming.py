@@ -41,6 +41,11 @@ def scoped(stack: str, name: str) -> str:
     return f"{stack}_{name}"
 
 
+def project_name(text: str) -> str:
+    """The name that Compose gives a project in a directory that is called *text*."""
+    return re.sub("[^a-z0-9_-]", "", text.lower()).lstrip("_-")
+
+
 def share_name(server: str, path: str) -> str:
     """The volume of a pod's NFS share: what the pod calls it holds in that pod alone."""
     return "nfs-" + hashlib.sha256(f"{server}:{path}".encode()).hexdigest()[:12]

@@ -164,13 +164,15 @@ def _restart(spot: Spot, policy: Spot) -> dict[str, Any]:
             written["MaxAttempts"] = policy.at("max_attempts").number()
         return {key: value for key, value in written.items() if value != ""}
     restart = spot.at("restart")
+    if not restart.text():
+        return {}  # the swarm keeps its services running
     asked: dict[str, Any] = restart.read(parse_restart, {"Name": "no", "MaximumRetryCount": 0})
-    conditions = {"always": "any", "unless-stopped": "any", "on-failure": "on-failure", "no": ""}
+    conditions = dict.fromkeys(("always", "unless-stopped"), "any")
+    conditions |= {"on-failure": "on-failure", "no": "none"}
     if asked["Name"] not in conditions:
         restart.refuse(f"{asked['Name']!r} is not one of {', '.join(conditions)}")
-    condition = conditions.get(asked["Name"], "")
-    if not condition:
-        return {}  # as Docker: the swarm keeps its services running
+        return {}
+    condition = conditions[asked["Name"]]
     attempts = asked["MaximumRetryCount"]
     return {"Condition": condition, **({"MaxAttempts": attempts} if attempts else {})}
 

@@ -371,7 +371,7 @@ def test_what_a_side_car_cannot_have_of_its_own_is_named() -> None:
 
 def test_a_side_car_that_is_to_end_is_not_started_again_and_again() -> None:
     stack, (said,) = read(
-        "services: {vpn: {image: a}, init: {image: b, network_mode: 'service:vpn', restart: no},"
+        "services: {vpn: {image: a}, init: {image: b, network_mode: 'service:vpn'},"
         " web: {image: c, depends_on: {init: {condition: service_completed_successfully}}}}"
     )
     (init,) = stack.services["shop_vpn"]["Swarmlet"]["Containers"]
