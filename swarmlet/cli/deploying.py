@@ -30,7 +30,7 @@ from swarmlet.cli.stackplan import (
 )
 from swarmlet.cli.watching import Watcher
 from swarmlet.fields.errors import SpecError
-from swarmlet.stack.companions import all_containers, references
+from swarmlet.stack.companions import all_containers, mounts, references
 from swarmlet.stack.compose import Stack, in_order
 from swarmlet.stack.naming import first_name, latest, next_name, tagged
 from swarmlet.stack.payloads import Earlier, read_earlier
@@ -152,14 +152,15 @@ def _other_names(app: App, stack: Stack, present: Present, kind: str) -> dict[st
 def _kept_here(app: App, stack: Stack) -> Stack:
     """Keep services with folders beside the file on this node, which has them.
 
-    As with Compose, those that are missing are made.
+    As with Compose, a relative path that is missing is made. An absolute one may be on a disk that
+    is not mounted, so it has to be there.
     """
     node, services = app.client.get("/info")["Swarm"]["NodeID"], dict(stack.services)
     for name in stack.bound:
         spec = services[name] = copy.deepcopy(services[name])
         spec["TaskTemplate"]["Placement"]["Constraints"] = [f"node.id=={node}"]
-        for mount in (m for one in all_containers(spec) for m in one.get("Mounts") or ()):
-            if mount["Type"] == "bind":
+        for mount in mounts(spec, "bind"):
+            if mount["Source"] in stack.relative_paths:
                 mount["BindOptions"] = {"CreateMountpoint": True, **mount.get("BindOptions", {})}
     if len(app.client.get("/nodes")) > 1:
         names = ", ".join(stack.bound)

@@ -32,7 +32,7 @@ REFUSED = {
     "provider": "other programs are not called; write a service with an image",
     "storage_opt": "the file system of a task has no options; leave it out",
     "umask": "set it in the command, as `sh -c 'umask 027; exec …'`",
-    "use_api_socket": "mount the socket as a volume: /run/swarmlet/swarmlet.sock",
+    "use_api_socket": "mount the socket as a volume: /var/run/docker.sock:/var/run/docker.sock",
     "uts": "each task has a name of its own; leave it out",
     "volumes_from": "name the volumes in both services",
 }

@@ -10,6 +10,7 @@ from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.mounting import sharing_refused
 from swarmlet.agent.standalone.records import MountKind, MountPoint
 from swarmlet.agent.standalone.servers import touch, wait_for_servers
+from swarmlet.docker.sockets import is_docker_socket
 
 
 async def check_sources(points: Iterable[MountPoint]) -> None:
@@ -29,7 +30,7 @@ def check_source(point: MountPoint) -> None:
 
 def _make_source(point: MountPoint) -> None:
     source = Path(point.source)
-    if source.exists():
+    if source.exists() or is_docker_socket(point.source):  # see runtime/dockersocket.py
         return
     if not point.make_source:
         raise Invalid(
