@@ -90,7 +90,7 @@ class Runtime:
         await trio.lowlevel.checkpoint()
         yield 0
 
-    async def create(self, id_: str, spec: ContainerSpec) -> None:
+    async def create(self, id_: str, spec: ContainerSpec, **_: object) -> None:
         await trio.lowlevel.checkpoint()
         assert id_ not in self.containers
         self.containers[id_] = ContainerState(

@@ -29,6 +29,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
+from swarmlet.model.secretvariables import placeholders
 from swarmlet.model.validation import check_service
 from swarmlet.runtime import spec as runtime
 from swarmlet.session import TaskAssignment
@@ -71,6 +72,10 @@ def check_asked(spec: ServiceSpec) -> None:
 def check_template(template: TaskTemplate, labels: Mapping[str, str]) -> None:
     """Raise SpecError for what no node could make a container of."""
     for container in template.containers:
+        for placeholder, secret in placeholders(container).items():
+            if secret is None:
+                reason = f"{placeholder[:100]} is not the target of a secret of the container"
+                raise SpecError(f"{CONTAINER}.Env", f"{reason}; add the secret, or take this out")
         for path, asked in (
             (f"{CONTAINER}.Healthcheck", container.healthcheck),
             ("Swarmlet.StartCheck", container.start_check),

@@ -37,6 +37,7 @@ from swarmlet.model import (
     HOST_NETWORK,
     Companion,
     ContainerTemplate,
+    FileReference,
     Healthcheck,
     LogDriver,
     Mount,
@@ -45,6 +46,7 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.identifiers import digest_in
+from swarmlet.model.secretvariables import is_file, placeholders
 from swarmlet.model.validation import path_of
 from swarmlet.numerals import is_number
 from swarmlet.quickclass import dataclass
@@ -396,17 +398,40 @@ def limits_of(template: TaskTemplate) -> Limits:
     )
 
 
+def secret_texts(container: ContainerTemplate, host: Host) -> dict[str, str]:
+    """Return the value of each secret that is used as a variable, by its placeholder.
+
+    Raises UnusableTemplate.
+    """
+    found = {}
+    for placeholder, reference in placeholders(container).items():
+        if reference is None:
+            continue
+        content = _content(reference, "secret", host)
+        text = content.decode(errors="replace")
+        if "\0" in text or text.encode() != content:
+            raise UnusableTemplate(
+                f"secret {reference.name} is not text, so it cannot be a variable; use it as a file"
+            )
+        found[placeholder] = text
+    return found
+
+
+def _content(reference: FileReference, kind: str, host: Host) -> bytes:
+    content = host.payloads.get(reference.id)
+    if content is None:
+        raise UnusableTemplate(
+            f"{kind} {reference.name} was removed; update the service to another one"
+        )
+    return content
+
+
 def _files(container: ContainerTemplate, host: Host) -> Iterator[runtime.File]:
     for kind, references in (("secrets", container.secrets), ("configs", container.configs)):
-        for reference in references:
-            content = host.payloads.get(reference.id)
-            if content is None:
-                raise UnusableTemplate(
-                    f"{kind[:-1]} {reference.name} was removed; update the service to another one"
-                )
+        for reference in filter(is_file, references):
             yield runtime.File(
                 path=path_of(reference, kind),
-                content=content,
+                content=_content(reference, kind[:-1], host),
                 uid=reference.uid,
                 gid=reference.gid,
                 mode=reference.mode,

@@ -187,6 +187,7 @@ class Making:
         check_protocols((port.target, port.protocol) for port in self.published_of(task))
         config = containers.configure(task, image.config, host)
         own, declared = task.template.container, image.config.volumes
+        secret_texts = containers.secret_texts(own, host)
         asked = list(own.mounts)
         more: list[MountPoint] = []
         if declared:
@@ -213,7 +214,7 @@ class Making:
             if asked:
                 await filling.fill_volumes(asked, spec, self._volumes, id_)
             spec = await with_local_paths(spec, self._supervisor.run_dir)
-            await self._supervisor.create(id_, spec)
+            await self._supervisor.create(id_, spec, secret_texts=secret_texts)
         except Exception:
             # Without a manager the task is tried again and again, each time with new volumes.
             self._volumes.leave(id_)

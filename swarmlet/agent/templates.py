@@ -19,6 +19,7 @@ from swarmlet.docker.template import Budget, Template, TemplateError
 from swarmlet.docker.templatefunctions import FUNCTIONS, join
 from swarmlet.docker.templatetree import Functions
 from swarmlet.model import TEMPLATED, ContainerTemplate, Mount, TaskTemplate
+from swarmlet.model.secretvariables import PLACEHOLDER
 from swarmlet.model.validation import path_of
 from swarmlet.quickclass import dataclass
 from swarmlet.session import PayloadView, TaskAssignment
@@ -63,7 +64,9 @@ def fill_in(
         return {name: fill(value, field) for name, value in values.items()}
 
     def fill_words(container: ContainerTemplate, texts: Iterable[str]) -> tuple[str, ...]:
-        return tuple(fill(t, "command") if TEMPLATED in container.labels else t for t in texts)
+        if TEMPLATED not in container.labels:
+            return tuple(texts)
+        return tuple(fill(_sparing_secrets(text, container), "command") for text in texts)
 
     def fill_container(container: ContainerTemplate) -> ContainerTemplate:
         return replace(
@@ -71,7 +74,7 @@ def fill_in(
             command=fill_words(container, container.command),
             args=fill_words(container, container.args),
             hostname=fill(container.hostname, "hostname"),
-            env=tuple(fill(entry, "env") for entry in container.env),
+            env=tuple(fill(_sparing_secrets(entry, container), "env") for entry in container.env),
             mounts=tuple(
                 replace(
                     mount,
@@ -85,6 +88,14 @@ def fill_in(
         )
 
     return replace(task, template=task.template.changed_containers(fill_container))
+
+
+def _sparing_secrets(text: str, container: ContainerTemplate) -> str:
+    """Quote the placeholders of the container's secrets, so that they stay in the filled text."""
+    targets = {reference.target for reference in container.secrets}
+    return PLACEHOLDER.sub(
+        lambda match: '{{"{{"}}' + match[0][2:] if match[1] in targets else match[0], text
+    )
 
 
 def contents(
@@ -121,8 +132,11 @@ def _expand_payload(
         asked.append(name)
         return str(functions["secret"](name))
 
+    def env(name: str) -> str:
+        return PLACEHOLDER.sub(lambda match: secret(match[1]), functions["env"](name))
+
     try:
-        template = Template(text, {**functions, "secret": secret})
+        template = Template(text, {**functions, "secret": secret, "env": env})
         return template.render(words, Budget(CHARACTERS_MAX, WORK_MAX))
     except TemplateError as exc:
         missing = re.fullmatch(r"\w+: the service has no \w+ as '(.*)'", str(exc))

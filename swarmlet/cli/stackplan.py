@@ -16,6 +16,7 @@ from swarmlet.api.convert.service import read_service_spec
 from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
+from swarmlet.model.secretvariables import PLACEHOLDER
 from swarmlet.model.validation import check_service
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import all_containers, references
@@ -26,6 +27,7 @@ from swarmlet.stack.remainder import comparable
 Document = dict[str, Any]
 CREATE, UPDATE, REMOVE, KEEP = "create", "update", "remove", "keep"
 KINDS = ("network", "secret", "config", "service")
+HIDDEN = "(not shown)"
 SIGNS = {CREATE: "+", UPDATE: "~", REMOVE: "-", KEEP: "="}
 
 
@@ -159,8 +161,29 @@ def _compare_services(wanted: Document, current: Document, present: Present) -> 
         raise SpecError(f"service {name}: deploy.mode", reason)
     old = comparable(named(current["Spec"], present))
     new = comparable(named(service_update(wanted, current, resolves=False), present))
+    _hide_former_secrets(old, new)
     yield from differences(old, new)
     yield from _replaced_files(wanted, current["Spec"], present)
+
+
+def _hide_former_secrets(old: Document, new: Document) -> None:
+    """Hide what *old* has in the places where *new* may have secrets.
+
+    Earlier releases wrote the values of a manifest's Secrets into the spec.
+    """
+    for before, after in zip(all_containers(old), all_containers(new), strict=False):
+        had, has = (any(map(PLACEHOLDER.search, one.get("Env", ()))) for one in (before, after))
+        if had or not has:
+            continue
+        for key in before.keys() & {"Env", "Command", "Args"}:
+            before[key] = [
+                text if text in after.get(key, ()) else _hidden(text, is_variable=key == "Env")
+                for text in before[key]
+            ]
+
+
+def _hidden(text: str, *, is_variable: bool) -> str:
+    return f"{text.partition('=')[0]}={HIDDEN}" if is_variable else HIDDEN
 
 
 def _replaced_files(wanted: Document, current: Document, present: Present) -> Iterator[str]:

@@ -33,7 +33,8 @@ from typing import Unpack
 import trio
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.runtime import apparmor, cgroups, idranges
+from swarmlet.runtime import apparmor, cgroups, idranges, secrettexts
+from swarmlet.runtime.dockersocket import with_own_socket
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost
 from swarmlet.runtime.firstrelease import LogLine, TableMembers, by_line
 from swarmlet.runtime.host import Host, probe
@@ -135,11 +136,19 @@ class Supervisor(TableMembers):
 
     # Creation.
 
-    async def create(self, container_id: str, spec: ContainerSpec, *, start: bool = False) -> None:
+    async def create(
+        self,
+        container_id: str,
+        spec: ContainerSpec,
+        *,
+        start: bool = False,
+        secret_texts: Mapping[str, str] | None = None,
+    ) -> None:
         """Make the container up to "created": everything but execve is done.
 
         With *start* its command is executed at once, which is a millisecond faster than to call
         `start` next; a command that cannot be executed is then a failed creation.
+        *secret_texts* are the values of the placeholders in its variables and arguments.
 
         Raises:
             SpecError: the spec is invalid, or this host cannot do it.
@@ -157,12 +166,14 @@ class Supervisor(TableMembers):
         if (server := spec.log.server) is not None:
             server = await found_server(container_id, server)
             spec = changed(spec, log=changed(spec.log, server=server))
-        spec = await self._with_ids(spec)
+        spec = await self._with_ids(with_own_socket(spec, self.run_dir))
         profile = apparmor.profile_of(spec, self.default_profile, is_enabled=self.host.apparmor)
         spec = changed(spec, process=changed(spec.process, apparmor=profile))
         maker = self._maker(spec)
         self.driver.put_below(container_id, spec.cgroup_parent)
-        made = await maker.plan(spec, place)
+        texts = secret_texts or {}
+        process = secrettexts.filled_in(spec.process, texts)
+        made = await maker.plan(changed(spec, process=process), place)
         state = ContainerState(
             id=container_id,
             spec=spec.without_secrets().without_host_names(),
@@ -178,6 +189,7 @@ class Supervisor(TableMembers):
         try:
             trees = await self.table.execute(container_id, made.prepare, first=state)
             try:
+                secrettexts.keep(place, texts)
                 await self._bear(record, maker, made, spec, trees, start=start)
             finally:
                 close_all(trees)
@@ -501,6 +513,7 @@ class Supervisor(TableMembers):
 
     async def _enter(self, record: Record, process: Process, exec_id: str) -> Session:
         container_id, spec = record.state.id, record.state.spec
+        process = secrettexts.with_variables(process, self.table.place_of(container_id))
         owner = spec.host_uid(0), spec.host_gid(0)
         pipes = None if process.terminal else Pipes(open_to_all=spec.own_users, owner=owner)
         end = self.table.execs[container_id, exec_id] = ExecEnd()

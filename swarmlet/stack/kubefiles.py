@@ -62,6 +62,12 @@ class Files:
         volumes[volume] = {"name": volume, word: {**source, "defaultMode": mode}}
         return {"name": volume, "mountPath": target, "subPath": key}
 
+    def secret_key(self, reference: Document) -> Document:
+        """The secretKeyRef of a variable that has the value of a secret."""
+        full = reference["SecretName"]
+        name, key = self._secret(self._present["secret"].get(full, {"Spec": {"Name": full}}))
+        return {"name": name, "key": key}
+
     def _config(self, row: Document) -> tuple[str, str]:
         """The name of its ConfigMap, and its key there."""
         spec, first = row["Spec"], first_name(row)

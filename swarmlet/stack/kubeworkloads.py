@@ -14,6 +14,7 @@ from swarmlet.fields.users import split_user
 from swarmlet.ingress.routes import LABEL
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.podnames import DOMAIN
+from swarmlet.model.secretvariables import NO_FILE, placeholder
 from swarmlet.model.specs import ACCESS, ALL, HOST_GATEWAY, IMAGE_USER, ORDINAL, RECREATE
 from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
@@ -245,7 +246,7 @@ class Writer:
         is_mighty = own.get("Privileged") or "SYS_ADMIN" in capabilities["add"]
         if privileges.get("NoNewPrivileges", True) and not is_mighty:
             context["allowPrivilegeEscalation"] = False
-        env, variables = _variables(container)
+        env, variables = _variables(container, self._files)
         known = variables if TEMPLATED in (container.get("Labels") or {}) else None
         written = {
             "name": name,
@@ -276,6 +277,7 @@ class Writer:
                 *(
                     self._files.mount(one, "Secret", volumes)
                     for one in container.get("Secrets") or ()
+                    if not one["File"]["Name"].startswith(NO_FILE)
                 ),
             ],
         }
@@ -439,14 +441,19 @@ def _fields_of(container: Document) -> Mapping[str, str]:
     return FIELDS | {JOB_INDEX: ORDINAL} if is_indexed else FIELDS
 
 
-def _variables(container: Document) -> tuple[list[Document], dict[str, str]]:
+def _variables(container: Document, files: Files) -> tuple[list[Document], dict[str, str]]:
     """Its `env`, and `$(NAME)` for each template that one of those stands for."""
     paths = {template: path for path, template in reversed([*_fields_of(container).items()])}
+    secrets = {placeholder(one["File"]["Name"]): one for one in container.get("Secrets") or ()}
     env: list[Document] = []
     known: dict[str, str] = {}
     for name, _, value in (entry.partition("=") for entry in container.get("Env") or ()):
         if value in paths:
             env.append({"name": name, "valueFrom": {"fieldRef": {"fieldPath": paths[value]}}})
+            known[value] = f"$({name})"
+        elif value in secrets:
+            source = {"secretKeyRef": files.secret_key(secrets[value])}
+            env.append({"name": name, "valueFrom": source})
             known[value] = f"$({name})"
         else:
             env.append({"name": name, "value": _argument(value, known)})

@@ -24,6 +24,8 @@ from swarmlet.stack.tree import Spot
 
 #: The label of a config that is a whole ConfigMap, and that of what is one key: NAME/KEY.
 CONFIG_MAP, FILE = "swarmlet.kubernetes.configmap", "swarmlet.kubernetes.file"
+#: The label of a secret that holds one empty line in place of an empty value.
+EMPTY = "swarmlet.kubernetes.empty"
 #: The largest secret (manager/payloads.py), and the largest config that every release takes.
 KEPT_BYTES_MAX = 500 * 1024
 #: A name has 64 characters at most, and a later content adds a number such as `.12` to it.
@@ -41,12 +43,15 @@ class Earlier:
     secrets: Mapping[Key, Mapping[str, str]] = field(default_factory=dict)
     #: the specs of the swarm's services, by their names
     services: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    #: the names of the swarm's secrets that stand for empty values
+    empty: Collection[str] = ()
 
 
 def read_earlier(configs: Iterable[Any], secrets: Iterable[Any]) -> Earlier:
     """From the rows of the API, the newest last."""
     maps: dict[Key, dict[str, bytes]] = {}
     names: dict[Key, dict[str, str]] = {}
+    empty: set[str] = set()
     for row in configs:
         labels = row["Spec"].get("Labels") or {}
         if CONFIG_MAP in labels:
@@ -58,7 +63,9 @@ def read_earlier(configs: Iterable[Any], secrets: Iterable[Any]) -> Earlier:
         name, _, key = labels.get(FILE, "").partition("/")
         if key:
             names.setdefault((labels.get(NAMESPACE, ""), name), {})[key] = row["Spec"]["Name"]
-    return Earlier(maps, names)
+        if EMPTY in labels:
+            empty.add(row["Spec"]["Name"])
+    return Earlier(maps, names, empty=empty)
 
 
 @dataclass(frozen=True)
@@ -101,14 +108,15 @@ class Known:
         found = self.data[kind].get(key)
         if found is None and kind == "ConfigMap":
             found = self.earlier.config_maps.get(key)
-        if found is None and kind == "Secret" and key in self.earlier.secrets:
-            spot.refuse(
-                f"Secret {name!r} is in the swarm, where nobody can read it: apply it with "
-                "what has it as a variable, or mount it as a file"
-            )
-        elif found is None and not spot.at("optional").flag():
+        if found is None and not spot.at("optional").flag():
             spot.refuse(f"there is no {kind} {name!r}, neither in these files nor in the swarm")
         return found or {}
+
+    def has(self, kind: str, namespace: str, name: str) -> bool:
+        """Whether the files or the swarm have that ConfigMap or Secret."""
+        earlier = self.earlier.secrets if kind == "Secret" else self.earlier.config_maps
+        key = namespace, name
+        return key in self.data[kind] or key in earlier or (kind, *key) in self.placed
 
     def files(self, kind: str, namespace: str, spot: Spot, name: str) -> dict[str, str]:
         """The swarm's names of the files of a ConfigMap or Secret, by their own."""
@@ -141,6 +149,8 @@ class Known:
             namespace, name, file, is_taken=self._clashes(kind, namespace, name, file)
         )
         labels = labelled(namespace, {FILE: f"{name}/{file}"})
+        if kind == "Secret" and not data:
+            labels[EMPTY] = ""
         # The swarm keeps no empty file, and charts have some: to programs an empty line is as good.
         document = {"Name": full, "Labels": labels, "Data": encode(data or b"\n")}
         self.used["Secret" if kind == "Secret" else "Config"][full] = document
@@ -182,7 +192,7 @@ class Known:
         for (namespace, name), data in self.data["Secret"].items():
             for file, text in data.items():
                 is_placed = ("Secret", namespace, name) in self.placed
-                if 0 < len(text) <= KEPT_BYTES_MAX and not is_placed:
+                if len(text) <= KEPT_BYTES_MAX and not is_placed:
                     self.keep("Secret", namespace, name, file, text)
 
 

@@ -130,7 +130,7 @@ def _container(
     image = one.at("image").text()
     if not image:
         one.refuse("has no image")
-    env = environment(namespace, one, pod, known, marks)
+    env, secrets = environment(namespace, one, pod, known, marks)
 
     command, args = one.at("command").texts(), one.at("args").texts()
     plain = {name: value for name, value in env.items() if "{{" not in value}
@@ -174,6 +174,7 @@ def _container(
         "StopGracePeriod": pod.at("terminationGracePeriodSeconds").number(30) * NANOSECONDS,
         **_files(namespace, one, pod, known, marks),
     }
+    written["Secrets"] += secrets
     dns = pod.at("dnsConfig")
     if dns:
         options = [

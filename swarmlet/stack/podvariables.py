@@ -6,8 +6,11 @@ import math
 import re
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
+from typing import Any
+from urllib.parse import quote
 
 from swarmlet.model import ORDINAL
+from swarmlet.model.secretvariables import NO_FILE, placeholder
 from swarmlet.stack.payloads import Known
 from swarmlet.stack.tree import Spot
 
@@ -60,17 +63,44 @@ def read_field(path: Spot, marks: Mapping[str, str]) -> str:
 
 def environment(
     namespace: str, one: Spot, pod: Spot, known: Known, marks: Mapping[str, str]
-) -> dict[str, str]:
+) -> tuple[dict[str, str], list[dict[str, Any]]]:
+    """Return the container's variables, and references to the secrets whose values they take."""
     found = {JOB_VARIABLE: marks[JOB_INDEX]} if JOB_INDEX in marks else {}
+    secrets: dict[str, str] = {}  # the name in the swarm, by target
+
+    def values(kind: str, reference: Spot, only: str | None = None) -> dict[str, str]:
+        """Of the ConfigMap or Secret at *reference*: all its keys, or *only* one."""
+        name = reference.at("name").text()
+        if kind == "ConfigMap":
+            data = known.find(kind, namespace, reference, name)
+            keys = list(data)
+        else:
+            data = known.data[kind].get((namespace, name), {})
+            files = known.files(kind, namespace, reference, name)
+            keys = sorted(files)  # the same order whether it is in the files or in the swarm
+        is_optional = reference.at("optional").flag()
+        if only not in (None, *keys) and known.has(kind, namespace, name) and not is_optional:
+            reference.at("key").refuse(f"{only!r} is not in it; there are {keys}")
+        texts = {}
+        for key in (key for key in keys if only in (None, key)):
+            if not _is_text(data.get(key, b"")):
+                # With envFrom, Kubernetes passes over the binaryData of a ConfigMap.
+                if only is not None or kind == "Secret":
+                    reference.refuse(f"{key!r} is not text, as variables are; mount it as a file")
+            elif kind == "ConfigMap":
+                texts[key] = literal(data[key].decode())
+            elif not data.get(key, files[key] not in known.earlier.empty):
+                texts[key] = ""  # the swarm keeps no empty secret
+            else:
+                target = f"{NO_FILE}{quote(name)}/{quote(key)}"
+                secrets[target], texts[key] = files[key], placeholder(target)
+        return texts
+
     for source in one.at("envFrom").each():
         prefix = source.at("prefix").text()
         for key, kind in (("configMapRef", "ConfigMap"), ("secretRef", "Secret")):
             if reference := source.at(key):
-                data = known.find(kind, namespace, reference, reference.at("name").text())
-                # Kubernetes passes over the binaryData of a ConfigMap.
-                data = {k: v for k, v in data.items() if kind == "Secret" or _is_text(v)}
-                texts = {k: _text(v, reference) for k, v in data.items()}
-                found |= {f"{prefix}{k}": text for k, text in texts.items()}
+                found |= {f"{prefix}{k}": text for k, text in values(kind, reference).items()}
     for variable in one.at("env").each():
         name, source = variable.at("name").text(), variable.at("valueFrom")
         if not source:
@@ -78,19 +108,20 @@ def environment(
             continue
         for key, kind in (("configMapKeyRef", "ConfigMap"), ("secretKeyRef", "Secret")):
             if reference := source.at(key):
-                data = known.find(kind, namespace, reference, reference.at("name").text())
-                wanted = reference.at("key").text()
-                if wanted in data:
-                    found[name] = _text(data[wanted], reference)
-                elif data and not reference.at("optional").flag():
-                    reference.at("key").refuse(f"{wanted!r} is not in it; there are {list(data)}")
+                for text in values(kind, reference, reference.at("key").text()).values():
+                    found[name] = text
         if path := source.at("fieldRef", "fieldPath"):
             found[name] = read_field(path, marks)
         if amount := source.at("resourceFieldRef"):
             found[name] = read_amount(amount, one, pod)
             if not found[name]:
                 del found[name]
-    return found
+    references = [
+        {"File": {"Name": target, "UID": "0", "GID": "0", "Mode": 0o444}, "SecretName": full}
+        for target, full in sorted(secrets.items())
+        if any(placeholder(target) in value for value in found.values())
+    ]
+    return found, references
 
 
 def read_amount(spot: Spot, one: Spot, pod: Spot) -> str:
@@ -113,14 +144,7 @@ def _is_text(data: bytes) -> bool:
         data.decode()
     except UnicodeDecodeError:
         return False
-    return True
-
-
-def _text(data: bytes, spot: Spot) -> str:
-    if _is_text(data):
-        return literal(data.decode())
-    spot.refuse("is not text, as variables are; mount it as a file")
-    return ""
+    return b"\0" not in data
 
 
 def literal(text: str) -> str:

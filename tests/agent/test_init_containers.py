@@ -129,8 +129,8 @@ async def test_a_container_that_never_ran_is_not_lost_with_its_host(autojump_clo
 async def test_a_failure_is_not_counted_again_for_an_attempt_that_never_began(autojump_clock, host):
     create, given = host.runtime.create, with_one(PLAIN, companions=(MIGRATE,))
 
-    async def create_unanswered(*asked):
-        await create(*asked)
+    async def create_unanswered(*asked, **named):
+        await create(*asked, **named)
         await trio.sleep_forever()
 
     await run_daemon(host, given)

@@ -80,12 +80,12 @@ async def test_one_that_has_ended_before_its_first_check_keeps_no_task_out(autoj
 async def test_the_end_of_a_jobs_first_container_disturbs_no_other(autojump_clock, host, seconds):
     create, hooks = host.runtime.create, []
 
-    async def create_beside(container, spec):
+    async def create_beside(container, spec, **named):
         if spec.namespaces.network.startswith("/proc/"):
             await trio.sleep(1)
             if not running(host.runtime):
                 raise FileNotFoundError(spec.namespaces.network)
-        await create(container, spec)
+        await create(container, spec, **named)
 
     async def enter(container, process):
         hooks.append(process.args)

@@ -20,6 +20,7 @@ from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.levels import REMOVED_PAYLOADS
 from swarmlet.model import Config, Service, ServiceId, ServiceSpec, UpdatePhase, UpdateStatus
 from swarmlet.stack.naming import OWN_ROUTES
+from swarmlet.stack.origins import ORIGINS
 from swarmlet.state import Draft
 from tests.cli.world import Shell, open_shell
 from tests.stack.test_claims import HOST, claim, user, volume
@@ -405,22 +406,108 @@ def test_routes_of_a_workload_without_a_service_are_of_no_ingress(shell: Shell) 
     apply(shell, OWN, PAGE)
     # As an earlier release has left it.
     assert shell.type(f"swarmlet service update -d --label-rm {OWN_ROUTES} default_web")[0] == 0
-    assert "loses its routes" in apply(shell, DEPLOYMENT)[1]
+    apply(shell, DEPLOYMENT)
     assert routes(shell) is None
 
 
-def test_apply_says_what_it_cannot_keep_or_update(shell: Shell) -> None:
+def test_apply_says_what_it_cannot_update(shell: Shell) -> None:
     apply(shell, DEPLOYMENT, PAGE, FRONT, HEADLESS)
     assert apply(shell, PAGE)[1] == ""
     assert "ConfigMap page has changed" in apply(shell, PAGE.replace("one", "two"))[1]
     assert apply(shell, DEPLOYMENT, PAGE, FRONT, HEADLESS)[1] == ""
-    assert "loses the names and ports of Service front" in apply(shell, DEPLOYMENT, HEADLESS)[1]
+
+
+ADMIN = FRONT.replace("front", "admin").replace("80", "81")
+ADMIN_INGRESS = """{kind: Ingress, metadata: {name: admin}, spec: {rules: [{host: admin.test,
+    http: {paths: [{path: /, backend: {service: {name: admin, port: {number: 81}}}}]}}]}}"""
+
+
+@pytest.mark.parametrize("has_record", [True, False])
+def test_some_services_and_ingresses_do_not_take_what_the_others_gave(
+    shell: Shell, has_record: bool
+) -> None:
+    whole = DEPLOYMENT, PAGE, FRONT, ADMIN, HEADLESS, INGRESS, ADMIN_INGRESS, SCALER
+    apply(shell, *whole)
+    if not has_record:  # as an earlier release has left it
+        shell.type(f"swarmlet service update -d --label-rm {ORIGINS} default_web")
+    for part in ((FRONT, INGRESS), (ADMIN, ADMIN_INGRESS), (HEADLESS,), ()):
+        out, said = apply(shell, DEPLOYMENT, *part, words="--plan")
+        assert (out, "default_web keeps" in said) == ("Nothing would change.\n", True)
+    apply(shell, DEPLOYMENT, FRONT.replace("30080", "30090"), INGRESS)
+    ports = shell.type("swarmlet service ls --format '{{.Ports}}'")[1]
+    assert ("30090" in ports, "30081" in ports, "30080" in ports) == (True, True, not has_record)
+    assert routes(shell) == "/ 8080, admin.test/ 8181"
+    apply(shell, DEPLOYMENT, PAGE, FRONT, INGRESS, words="-d --prune")
+    assert shell.type("swarmlet service ls --format '{{.Ports}}'")[1] == "*:30080->8080/tcp\n"
+    assert routes(shell) == "/ 8080"
+
+
+@pytest.mark.parametrize(
+    ("head", "words"),
+    [
+        ("kind: deployment", "do you mean Deployment?"),
+        ("apiVersion: apps/v1, kind: Deploy", "has no kind 'Deploy'"),
+        ("apiVersion: argoproj.io/v1, kind: Rollout", "--prune would remove"),
+    ],
+)
+def test_a_kind_that_is_not_known_prunes_nothing(shell: Shell, head: str, words: str) -> None:
+    monitor = "{apiVersion: coreos.com/v1, kind: ServiceMonitor, metadata: {name: web}}"
+    apply(shell, DEPLOYMENT, PAGE, monitor, words="-d --prune")
+    Path("a.yaml").write_text(f"{DEPLOYMENT.replace('kind: Deployment', head)}\n---\n{PAGE}")
+    code, out, said = shell.type("swarmlet apply -d --prune -f a.yaml")
+    assert (code, out, words in said) == (1, "", True), said
+
+
+WITH_SECRET = """{kind: Deployment, metadata: {name: web}, spec: {template: {spec: {containers: [{
+    name: web, image: a, args: ["--key=$(KEY)"], envFrom: [{secretRef: {name: db}}],
+    env: [{name: KEY, valueFrom: {secretKeyRef: {name: db, key: pw}}},
+          {name: URL, value: "pg://me:$(KEY)@db"}]}]}}}}"""
+SECRET = "{kind: Secret, metadata: {name: db}, stringData: {pw: precious, none: ''}}"
+
+
+def test_the_value_of_a_secret_is_in_no_spec_export_or_plan(shell: Shell) -> None:
+    apply(shell, WITH_SECRET, SECRET)
+    assert apply(shell, WITH_SECRET, words="--plan")[0] == "Nothing would change.\n"
+    shown = [shell.type("swarmlet service inspect default_web")[1]]
+    for form, back in (("compose", "stack deploy -c"), ("kubernetes", "apply -f")):
+        _, text, lost = shell.type(f"swarmlet export --as {form} default")
+        Path("back.yaml").write_text(text)
+        assert (lost, shell.type(f"swarmlet {back} back.yaml --plan")[1][:7]) == ("", "Nothing")
+        shown.append(text)
+    assert ("secretKeyRef" in shown[-1], "pg://me:$(" in shown[-1]) == (True, True)
+    shown += apply(shell, WITH_SECRET, SECRET.replace("precious", "precious2"), words="--plan")
+    assert "SecretName=default_db-pw.2" in shown[-2]
+    # As an earlier release has left it.
+    old = "--env-rm pw --env-add KEY=precious --env-add URL=pg://me:precious@db --args precious"
+    assert shell.type(f"swarmlet service update -d {old} default_web")[0] == 0
+    shown += apply(shell, WITH_SECRET, SECRET, words="--plan")
+    assert "- KEY=(not shown)" in shown[-2]
+    for wrong in ("stringData: {pw: [precious]}", "data: {pw: precious!}", "data: precious"):
+        Path("a.yaml").write_text(f"{{kind: Secret, metadata: {{name: db}}, {wrong}}}")
+        code, _, said = shell.type("swarmlet apply -f a.yaml")
+        assert code == 1
+        shown.append(said)
+    assert [text for text in shown if "precious" in text] == []
+    said = shell.type("""swarmlet service create -d -e 'A={{secret "b"}}' a""")[2]
+    assert "is not the target of a secret" in said
+
+
+def test_a_project_is_called_as_compose_calls_it(shell: Shell) -> None:
+    text = "services: {web: {image: a, environment: {P: $COMPOSE_PROJECT_NAME}}}"
+    Path("My.Shop").mkdir()
+    Path("My.Shop/compose.yaml").write_text(text)
+    assert "P: myshop" in shell.type("swarmlet stack config -c My.Shop/compose.yaml")[1]
+    assert "myshop_web" in shell.type("swarmlet stack deploy -d -c My.Shop/compose.yaml")[1]
+    Path("compose.yaml").write_text(f"name: ${{N:-till}}\n{text}")
+    assert "P: till" in shell.type("swarmlet stack config")[1]
 
 
 def test_what_the_files_give_to_another_workload_is_not_kept(shell: Shell) -> None:
     apply(shell, DEPLOYMENT, PAGE, FRONT, INGRESS, SCALER)
     green = (one.replace("a: b", "a: c") for one in (DEPLOYMENT, FRONT, INGRESS, SCALER))
-    _, said = apply(shell, DEPLOYMENT, *(one.replace("web", "green") for one in green))
+    moved = [one.replace("web", "green") for one in green]
+    moved[-1] = moved[-1].replace("green", "web", 1)  # the same autoscaler, with another target
+    _, said = apply(shell, DEPLOYMENT, *moved)
     assert "keeps" not in said
     assert apply(shell, DEPLOYMENT, words="--plan") == ("Nothing would change.\n", "")
 

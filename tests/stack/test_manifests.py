@@ -170,11 +170,13 @@ def test_config_maps_and_secrets_are_variables_and_files() -> None:
     )
     assert said == []
     container = stack.services["default_web"]["TaskTemplate"]["ContainerSpec"]
-    assert container["Env"] == ["C_level=3", "C_a.conf=x=1", "KEY=s3cret"]
+    assert container["Env"] == ["C_level=3", "C_a.conf=x=1", 'KEY={{secret "env:s/key"}}']
     (config,) = container["Configs"]
     assert config["File"]["Name"] == "/etc/a.conf"
-    assert [s["File"]["Name"] for s in container["Secrets"]] == ["/keys/b", "/keys/key"]
-    assert {s["File"]["Mode"] for s in container["Secrets"]} == {0o400}
+    *files, variable = container["Secrets"]
+    assert [s["File"]["Name"] for s in files] == ["/keys/b", "/keys/key"]
+    assert {s["File"]["Mode"] for s in files} == {0o400}
+    assert (variable["File"]["Name"], variable["SecretName"]) == ("env:s/key", "default_s-key")
     data = base64.b64decode(stack.configs["default_c-a.conf"]["Data"])
     assert data == b"x=1"
 
@@ -434,8 +436,9 @@ def test_a_config_map_and_a_secret_may_have_been_applied_earlier() -> None:
     assert [one["SecretName"] for one in container["Secrets"]] == ["default_own-a"]
     assert stack.external["secret"] == ["default_own-a"]
     assert base64.b64decode(stack.configs["default_own-a"]["Data"]) == b"one"
-    _, (said_of_it,) = read(workload(container="envFrom: [{secretRef: {name: own}}]"), earlier)
-    assert "nobody can read it" in said_of_it
+    (stack,), said = read(workload(container="envFrom: [{secretRef: {name: own}}]"), earlier)
+    container = stack.services["default_web"]["TaskTemplate"]["ContainerSpec"]
+    assert (said, container["Env"]) == ([], ['a={{secret "env:own/a"}}'])
 
 
 def test_variables_of_resources_are_rounded_up_or_left_out() -> None:

@@ -136,8 +136,8 @@ def test_a_container_s_seccomp_profile_comes_before_the_pod_s(
 
 def test_the_string_data_of_a_secret_comes_before_its_data() -> None:
     secret = "{kind: Secret, metadata: {name: s}, data: {A: b2xk}, stringData: {A: new}}"
-    spec = one(workload(container="envFrom: [{secretRef: {name: s}}]") + secret)
-    assert spec["TaskTemplate"]["ContainerSpec"]["Env"] == ["A=new"]
+    (stack,), _ = read(workload(container="envFrom: [{secretRef: {name: s}}]") + secret)
+    assert stack.secrets["default_s-A"]["Data"] == "bmV3"
 
 
 @pytest.mark.parametrize("source", ["configMap: {name: c", "secret: {secretName: c"])
