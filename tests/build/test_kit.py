@@ -472,11 +472,11 @@ def test_labels_have_one_order_however_they_come() -> None:
 
 
 @pytest.mark.level4
-async def test_a_file_that_the_client_could_not_read_is_asked_for_again(yard: Yard) -> None:
+async def test_a_file_that_changed_while_it_was_sent_is_asked_for_again(yard: Yard) -> None:
     text = b"FROM busybox\nCOPY . /\n"
     client = Client(yard, {"dockerfile": {"Dockerfile": text}, "context": {"a": b"1", "b": b"2"}})
     client.name = "shop"
-    for client.sent, expected in (({"a": b""}, ""), ({"b": b"not asked for"}, "1")):
+    for client.sent, expected in (({"a": b"longer"}, "longer"), ({"b": b"not asked for"}, "1")):
         async with client.connected() as connection:
             await client.build(connection, "shop:1")
         assert await yard.files(yard.images.resolve("shop:1")) == {"a": expected, "b": "2"}

@@ -44,7 +44,7 @@ async def fetch(stats: Sequence[dict[str, Any]], content: bytes = b"", **more: A
 
 
 @pytest.mark.parametrize(
-    ("listed", "sent", "kept"), [(3, 9, 9), (9, 3, 3), (1 << 20, 0, 0), (21, 40, 21), (21, 21, 21)]
+    ("listed", "sent", "kept"), [(3, 9, 9), (9, 3, 3), (1 << 20, 1, 1), (21, 40, 21), (21, 21, 21)]
 )
 async def test_a_file_has_only_bytes_that_were_sent(listed: int, sent: int, kept: int) -> None:
     doubted: list[Container[int]] = []
@@ -63,6 +63,12 @@ async def test_a_large_file_that_shrinks_is_named() -> None:
     with pytest.raises(ExceptionGroup) as failed:
         await fetch([{"path": b"log", "size": 40}], bytes(20))
     assert failed.group_contains(BuildError, match="'log' became shorter")
+
+
+async def test_a_file_that_the_client_cannot_read_is_named() -> None:
+    with pytest.raises(ExceptionGroup) as failed:
+        await fetch([{"path": b"key", "size": 5}], b"")
+    assert failed.group_contains(BuildError, match="sent nothing of 'key'")
 
 
 async def test_names_need_not_be_utf_8() -> None:

@@ -186,14 +186,19 @@ class _Contents:
     async def read(self, number: int) -> AsyncGenerator[bytes]:
         """Yield the file as a member of a tar. Raises BuildError.
 
-        Of one that is gone, or that it may not read, the client sends nothing and tells no failure:
-        it is empty, as with BuildKit. A large one that grows, such as a log, ends where it did.
+        Of one that is gone, or that it may not read, the client sends nothing and tells no failure.
+        Only the size in its list shows that. A large file that grows ends where it did.
         """
         if number not in self._early:
             await self._ask(number)
         file, held = self._files[number], self._early[number]
         while number not in self._whole and len(held) <= HELD_BYTES:
             await self._take()
+        if not held:
+            raise BuildError(
+                f"the client sent nothing of {file.path!r}, which has {file.size} bytes: make it"
+                " readable or name it in .dockerignore; if it has just changed, build again"
+            )
         size, came = len(held) if number in self._whole else file.size, 0
         yield _head(file._replace(size=size))
         while True:
