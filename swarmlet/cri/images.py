@@ -106,7 +106,8 @@ def _write(found: Mapping[str, Any]) -> Any:
         repo_tags=tags,
         repo_digests=list(found.get("RepoDigests") or ()),
         size=found["Size"],
-        pinned=IMAGE in tags,
+        # A kubelet takes every other image for a cache, and deletes it when the disk fills.
+        pinned=IMAGE in tags or (found.get("Swarmlet") or {}).get("OnlyHere", False),
     )
     if is_number(user):
         image.uid.value = int(user)

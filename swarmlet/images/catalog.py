@@ -87,6 +87,15 @@ class ImageRecord:
         return tuple(name.familiar for name in self.names if name.tag)
 
     @property
+    def is_only_here(self) -> bool:
+        """Whether a user made, loaded or named it here, so that no pull would bring it back."""
+        pulled = () if self.is_loaded else (name for name in self.names if name.digest)
+        elsewhere = {name.name for name in (*pulled, *self.pushed)}
+        if not self.names:
+            return bool(self.kept_at)
+        return any(name.name not in elsewhere for name in self.names)
+
+    @property
     def size(self) -> int:
         """Bytes of its blobs: what it costs to store and to send."""
         return sum(blob.size for blob in self.content)

@@ -44,6 +44,7 @@ class Sizes:
             layers,
             self.parts(image),
             pushed,
+            image.is_only_here,
         )
 
     def of(self, image: ImageRecord) -> dict[Digest, int]:

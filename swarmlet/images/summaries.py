@@ -34,6 +34,7 @@ class ImageSummary:
     layers: dict[Digest, int] = field(default_factory=dict)
     parts: dict[Digest, int] = field(default_factory=dict)
     pushed: dict[str, Digest | None] = field(default_factory=dict)  # by repository
+    is_only_here: bool = False
 
     def name_in(self, repository: str) -> str:
         """With the digest that it has there."""

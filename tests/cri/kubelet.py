@@ -193,6 +193,10 @@ def main(folder: str, step: str) -> None:
     assert client.refused("PodSandboxStatus", pod_sandbox_id="none").startswith("NOT_FOUND: there")
     image = client.ask("ImageStatus", image={"image": "busybox"}).image
     assert image.repo_tags == ["busybox:latest"]
+    listed = client.ask("ListImages").images
+    pinned = {tag: one.pinned for one in listed for tag in one.repo_tags}
+    assert image.pinned, "it was imported, and exists only here"
+    assert (pinned["busybox:latest"], pinned["localhost:5000/shop:1"]) == (True, False)
     assert not client.ask("ImageStatus", image={"image": "nothere"}).HasField("image")
 
     id_ = client.ask("RunPodSandbox", config=pod).pod_sandbox_id

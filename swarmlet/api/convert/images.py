@@ -113,7 +113,7 @@ def write_image(
         "RootFS": {"Type": "layers", "Layers": list(config.diff_ids)},
         "Metadata": {"LastTagTime": timestamp(summary.tagged_at)},
         "Descriptor": write_descriptor(image.target),
-        "Swarmlet": {"UnpackedSize": summary.unpacked_size},
+        "Swarmlet": {"UnpackedSize": summary.unpacked_size, "OnlyHere": summary.is_only_here},
     }
 
 

@@ -93,6 +93,7 @@ async def list_images(call: Call) -> Answer:
         more: dict[str, Any] = {
             "UsedBy": names,
             "NeededByService": image.digest in needed and not names,
+            "OnlyHere": image.is_only_here,
         }
         record = catalog.images[image.digest]
         row = write_image_row(image, len(names)) | {"Descriptor": write_descriptor(record.target)}
