@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 NO_NODE = NodeId("")
 NO_CLUSTER = ClusterId("")
 #: Of a new cluster.
-DEFAULT_SPEC = ClusterSpec(gossip_preset=AUTOMATIC)
+DEFAULT_SPEC = ClusterSpec(gossip_preset=AUTOMATIC, encrypt_networks=True)
 #: For a majority of the managers to elect a leader: busy ones need several rounds.
 ELECTION_SECONDS = 15.0
 

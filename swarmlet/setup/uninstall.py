@@ -25,8 +25,8 @@ from typing import Any
 
 from pyroute2 import IPRoute, NetlinkError
 
-from overlay import passage
-from overlay.naming import is_return_mark
+from overlay import passage, tunnel
+from overlay.naming import Naming, is_return_mark
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
 from swarmlet.agent.cards import is_own
@@ -59,7 +59,7 @@ NAMES_MAX = 10
 STATE_ENTRIES = (
     *("lock", "node.json", "copy-of", "identity", "raft", "network", "wireguard", "detour"),
     *("agent.db", "agent.db-wal", "agent.db-shm", "agent.db-journal", "agent.db.damaged"),
-    *("images", "volumes", "containers", "local", "build", "machines", "modules"),
+    *("images", "volumes", "containers", "local", "build", "machines", "modules", "port-holders"),
 )
 RUN_ENTRIES = (
     *("swarmlet.sock", "cri.sock", "zygote.sock", "zygote.lock", "zygote.log", "containers"),
@@ -498,10 +498,19 @@ def remove_network(places: Places, report: Report) -> list[str]:
         left = [f"link {name}" for name in links_of_ours(kernel, places.prefix).values()]
         if rules := rules_of_ours(kernel):
             left.append(f"{len(rules)} routing rules")
+    remove_tunnel_sockets(places.prefix)
     left += remove_tables(places.prefix, report)
-    if SavedSettings(places.run_dir).restore():
+    if SavedSettings(places.run_dir, Naming(places.prefix)).restore():
         report("gave the host its own network settings back")
     return left
+
+
+def remove_tunnel_sockets(prefix: str) -> None:
+    """A wireguard-go ends when its socket goes. The directory stays if another one uses it."""
+    for path in tunnel.SOCKETS.glob(f"{prefix}-*.sock"):
+        path.unlink(missing_ok=True)
+    with contextlib.suppress(OSError):
+        tunnel.SOCKETS.rmdir()
 
 
 def remove_addresses(places: Places, report: Report) -> list[str]:
