@@ -37,7 +37,9 @@ class Connector:
         path = f"/swarmlet/containers/{task}/connect"
         with trio.move_on_after(CONNECT_SECONDS):
             try:
-                stream = await self._daemon.upgrade(path, node=node, port=port, wait=wait)
+                stream = await self._daemon.upgrade(
+                    path, node=node, port=port, wait=wait, outside=1
+                )
             except Refused as exc:
                 if exc.status in NODE_LOST:
                     self._avoid(node)

@@ -3,19 +3,21 @@
 POST /swarmlet/containers/{id}/connect?port=8080     the connection becomes one to that port (101)
     wait=SECONDS    so long the container may take to start and to listen
     node=ID         where it is, for a task that is on its way there and is known nowhere else
+    outside=1       for a client from outside: only at an address of the container's own
 
-The ingress, gateways of functions and Kubernetes' port-forward reach containers by it. The port is
-looked for from within the container's network, first at the loopback address: so a program may
-listen at any one address.
+The port is looked for from within the container's network. Kubernetes' port-forward gets the
+loopback address first, so a program may listen at any one address. The ingress and the gateway of
+functions say `outside`: many programs trust loopback, or listen there for themselves alone.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
 
 import trio
 
-from swarmlet.agent.reaching import bound_addresses, connect_inside
+from swarmlet.agent.reaching import bound_addresses, connect_inside, own_addresses
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
@@ -66,6 +68,14 @@ async def _connect_here(call: Call) -> Answer:
     return Upgraded(run, close=connected.aclose)
 
 
+async def _addresses(pid: int, port: int, is_from_outside: bool) -> AsyncGenerator[str]:
+    """Yield where to try. The kernel gives a connection to an own address that source, too."""
+    for address in await own_addresses(pid) if is_from_outside else LOOPBACK:
+        yield address
+    for address in () if is_from_outside else await bound_addresses(pid, port):
+        yield address
+
+
 async def _open(call: Call, port: int) -> trio.SocketStream:
     """Raises NoSuch, and ApiError if nothing listens."""
     name = call.params["id"]
@@ -73,15 +83,16 @@ async def _open(call: Call, port: int) -> trio.SocketStream:
     if not found.pid:
         raise ApiError(409, f"container {name} is not running")
     reason = ""
-    for address in LOOPBACK:
-        try:
-            return await connect_inside(found.pid, address, port)
-        except OSError as exc:  # it has just ended, has no IPv6, or does not listen yet
-            reason = reason or str(exc.strerror or exc)
-    with suppress(OSError):
-        for address in await bound_addresses(found.pid, port):
-            with suppress(OSError):
-                return await connect_inside(found.pid, address, port)
+    with suppress(OSError):  # it has just ended
+        async with aclosing(
+            _addresses(found.pid, port, call.request.query.flag("outside"))
+        ) as each:
+            async for address in each:
+                try:
+                    return await connect_inside(found.pid, address, port)
+                except OSError as exc:  # it has no IPv6, or does not listen there yet
+                    reason = reason or str(exc.strerror or exc)
+    reason = reason or "it has no address but loopback"
     raise ApiError(502, f"port {port} of container {name} cannot be reached: {reason}")
 
 
