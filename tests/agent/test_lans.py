@@ -203,7 +203,9 @@ def test_a_subnet_of_ipv6_turns_ipv6_on_for_a_lan_and_not_for_a_bridge() -> None
     )
 
 
-def test_a_network_of_one_host_does_not_pass_for_encrypted() -> None:
-    bridge = read_local_network({"Name": "yard", "Options": {"encrypted": ""}})
-    assert bridge
-    assert warning_for(bridge, lambda _: True).startswith("encrypted has no effect on a bridge")
+@pytest.mark.parametrize("driver", ["bridge", "macvlan", "ipvlan"])
+def test_a_network_of_one_host_does_not_pass_for_encrypted(driver: str) -> None:
+    asked = {"Name": "yard", "Driver": driver, "IPAM": {"Config": [{"Subnet": "10.9.0.0/24"}]}}
+    with pytest.raises(SpecError, match="only an overlay can be encrypted"):
+        read_local_network(asked | {"Options": {"encrypted": ""}})
+    assert read_local_network(asked | {"Options": {"encrypted": "false"}})

@@ -364,9 +364,8 @@ async def test_who_reaches_whom_on_a_host() -> None:
         binding = "com.docker.network.bridge.host_binding_ipv4=127.0.0.1"
         await b.docker("network", "create", "-o", binding, "own")
         ports = ("-p", "8080:80", "-v", "data:/data")
-        await b.docker(
-            "run", "-d", "--name", "seven", "--network", "own", *ports, "busybox", *SERVE
-        )
+        both = ("--network", "bridge", "--network", "own")  # the narrower binding counts
+        await b.docker("run", "-d", "--name", "seven", *both, *ports, "busybox", *SERVE)
         assert await b.out("port", "seven") == "80/tcp -> 127.0.0.1:8080"
         for network in ("own", await b.out("network", "ls", "-qf", "name=own")):
             assert await b.names("--filter", f"network={network}") == ["seven"]

@@ -84,9 +84,17 @@ def terms_of(
     """Return the *binding* and the *routed* versions for publish(); None: it gets no ports."""
     if (way := routing.way_out(record, networks)) is None:
         return None
-    network = networks.get(way.network)
-    binding = network.options.get(BINDING_OPTION, "") if network else ""
-    return binding if binding != ANY_IPV4 else "", routing.routed_versions(record, networks)
+    # Each network may narrow it, not only the way out; loopback is the narrowest.
+    own = (networks.get(one.network) for one in (way, *record.config.attachments))
+    asked = (network.options.get(BINDING_OPTION, "") for network in own if network)
+    bindings = [one for one in asked if one not in ("", ANY_IPV4)]
+    binding = min(bindings, key=_width, default="")
+    return binding, routing.routed_versions(record, networks)
+
+
+def _width(binding: str) -> tuple[bool, bool]:
+    address = ipaddress.ip_address(binding)
+    return not address.is_loopback, address.is_unspecified
 
 
 def publish(

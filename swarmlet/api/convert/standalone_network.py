@@ -196,6 +196,9 @@ def _read_options(options: Mapping[str, str], *, is_bridge: bool) -> int:
     for key, value in options.items():
         if key == MTU_OPTION:
             mtu = read_mtu(value, f"Options.{key}")
+        elif key == "encrypted" and value.lower() not in ("0", "f", "false"):
+            reason = "only an overlay can be encrypted: say --driver overlay, or leave it out"
+            raise SpecError(f"Options.{key}", reason)
         elif key == BINDING_OPTION:
             _check_binding(value)
         elif key == TRUSTED_OPTION:
@@ -224,8 +227,6 @@ def warning_for(asked: Asked, is_own: Callable[[str], bool]) -> str:
     warnings = []
     if asked.ipam.ipv6 and not asked.ipv6:
         warnings.append(f"{asked.ipam.ipv6.subnet} {NEEDS_IPV6}")
-    if "encrypted" in asked.options:  # most likely `-d overlay` is missing
-        warnings.append(f"encrypted has no effect on a {asked.driver}: it needs --driver overlay")
     sources, goes_by_host = sources_of(asked.options), asked.driver not in LAN_MODES
     if not (goes_by_host or asked.internal or asked.options.get(PARENT_OPTION)):
         warnings.append(
