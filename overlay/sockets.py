@@ -25,8 +25,8 @@ SOCK_DIAG, SOCK_DIAG_BY_FAMILY = 4, 20
 INET_DIAG_SKV6ONLY = 11
 #: family, protocol, extensions, states; then the socket that is looked for: any.
 _REQUEST = struct.Struct("=BBBxI48x")
-#: family, state, timer, retransmissions; port and address; the rest up to the socket's inode.
-_ANSWER = struct.Struct("=BBBB2s2x16s44xI")
+#: family, state, timer, retransmissions; port and address; the rest up to its user and inode.
+_ANSWER = struct.Struct("=BBBB2s2x16s40xII")
 #: The state of a socket that waits for clients: TCP_LISTEN, and TCP_CLOSE for datagrams.
 WAITING = {Protocol.TCP: 10, Protocol.UDP: 7}
 #: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT, LAST_ACK and CLOSING: one side has something to
@@ -43,6 +43,7 @@ class Socket:
     listener: Listener
     inode: int
     takes_ipv6: bool = False  # at all addresses, it may take both versions
+    uid: int = 0  # of who made it
 
 
 def read_listeners(*, ipv6: bool = False, besides: Container[int] = ()) -> list[Socket]:
@@ -93,10 +94,10 @@ def _sctp_rows(table: str) -> list[list[str]]:
 
 
 def _sctp_listeners() -> Iterator[Socket]:
-    for _, _, _, state, _, port, _, inode, *addresses in _sctp_rows("eps"):
+    for _, _, _, state, _, port, uid, inode, *addresses in _sctp_rows("eps"):
         if int(state) == WAITING[Protocol.TCP]:
             for address in map(ip_address, addresses):
-                yield from _socket(Protocol.SCTP, address.packed, int(port), int(inode))
+                yield from _socket(Protocol.SCTP, address.packed, int(port), int(inode), int(uid))
 
 
 def _ask(
@@ -104,7 +105,7 @@ def _ask(
 ) -> Iterator[Socket]:
     request = _REQUEST.pack(family, NUMBERS[protocol], 0, 1 << WAITING[protocol])
     for body in sock.dump(SOCK_DIAG_BY_FAMILY, request):
-        _, _, _, _, port, packed, inode = _ANSWER.unpack_from(body)
+        _, _, _, _, port, packed, uid, inode = _ANSWER.unpack_from(body)
         if inode in besides:
             continue
         if family == socket.AF_INET6:
@@ -113,12 +114,12 @@ def _ask(
             is_of_6 = refuses_4 or not (address.is_unspecified or address.ipv4_mapped)
             if is_of_6 and ipv6:
                 listener = Listener(protocol=protocol, port=int.from_bytes(port), address=address)
-                yield Socket(listener, inode, takes_ipv6=True)
+                yield Socket(listener, inode, takes_ipv6=True, uid=uid)
             if is_of_6:
                 continue
         else:
             packed = packed[:4]
-        yield from _socket(protocol, packed, int.from_bytes(port, "big"), inode)
+        yield from _socket(protocol, packed, int.from_bytes(port, "big"), inode, uid)
 
 
 def _read_tables(protocol: Protocol) -> Iterator[Socket]:
@@ -145,10 +146,10 @@ def parse_table(table: Iterable[str], protocol: Protocol) -> Iterator[Socket]:
         digits, _, port = fields[1].partition(":")
         words = (int(digits[start : start + 8], 16) for start in range(0, len(digits), 8))
         packed = b"".join(word.to_bytes(4, sys.byteorder) for word in words)
-        yield from _socket(protocol, packed, int(port, 16), int(fields[9]))
+        yield from _socket(protocol, packed, int(port, 16), int(fields[9]), int(fields[7]))
 
 
-def _socket(protocol: Protocol, packed: bytes, port: int, inode: int) -> Iterator[Socket]:
+def _socket(protocol: Protocol, packed: bytes, port: int, inode: int, uid: int) -> Iterator[Socket]:
     """The socket at *packed*, if IPv4 clients can reach it there."""
     address: IPv4Address | IPv6Address | None
     if len(packed) == 4:
@@ -160,4 +161,4 @@ def _socket(protocol: Protocol, packed: bytes, port: int, inode: int) -> Iterato
     if address is not None and port:
         where = None if address.is_unspecified else address
         listener = Listener(protocol=protocol, port=port, address=where)
-        yield Socket(listener, inode, takes_ipv6=address.version == 6)
+        yield Socket(listener, inode, takes_ipv6=address.version == 6, uid=uid)

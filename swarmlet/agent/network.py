@@ -422,6 +422,7 @@ class HostNetwork:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the kernel as wished, until cancelled, which leaves it as it is."""
         await self._needs.load()
+        await self.surroundings.load()
         self._needs.restarted = self._has_remains()  # a tmpfs has them
         task_status.started()
         await self.wait_open()
@@ -622,6 +623,7 @@ class HostNetwork:
         # Looked at again: what is published from now on may be a program's already.
         self.surroundings.look_at_ports(topology.ports)
         self._disputed = self.surroundings.disputed
+        await self.surroundings.store()
         self.surroundings.watch_ingress(topology.ingress_subnets.get(6))
         return replace(
             topology,

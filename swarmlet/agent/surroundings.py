@@ -1,7 +1,6 @@
 """What this host has beside us: ports that its programs listen on, addresses, and room on its disk.
 
-A shell around listeners.py, overlay/sockets.py and overlay/surroundings.py. It looks every second,
-and only reads.
+A shell around listeners.py, overlay/sockets.py and overlay/surroundings.py. It looks every second.
 """
 
 from __future__ import annotations
@@ -29,10 +28,12 @@ from swarmlet.agent.cards import is_lost
 from swarmlet.agent.disk import disk_fault
 from swarmlet.agent.emulators import emulated
 from swarmlet.agent.gateways import ports_without_address
-from swarmlet.agent.listeners import RELEASE, Memory
+from swarmlet.agent.listeners import RELEASE, Holders, Memory, Precedence
 from swarmlet.agent.protocols import missing_protocols
 from swarmlet.agent.reaching import sockets_of
+from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.vendordevices import read_registry
+from swarmlet.files.trees import remove_all
 from swarmlet.model.subnets import OF_BRIDGE
 from swarmlet.numerals import SHORT_ID
 from swarmlet.session import HeldPort, HostView
@@ -51,6 +52,7 @@ PORTS_MAX, SURROUNDINGS_MAX = 500, 200
 LINE_ADDRESSES = 4
 #: The first port that the kernel gives to clients: most UDP sockets from there on are no servers.
 EPHEMERAL = 32_768
+HOLDERS_FILE = "port-holders"
 ALL_OF_IPV6 = IPv6Address("::")
 
 
@@ -73,6 +75,9 @@ class Surroundings:
         self.own_sockets = own
         self._yielding: frozenset[Listener] = frozenset()
         self._memory = Memory()
+        self._precedence = Precedence()
+        self._holders_file = state_dir / HOLDERS_FILE
+        self._stored: Holders | None = None
         self._inodes: dict[Listener, int] = {}
         self._published: frozenset[tuple[str, int]] = frozenset()
         self._programs: dict[int, str] = {}
@@ -97,6 +102,27 @@ class Surroundings:
         self._reading = trio.Lock()
         self.view = HostView()
         self.changed = Bell()
+
+    async def load(self) -> None:
+        """Read who was first at the published ports; after a restart no look could tell."""
+        try:
+            self._stored = await trio.to_thread.run_sync(read_record, self._holders_file, Holders)
+        except (DamagedRecord, OSError) as exc:
+            logger.warning("holders of ports not read reason=%s", exc)
+        self._precedence = Precedence(self._stored)
+
+    async def store(self) -> None:
+        """Write that down, if it has changed."""
+        if (holders := self._precedence.to_store) == self._stored:
+            return
+        try:
+            if holders is None:
+                await trio.to_thread.run_sync(remove_all, self._holders_file)
+            else:
+                await trio.to_thread.run_sync(write_record, self._holders_file, holders)
+        except OSError as exc:
+            logger.warning("holders of ports not stored reason=%s", exc)
+        self._stored = holders  # after a failure too: each pass would log it again
 
     async def run(self) -> None:
         """Look again and again, until cancelled."""
@@ -160,7 +186,10 @@ class Surroundings:
             self._published = published
         try:
             found = read_listeners(ipv6=True, besides=self.own_sockets())
-            sockets = {s.listener: s.inode for s in found}
+            if published is not None:
+                self._precedence.publish(published, found)
+            heeded = self._precedence.heeded(found, trio.current_time())
+            sockets = {s.listener: s.inode for s in heeded}
             for listener in self._yielding:
                 sockets.pop(listener, None)
             for one in [one for one in sockets if one.address is None]:

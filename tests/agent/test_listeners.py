@@ -11,9 +11,10 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from overlay.sockets import Socket
 from overlay.topology import Listener, Protocol
 from swarmlet.agent import surroundings
-from swarmlet.agent.listeners import RELEASE, Memory
+from swarmlet.agent.listeners import BEHIND, RELEASE, Memory, Precedence
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.daemon.config import GATEWAY_SUBNET
 from swarmlet.session import HostView
@@ -85,3 +86,24 @@ async def test_many_ports_are_looked_at_less_often(
     with trio.CancelScope() as scope:
         await around.run()
     assert looks[1] - looks[0] == pytest.approx(pause)
+
+
+def test_only_root_and_who_was_first_have_a_published_port() -> None:
+    root, first, late = (Socket(SSH, inode=uid + 1, uid=uid) for uid in (0, 1000, 65534))
+    ports = frozenset({("tcp", 22)})
+    precedence = Precedence()
+    precedence.publish(ports, [first])
+    assert precedence.heeded([], 0.0) == []  # it restarts
+    precedence.publish(ports | {("tcp", 80)}, [late])
+    assert precedence.heeded([root, first, late], 1.0) == [root, first]
+
+    restarted = Precedence(precedence.to_store)
+    restarted.publish(ports, [first, late])
+    assert restarted.heeded([first, late], 0.0) == [first]
+
+    for now, heeded in (1.0, []), (1.0 + BEHIND, [late]):  # a task is replaced; one comes later
+        restarted.publish(frozenset(), [late])
+        assert restarted.to_store is None
+        restarted.heeded([late], now + (BEHIND if heeded else 0))
+        restarted.publish(ports, [late])
+        assert restarted.heeded([late], now) == heeded
