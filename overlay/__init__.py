@@ -101,8 +101,8 @@ What is left out
 Clients of IPv6 for servers of IPv4: a program answers (Topology.redirects). One bandwidth for all
 interfaces of a sandbox together (each has its own token bucket, shaping.py: the sum would take an
 ifb). Forwarding is switched on, as by Docker, that of IPv6 where a network needs it, and given back
-by remove_all() unless another program needs it; what else a host then forwards between its own
-interfaces is for its own firewall to say. Where a Docker has shut the FORWARD chain, our interfaces
+by remove_all() unless another program needs it; a host that did not forward before
+does not become a router (forwarding.py). Where a Docker has shut the FORWARD chain, our interfaces
 pass by its chain for others (passage.py); any other firewall that drops by default must be told to
 let them pass.
 

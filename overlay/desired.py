@@ -24,8 +24,7 @@ multicast vx0 passes them on instead, so that addresses which members add themse
 
 Members of all networks share the gateway's link and the ingress network. There the neighbours are
 set, in the host and in sandboxes: by ARP any member could have another's packets sent to itself.
-So only a sandbox that may add addresses needs broadcasts there. The others get none: a DHCP client
-of the host that asks on every interface would take its router and name server from them.
+So only a sandbox that may add addresses needs broadcasts there. The others get none.
 """
 
 from __future__ import annotations
@@ -59,6 +58,7 @@ from overlay.resources import (
     Vxlan,
 )
 from overlay.rulesets import (
+    bridge_ruleset,
     common_chains,
     gateway_resolver_chains,
     host_ruleset,
@@ -120,13 +120,16 @@ class Designer:
         self.tracks_vxlan = True
         #: Whether its kernel can copy packets (defaultbridge.py); None: not needed so far.
         self.can_copy: bool | None = None
-        #: By version of IP that the host forwards for us: the interfaces that did not before.
-        self.unrouted: Mapping[int, Sequence[str]] = {}
+        #: By version of IP that the host forwards for us: the interfaces that did before;
+        #: None if all did.
+        self.routed: Mapping[int, Sequence[str] | None] = {}
+        #: Whether its kernel has nftables for bridges.
+        self.filters_bridges = False
 
     def design(self, topology: Topology, underlay_mtu_bytes: int) -> Parts:
         """Return everything that must exist on this host."""
         kernel = self.care, self.undoes_early_demux, self.has_shortcuts, self.tracks_vxlan
-        basis = topology, underlay_mtu_bytes, kernel, self.can_copy, self.unrouted
+        basis = topology, underlay_mtu_bytes, kernel, self.can_copy, self.routed
         if self._last is None or self._last[0] != basis:
             self._last = None  # if this fails, the drafts have gone on without it
             self._last = basis, self._design(topology, underlay_mtu_bytes)
@@ -144,7 +147,8 @@ class Designer:
             self.undoes_early_demux,
             self.tracks_vxlan,
             bool(self.can_copy),
-            self.unrouted,
+            self.routed,
+            self.filters_bridges,
         )
         finish = partial(_with_shortcuts, topology) if self.has_shortcuts else _resources
         return {
@@ -188,13 +192,14 @@ class _Builder:
         undoes_early_demux: bool,
         tracks_vxlan: bool,
         can_copy: bool,
-        unrouted: Mapping[int, Sequence[str]],
+        routed: Mapping[int, Sequence[str] | None],
+        filters_bridges: bool,
     ) -> None:
         self._topology = topology
         self._care = care
         self._undoes_early_demux = undoes_early_demux
         self._tracks_vxlan, self._can_copy = tracks_vxlan, can_copy
-        self._unrouted = unrouted
+        self._routed, self._filters_bridges = routed, filters_bridges
         self._names = names
         self._underlay_mtu_bytes = underlay_mtu_bytes
         least_bytes = IPV6_MTU_BYTES_MIN if topology.gateway_ipv6 else 0
@@ -259,7 +264,7 @@ class _Builder:
             drafts=self._drafts,
             can_copy=self._can_copy,
         )
-        apart, apart_6 = (not_a_router(topology, names, v, self._unrouted) for v in (4, 6))
+        apart, apart_6 = (not_a_router(topology, names, v, self._routed.get(v)) for v in (4, 6))
         yield Ruleset(HOST, names.table, (*chains, *apart))
         gateway_ipv6 = topology.gateway_ipv6
         if topology.forwards_ipv6:
@@ -361,7 +366,9 @@ class _Builder:
         mtu_bytes = overlay_mtu_bytes(self._underlay_mtu_bytes, network)
         underlay = self._topology.underlay
         yield from wiring.bridge_in(namespace, mtu_bytes)
-        yield from hostlinks.host_link(self._topology, network, self._names, MAIN_TABLE, mtu_bytes)
+        link = [*hostlinks.host_link(self._topology, network, self._names, MAIN_TABLE, mtu_bytes)]
+        if link:
+            yield from (*link, *self._bridge_rules(namespace))
         if not network.vni:
             return  # a network of this host alone: a bridge, and nothing that leaves it
         device, local = naming.VXLAN, underlay.card or underlay.address
@@ -543,10 +550,15 @@ class _Builder:
         yield from wiring.pair(
             bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=has_ipv6
         )
+        yield from self._bridge_rules(bridge)
         yield wiring.forwards(link)
         yield wiring.answers_loopback(HOST, link)
         if has_ipv6:
             yield wiring.sends_from_own(link)
+
+    def _bridge_rules(self, bridge: str) -> Iterator[Resource]:
+        if self._filters_bridges:
+            yield Ruleset(bridge, self._names.bridge_table, bridge_ruleset())
 
 
 def _tunnel() -> Iterator[Resource]:

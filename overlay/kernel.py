@@ -7,6 +7,7 @@ namespace (visits.py).
 from __future__ import annotations
 
 import errno
+import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -64,12 +65,15 @@ from overlay.resources import (
 )
 from overlay.retirement import Survivors
 from overlay.rtnetlink import Message
+from overlay.rulesets import bridge_ruleset
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
 from overlay.shortcuts import port_request
 from overlay.sublinks import VETH, alias_of, create_sublink, plug_in, read_sublink
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Topology
 from overlay.visits import Visits
+
+logger = logging.getLogger(__name__)
 
 LINKS = (Bridge, Vxlan, Veth, Sublink)
 #: What cannot be batched: it concerns more than one namespace, or is not netlink.
@@ -119,7 +123,7 @@ class Pass:
 
     def __init__(self, directory: Path, host: Path, naming: Naming, memory: Memory) -> None:
         self._directory = directory
-        self._saved = SavedSettings(directory.parent)
+        self._saved = SavedSettings(directory.parent, naming)
         self._naming = naming
         self._memory = memory
         self._visits = Visits(directory, host, naming)
@@ -179,8 +183,7 @@ class Pass:
                 if holds_bridge(namespace):
                     names = {link.index: name for name, link in table.links.items()}
                     here.update(self._visits.shortcuts_of(namespace).read(names))
-                else:
-                    here.update(self._read_rulesets(namespace, rulesets))
+                here.update(self._read_rulesets(namespace, rulesets))
             except Exception as exc:
                 if namespace == HOST:
                     raise
@@ -233,14 +236,22 @@ class Pass:
         except OSError:
             return Care.NONE  # whatever is missing, the tables themselves will say so
 
-    def mind_forwarding(self, topology: Topology) -> dict[int, list[str]]:
-        """See to what follows from it that the host forwards for us. Return Designer.unrouted."""
+    def mind_forwarding(self, topology: Topology) -> dict[int, list[str] | None]:
+        """See to what follows from it that the host forwards for us. Return Designer.routed."""
         self._visits.enter(HOST)
         self._saved.keep_advertised_routes()  # `ifup` sets accept_ra again
-        wanted = {4: True, 6: topology.forwards_ipv6}
+        self._saved.take_over_guards()
         ours = partial(named_links, self._naming)
-        found = {v: self._saved.unrouted(v, will_forward=on, ours=ours) for v, on in wanted.items()}
-        return {version: links for version, links in found.items() if links is not None}
+        wanted = {4: True, 6: topology.forwards_ipv6 or self._saved.has_switched(6)}
+        return {version: self._saved.routed(version, ours) for version, on in wanted.items() if on}
+
+    def filters_bridges(self) -> bool:
+        """Whether this machine has nftables for bridges."""
+        with suppress(OSError):
+            if nftables.takes(nftables.open_nft(), bridge_ruleset(), "bridge"):
+                return True
+        logger.warning("DHCP answers of containers reach the host: no CONFIG_NF_TABLES_BRIDGE")
+        return False
 
     def reserve_ports(self, topology: Topology) -> None:
         self._visits.enter(HOST)
@@ -274,7 +285,10 @@ class Pass:
         self._visits.enter(namespace)
         memory, nft = self._memory.rulesets, nftables.open_nft()
         is_unchanged = False
-        for table in (self._naming.table, self._naming.table_6):
+        names = self._naming
+        for table in (
+            (names.bridge_table,) if holds_bridge(namespace) else (names.table, names.table_6)
+        ):
             key = (namespace, self._visits.inode(namespace), table)
             if is_unchanged and key not in memory and (namespace, table) not in wanted:
                 continue  # most sandboxes have none for IPv6

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
-from overlay.tables import Chain
+from overlay.tables import FAMILY, Chain
 from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId
 from overlay.values import packed_mac
 
@@ -20,6 +20,8 @@ BRIDGE = "br0"
 VXLAN = "vx0"
 #: The same of an encrypted network. The name says in which namespace its UDP socket is.
 ENCRYPTED_VXLAN = "vx1"
+#: Where DHCP clients get their answers, by version of IP.
+DHCP_CLIENT_PORTS = {4: 68, 6: 546}
 HOST_PORT = "host"
 #: Of a local network's bridge, to that of the gateway.
 UPLINK = "uplink"
@@ -138,6 +140,15 @@ class Naming:
     def table_6(self) -> str:
         """And the one for IPv6, where there is any."""
         return f"ip6 {self.prefix}"
+
+    @property
+    def bridge_table(self) -> str:
+        """The one in the namespace of a bridge."""
+        return f"bridge {self.prefix}"
+
+    def guard_table(self, version: int) -> str:
+        """The one that we leave behind on a host whose forwarding has to stay on."""
+        return f"{FAMILY[version]} {self.prefix}-guard"
 
     @property
     def alias(self) -> str:

@@ -202,9 +202,9 @@ def verify(
     return Known((Chain("unknown", (listing,)),), now, listing, ours=False)
 
 
-def takes(nft: Nft, chains: tuple[Chain, ...]) -> bool:
+def takes(nft: Nft, chains: tuple[Chain, ...], family: str = "ip") -> bool:
     """Whether this machine's nft and kernel know all that *chains* need."""
-    return _try(nft, "ip example", chains) is not None
+    return _try(nft, f"{family} example", chains) is not None
 
 
 def _try(nft: Nft, table: str, chains: tuple[Chain, ...]) -> str | None:

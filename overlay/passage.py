@@ -2,10 +2,13 @@
 
 Docker sets the policy of `ip filter FORWARD` to drop, for IPv6 as well, and a packet that one table
 drops no other can save: published ports would hang, and containers have no way out. The chain
-DOCKER-USER, which Docker makes for the rules of others and never empties, comes first there; ours
-let our interfaces pass, as `iptables -I DOCKER-USER -i swl-+ -j ACCEPT` does. What passes is for
-our own table to say. But packets between our interfaces and Docker's bridges go on to Docker's
+DOCKER-USER, which Docker makes for the rules of others and never empties, comes first there. At its
+end, after the administrator's rules, ours let our interfaces pass. What passes is for our own table
+to say. But packets between our interfaces and Docker's bridges go on to Docker's
 rules, or our containers would reach every port of its containers, on internal networks too.
+
+Administrators often allow a client there by RETURN, which leaves the rest to Docker's rules and so
+skips ours. Where there is such a rule, ours are at the end of FORWARD as well.
 
 Any other firewall is the administrator's, and no hole is made in it: `swarmlet doctor` names it.
 What iptables-legacy keeps is not in nftables, and neither seen nor opened.
@@ -18,6 +21,8 @@ from __future__ import annotations
 import errno
 import re
 from collections.abc import Container, Sequence
+from itertools import takewhile
+from typing import NamedTuple
 
 from overlay.nftables import Nft, NftError
 
@@ -34,8 +39,9 @@ BRIDGE_CHAINS = (
 _STOPS = re.compile(
     r'^\s*(counter |log (prefix "[^"]*" )?)*(drop|reject|xt target "?REJECT)\b', re.MULTILINE
 )
-#: The rule with which Docker ends the chain, up to version 28.
-_ENDS = re.compile(r"^\s*(?:counter )?return # handle (\d+)$", re.MULTILINE)
+#: A return without a condition, as Docker ends its chain with up to version 28.
+_ENDS = re.compile(r"(counter )?return")
+FORWARD = "FORWARD"
 
 
 def is_open(nft: Nft, links: str, named: Sequence[str] = ()) -> bool | None:
@@ -43,45 +49,77 @@ def is_open(nft: Nft, links: str, named: Sequence[str] = ()) -> bool | None:
 
     None where there is no such chain.
     """
-    verdicts = [
-        list(found.values()) == _rules(links, _bridges(nft, table), named)
-        for table in TABLES
-        if (found := _ours(nft, table, links)) is not None
-    ]
-    return all(verdicts) if verdicts else None
-
-
-def overrules(nft: Nft, links: str) -> bool:
-    """Whether a rule of the administrator that stops packets stands behind ours."""
-    listings = (_listing(nft, table, CHAIN) or "" for table in TABLES)
-    behind = (listing.partition(f'"{links}"')[2] for listing in listings)
-    return any(re.search(r'\b(drop|reject|xt target "?REJECT)\b', rules) for rules in behind)
+    chains = [one for table in TABLES for one in _chains(nft, table, links, named)]
+    return all(one.is_right for one in chains) if chains else None
 
 
 def has_rules(nft: Nft, links: str) -> bool:
-    return any(_ours(nft, table, links) for table in TABLES)
+    return any(one.ours for table in TABLES for one in _chains(nft, table, links))
 
 
 def open_to(nft: Nft, links: str, named: Sequence[str] = ()) -> None:
     for table in TABLES:
-        if (found := _ours(nft, table, links)) is not None:
-            bridges = _bridges(nft, table)
-            first = _rules(links, bridges)
-            commands = [f"insert rule {table} {CHAIN} {rule}\n" for rule in reversed(first)]
-            # People name an interface to have rules of their own for it, which must come first.
-            end = _ENDS.search(_listing(nft, table, CHAIN) or "") if named else None
-            place = f"rule {table} {CHAIN}"
-            last = f"insert {place} handle {end[1]}" if end else f"add {place}"
-            commands += [f"{last} {rule}\n" for rule in _rules(links, bridges, named)[len(first) :]]
-            nft("".join(commands) + _removal(table, found))
+        wrong = (one for one in _chains(nft, table, links, named) if not one.is_right)
+        if commands := "".join(one.addition + one.removal for one in wrong):
+            nft(commands)
 
 
 def close_to(nft: Nft, links: str) -> bool:
     """Take the rules away; False if there were none."""
-    commands = "".join(_removal(table, _ours(nft, table, links) or {}) for table in TABLES)
+    commands = "".join(one.removal for table in TABLES for one in _chains(nft, table, links))
     if commands:
         nft(commands)
     return bool(commands)
+
+
+class _Chain(NamedTuple):
+    """A chain with its *rules* by their handles, of which some are *ours*."""
+
+    name: str  # with its table
+    rules: dict[int, str]
+    ours: list[int]
+    wanted: list[str]
+
+    @property
+    def end(self) -> int | None:
+        """The handle of the rule that no packet gets past."""
+        return next((n for n, rule in self.rules.items() if _ENDS.fullmatch(rule)), None)
+
+    @property
+    def reached(self) -> list[int]:
+        end = self.end
+        return list(takewhile(lambda handle: handle != end, self.rules))
+
+    @property
+    def is_right(self) -> bool:
+        is_last = not self.ours or self.reached[-len(self.ours) :] == self.ours
+        return is_last and [self.rules[handle] for handle in self.ours] == self.wanted
+
+    @property
+    def addition(self) -> str:
+        verb, place = ("add", "") if self.end is None else ("insert", f" handle {self.end}")
+        return "".join(f"{verb} rule {self.name}{place} {rule}\n" for rule in self.wanted)
+
+    @property
+    def removal(self) -> str:
+        return "".join(f"delete rule {self.name} handle {handle}\n" for handle in self.ours)
+
+
+def _chains(nft: Nft, table: str, links: str, named: Sequence[str] = ()) -> list[_Chain]:
+    """Return the chains of *table* that may have rules of ours; none without Docker's."""
+    if (rules := _by_handle(nft, table, CHAIN)) is None:
+        return []
+    passing, mark = _rules(links, []), f' comment "{links}"'
+    wanted = _rules(links, _bridges(nft, table), named)
+    ours = [n for n, rule in rules.items() if rule in passing or rule.endswith(mark)]
+    user = _Chain(f"{table} {CHAIN}", rules, ours, wanted)
+    if (later := _by_handle(nft, table, FORWARD)) is None:
+        return [user]
+    is_skipped = any(re.search(r"\breturn\b", rules[n]) for n in user.reached if n not in ours)
+    # All have the comment there: the administrator may have rules for our interfaces, too.
+    again = [rule.removesuffix(mark) + mark for rule in wanted if is_skipped]
+    ours = [n for n, rule in later.items() if rule.endswith(mark)]
+    return [user, _Chain(f"{table} {FORWARD}", later, ours, again)]
 
 
 def shut_to_ipv6(nft: Nft, links: str) -> list[str]:
@@ -135,22 +173,17 @@ def _rules(links: str, bridges: list[str], named: Sequence[str] = ()) -> list[st
     return rules
 
 
-def _ours(nft: Nft, table: str, links: str) -> dict[int, str] | None:
-    """Return our rules by their handles, in their order; None where there is no such chain."""
-    if (listing := _listing(nft, table, CHAIN)) is None:
+def _by_handle(nft: Nft, table: str, chain: str) -> dict[int, str] | None:
+    """Return the rules of a chain, in their order; None where there is no such chain."""
+    if (listing := _listing(nft, table, chain)) is None:
         return None
     found = re.findall(r"^\s*(.+) # handle (\d+)$", listing, re.MULTILINE)
-    passing, comment = _rules(links, []), f' comment "{links}"'
-    return {int(n): rule for rule, n in found if rule in passing or rule.endswith(comment)}
+    return {int(handle): rule for rule, handle in found if not rule.endswith("{")}
 
 
 def _bridges(nft: Nft, table: str) -> list[str]:
     listings = "".join(_listing(nft, table, chain) or "" for chain in BRIDGE_CHAINS)
     return sorted(set(re.findall(r'oifname "([\w.-]+)"', listings, re.ASCII)))
-
-
-def _removal(table: str, rules: dict[int, str]) -> str:
-    return "".join(f"delete rule {table} {CHAIN} handle {number}\n" for number in rules)
 
 
 def _listing(nft: Nft, table: str, chain: str) -> str | None:

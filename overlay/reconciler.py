@@ -443,6 +443,7 @@ class Reconciler:
     async def _converge(self, topology: Topology, wish: Wish) -> list[Operation]:
         if self._desired is None:
             self._designer.care = await self._in_kernel(Pass.care)
+            self._designer.filters_bridges = await self._in_kernel(Pass.filters_bridges)
             self._designer.undoes_early_demux = is_since(UNDOES_EARLY_DEMUX, os.uname().release)
             self._designer.has_shortcuts = self._may_cut and await self._in_thread(can_cut_short)
         if self._designer.can_copy is None and len(members(topology)) > 1:
@@ -451,8 +452,8 @@ class Reconciler:
             await self._measure(topology)
         if looks_at_host := self._unsure is None or HOST in self._unsure:
             self._designer.tracks_vxlan = await self._in_thread(self._has_firewall)
-        if looks_at_host or (topology.forwards_ipv6 and 6 not in self._designer.unrouted):
-            self._designer.unrouted = await self._in_kernel(lambda k: k.mind_forwarding(topology))
+        if looks_at_host or (topology.forwards_ipv6 and 6 not in self._designer.routed):
+            self._designer.routed = await self._in_kernel(lambda k: k.mind_forwarding(topology))
         if looks_at_host or topology.ports != self._reserved:
             await self._in_kernel(lambda kernel: kernel.reserve_ports(topology))
             self._reserved = topology.ports

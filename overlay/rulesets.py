@@ -44,10 +44,11 @@ from itertools import product
 from overlay import defaultbridge, internal, senders
 from overlay.balancing import REFUSAL
 from overlay.drafts import Drafts
+from overlay.forwarding import guard
 from overlay.mesh import CLAMP, HostRules, host_rules, node_chains, other_nodes
 from overlay.mesh import TCP_HEADERS_BYTES as TCP_HEADERS_BYTES
 from overlay.mesh import entry_chains as entry_chains
-from overlay.naming import STRANDED_MARK, Naming
+from overlay.naming import DHCP_CLIENT_PORTS, HOST_PORT, STRANDED_MARK, Naming
 from overlay.publishing import (
     PortRange,
     kept_by_programs,
@@ -76,8 +77,6 @@ RESOLVER_PORT = 61053
 #: Where connections without a backend are sent. Local everywhere, and no backend's address.
 NOBODY = RESOLVER_ADDRESS
 NOBODY_6 = "::1"
-#: The chain that names the interfaces between which the host does not route. `doctor` reads it.
-ACROSS = "across"
 #: After the host's own port forwards, which have -100, or -90 with firewalld.
 _PUBLISHES = {hook: f"type nat hook {hook} priority -80" for hook in ("prerouting", "output")}
 
@@ -221,22 +220,15 @@ def host_ruleset(
 
 
 def not_a_router(
-    topology: Topology, naming: Naming, version: int, unrouted: Mapping[int, Sequence[str]]
+    topology: Topology, naming: Naming, version: int, routed: Sequence[str] | None
 ) -> tuple[Chain, ...]:
-    """Keep the *unrouted* interfaces of the host apart, as they were before it forwarded for us.
+    """Keep the host's networks apart, as they were before it forwarded for us.
 
-    A host that translates addresses is meant to route, as for a hotspot that is started later. That
-    is known only after the hook for forwarding.
+    The *routed* interfaces forwarded then already; None: the host was a router.
     """
-    links = unrouted.get(version, ())
-    cards = [f'"{n}"' for n in links if not (naming.is_own(n) or n in topology.named_links)]
-    if len(cards) < 2:
+    if routed is None:
         return ()
-    among, same = ", ".join(cards), ", ".join(f"{card} . {card}" for card in cards)
-    # The host's own packets may name an input interface here: that of a tunnel which has wrapped
-    # them, or for neighbour discovery the one that they leave by.
-    across = f"iifname {{ {among} }} oifname {{ {among} }} iifname . oifname != {{ {same} }}"
-    family, rules = FAMILY[version], []
+    family, rules = FAMILY[version], list[str]()
     # Containers on a bridge or a card of the host's own may have the host as their router.
     lans = {network.id: network.parent for network in topology.networks if network.parent}
     members = {
@@ -249,15 +241,19 @@ def not_a_router(
         rules.append(f"{way} . {family} {end} {{ {', '.join(sorted(members))} }} accept")
     if version == 4 or topology.gateway_ipv6:  # we masquerade these, also if they are forged
         rules.append(f"ct original {family} saddr {_inside(topology, version, hidden=True)} drop")
-    rules += "fib saddr type local accept", "ct status snat,dnat accept", "drop"
-    return (
-        Chain("not_a_router", tuple(rules)),
-        Chain(
-            ACROSS,
-            (f"{across} goto not_a_router",),
-            "type filter hook postrouting priority srcnat + 1",
-        ),
-    )
+    if named := topology.named_links:
+        rules[:0] = (f"{side}ifname {naming.gateway_links(named)} accept" for side in "io")
+    return guard(version, naming.links, routed, rules)
+
+
+def bridge_ruleset() -> tuple[Chain, ...]:
+    """Return the table of a bridge on which the host has an interface.
+
+    A DHCP client of the host that asks on every interface would take its router and name servers
+    from a container. It reads by a packet socket, before any rule of the host's own namespace.
+    """
+    rule = f'udp dport {DHCP_CLIENT_PORTS[4]} oifname "{HOST_PORT}" drop'
+    return (Chain("to_host", (rule,), "type filter hook forward priority filter"),)
 
 
 def _port_chain(port: PortRange, drafts: Drafts) -> Chain:
@@ -327,6 +323,7 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
             f"iifname {gateway} ip6 saddr != {{ fe80::/10, :: }} ip6 saddr != {inside} drop",
             # The kernel ignores them there, but dhcpcd and its like read them for themselves.
             f"icmpv6 type nd-router-advert iifname {gateway} drop",
+            f"udp dport {DHCP_CLIENT_PORTS[6]} iifname {gateway} drop",
         ),
         "type filter hook prerouting priority raw",
     )

@@ -10,6 +10,7 @@ whatever is not plain goes on to the bridge, as all does on a kernel that cannot
     a sender that the table does not have at the port where its frame came in (a locked port)
     a receiver that it does not have: multicast, broadcast, those beyond its size
     two isolated ports; one port for both; a port that is gone
+    what may be an answer of DHCP, which the bridge's rules keep from the host
 
 All ports of a bridge share one block of tc filters (tc-bpf(8)), so a port more is one request.
 Attaching to each by itself (tcx) would wait some milliseconds for the kernel's readers each time.
@@ -37,12 +38,15 @@ from overlay.ebpf import (
     IF_UNEQUAL,
     IF_UNEQUAL_REGISTER,
     LOAD,
+    LOAD_BYTE,
+    LOAD_HALF,
     MOVE,
     MOVE_REGISTER,
     STORE,
     Instruction,
 )
 from overlay.modules import COUNTS_SHORTCUTS, is_since
+from overlay.naming import DHCP_CLIENT_PORTS
 from overlay.resources import (
     EVERYBODY,
     Bridge,
@@ -73,12 +77,15 @@ from overlay.values import packed_mac
 logger = logging.getLogger(__name__)
 
 #: Of the program and its table. A daemon replaces a program of another name: change both together.
-EDITION = "swl_shortcut_1"
+EDITION = "swl_shortcut_2"
 #: The ports that a bridge can have, and the MACs on other hosts that its table takes besides.
 #: Empty tables of that size take 40 KB.
 PORTS_MAX = REMOTE_MAX = 1024
 ENTRIES_MAX = PORTS_MAX + REMOTE_MAX
 MAC_BYTES = 6
+#: Where a frame of IPv4 without options has its version and length, its protocol, and the port
+#: that it goes to; and what the first is.
+AT_VERSION, AT_PROTOCOL, AT_PORT, HEAD_BYTES, PLAIN_IPV4 = 14, 23, 36, 38, 0x45
 #: What the table has for a MAC: the index of its port, and flags.
 _ENTRY = struct.Struct("=II")
 ISOLATED, QUEUED = 1, 2
@@ -128,7 +135,8 @@ def shortcuts_for(resources: Collection[Resource], local: Collection[str]) -> It
 def program(macs: int, links: int) -> bytes:
     """Return the instructions, for the table of MACs and that of the ports that are still there."""
     frame, arrived, sender, port, stack = 6, 7, 8, 9, 10  # registers that outlast a call
-    receiver_mac, sender_mac, index = -16, -16 + MAC_BYTES, -4  # on the stack
+    head, index = -48, -4  # on the stack
+    receiver_mac, sender_mac = head, head + MAC_BYTES
 
     def address(register: int, place: int) -> tuple[Instruction, ...]:
         return Instruction(MOVE_REGISTER, register, stack), Instruction(ADD, register, number=place)
@@ -151,10 +159,17 @@ def program(macs: int, links: int) -> bytes:
             Instruction(MOVE_REGISTER, frame, 1),
             Instruction(LOAD, arrived, frame, SKB_IFINDEX),
             Instruction(MOVE, 2),
-            *address(3, receiver_mac),
-            Instruction(MOVE, 4, number=2 * MAC_BYTES),
+            *address(3, head),
+            Instruction(MOVE, 4, number=HEAD_BYTES),
             Instruction(CALL, number=LOAD_BYTES),
             Instruction(IF_UNEQUAL, 0, offset="bridge"),
+            Instruction(LOAD_BYTE, 0, stack, head + AT_PROTOCOL),
+            Instruction(IF_UNEQUAL, 0, offset="plain", number=socket.IPPROTO_UDP),
+            Instruction(LOAD_BYTE, 0, stack, head + AT_VERSION),
+            Instruction(IF_UNEQUAL, 0, offset="bridge", number=PLAIN_IPV4),
+            Instruction(LOAD_HALF, 0, stack, head + AT_PORT),
+            Instruction(IF_EQUAL, 0, offset="bridge", number=socket.htons(DHCP_CLIENT_PORTS[4])),
+            "plain",
             *entry_of(sender_mac),
             Instruction(IF_UNEQUAL_REGISTER, port, arrived, "bridge"),
             Instruction(MOVE_REGISTER, sender, 0),

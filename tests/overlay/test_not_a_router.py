@@ -83,7 +83,7 @@ async def test_networks_that_were_apart_stay_so_until_the_host_translates(lab, v
         await host.reconciler.converge(topology_of(lab, host, []))  # IPv6 is still forwarded
         assert await host.reconciler.heal() == 0
         assert not arrives(lab, version, seconds=0.3)
-        assert told_of(host)[f"IPv{version} routing"].startswith("none between eth0, eth1,")
+        assert told_of(host)[f"IPv{version} routing"].startswith("none between")
         run_in(host.namespace, "nft", HIDE)
         assert arrives(lab, version)
 
@@ -123,27 +123,49 @@ async def test_the_hosts_own_tunnel_goes_on(lab):
         assert await ask_tcp(host.namespace, "192.0.2.2", 80) == "machine 192.0.2.1"
 
 
-async def test_an_interface_that_comes_later_is_routed_for(lab):
-    """As the bridge of a Docker or the device of a VPN, which find forwarding switched on."""
+async def test_an_interface_that_comes_later_is_kept_apart_too(lab):
     host = lab.hosts[0]
     async with reconciling(host):
         await host.reconciler.converge(topology_of(lab, host, []))
         run_in(host.namespace, "sh", "-ec", "ip l set eth1 down; ip l set eth1 name vpn up")
-        assert await host.reconciler.heal() == 0
+        assert not arrives(lab, 4, seconds=0.3)
+        run_in(host.namespace, "nft", HIDE)  # as a Docker or a hotspot does
         assert arrives(lab, 4)
 
 
-async def test_networks_are_apart_again_in_the_next_swarm_though_forwarding_stayed_on(lab):
+async def test_a_bridge_of_the_host_goes_on_bridging(lab):
+    host, machine = lab.hosts
+    bridge = "ip l add br0 up type bridge; ip l set eth0 master br0; ip l set eth1 master br0"
+    async with reconciling(host):
+        await host.reconciler.converge(topology_of(lab, host, []))
+        run_in(host.namespace, "sh", "-ec", bridge)
+        run_in(host.namespace, "sysctl", "-qew", "net.bridge.bridge-nf-call-iptables=1")
+        for namespace in lab.client, machine.namespace:
+            run_in(namespace, "ip", "route", "replace", "default", "dev", "eth0")
+        assert arrives(lab, 4)
+
+
+@pytest.mark.parametrize("is_uninstalled", [False, True])
+async def test_networks_stay_apart_while_forwarding_stays_on_for_another(lab, is_uninstalled):
     host = lab.hosts[0]
     async with reconciling(host):
         await host.reconciler.converge(topology_of(lab, host, []))
     run_in(host.namespace, "nft", HIDE.replace("masquerade", "iifname hotspot masquerade"))
     await host.reconciler.remove_all()
-    assert arrives(lab, 4)
-    assert not told_of(host)
+    assert run_in(host.namespace, "sysctl", "-n", "net.ipv4.ip_forward") == "1\n"
+    assert not arrives(lab, 4, seconds=0.3)
+    assert told_of(host)
+    if is_uninstalled:
+        (host.run_dir / "sysctls").unlink()
     async with reconciling(host):
         await host.reconciler.converge(topology_of(lab, host, []))
+        await host.reconciler.heal()
+        assert "guard" not in run_in(host.namespace, "nft", "list tables")
         assert not arrives(lab, 4, seconds=0.3)
+    run_in(host.namespace, "nft", "delete table inet own")
+    await host.reconciler.remove_all()
+    assert run_in(host.namespace, "sysctl", "-n", "net.ipv4.ip_forward") == "0\n"
+    assert not run_in(host.namespace, "nft", "list tables")
 
 
 async def test_forwarding_that_is_off_for_single_interfaces_is_mended_or_named(lab):

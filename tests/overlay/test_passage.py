@@ -7,13 +7,14 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
 
 from overlay import Reconciler
 from overlay.netns import run_in_netns
 from overlay.nftables import open_nft
 from overlay.passage import is_open, open_to, shut_to_ipv6
 from overlay.topology import Protocol, PublishedPort
-from swarmlet.setup.doctor.firewalls import firewall, rules_for_docker
+from swarmlet.setup.doctor.firewalls import firewall
 from tests.lab import eventually
 from tests.overlay.lab import (
     INGRESS,
@@ -89,7 +90,7 @@ def test_a_named_interface_passes_after_the_administrators_rules_for_it(tmp_path
             run_in_netns(host, lambda: open_to(open_nft(), "swl-*", named))
             assert run_in_netns(host, lambda: is_open(open_nft(), "swl-*", named))
             listing = run_in(host, "nft", "-s", "list chain ip filter DOCKER-USER")
-            return [line.strip() for line in listing.splitlines()[4:-2]]
+            return [line.strip() for line in listing.splitlines()[2:-2] if 'name "swl' not in line]
 
         own = [f'{side}ifname "br-shop" counter accept comment "swl-*"' for side in "oi"]
         assert rules_for("br-shop") == [admins, *own, *filter(None, [end])]
@@ -200,7 +201,7 @@ async def test_what_goes_to_and_from_dockers_bridges_is_left_to_docker(
             wanted = [*rules, *(f'{side}ifname "swl-*" counter accept' for side in "oi")]
             await eventually(
                 lambda: nft("-s", "list chain ip filter DOCKER-USER").splitlines()[2:-2],
-                until=lambda found: [*map(str.strip, found)] == [*wanted, admins, "counter return"],
+                until=lambda found: [*map(str.strip, found)] == [admins, *wanted, "counter return"],
             )
 
         nft(DOCKER)
@@ -221,20 +222,25 @@ async def test_what_goes_to_and_from_dockers_bridges_is_left_to_docker(
             await comes_to()
 
 
-async def test_doctor_names_the_rules_for_docker_that_ours_precede(tmp_path: Path) -> None:
-    with laboratory(tmp_path, hosts=1) as lab:
-        (host,) = lab.hosts
-        nft = partial(run_in, host.namespace, "nft")
-
-        def named() -> int:
-            return len(run_in_netns(host.namespace, lambda: [*rules_for_docker("network")]))
-
-        def open_way() -> None:
-            run_in_netns(host.namespace, lambda: open_to(open_nft(), "swl-*"))
-
-        nft(DOCKER)
-        open_way()
-        nft("insert rule ip filter DOCKER-USER iifname eth0 drop")
-        assert not named()
-        open_way()
-        assert named()
+async def test_the_administrators_rules_say_who_reaches_a_published_port(tmp_path: Path) -> None:
+    backends = (WEB[0].address(INGRESS),)
+    port = PublishedPort(protocol=Protocol.TCP, port=80, target_port=80, backends=backends)
+    with laboratory(tmp_path, hosts=2) as lab:
+        host = lab.hosts[0]
+        iptables = partial(run_in, host.namespace, "iptables-nft")
+        ask = partial(ask_tcp, lab.client, OUTSIDE[1], 80)
+        run_in(host.namespace, "nft", DOCKER.replace("counter return;", ""))
+        async with reconciling(host):
+            await host.reconciler.converge(wanted(lab, host, published_ports=(port,)))
+            async with answering(place(lab, WEB[0]), "web1", 80):
+                assert await ask()
+                iptables("-A", "DOCKER-USER", "-i", "eth1", "-j", "DROP")  # at first behind ours
+                await host.reconciler.heal()
+                with pytest.raises(trio.TooSlowError):
+                    await ask(seconds=0.3)
+                iptables("-I", "DOCKER-USER", "-s", str(OUTSIDE[100]), "-j", "RETURN")
+                await host.reconciler.heal()
+                assert await ask()
+                assert await host.reconciler.heal() == 0
+        await host.reconciler.remove_all()
+        assert "swl" not in iptables("-S")

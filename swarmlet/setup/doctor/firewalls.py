@@ -9,7 +9,7 @@ import os
 import re
 import socket
 import subprocess
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 
@@ -17,7 +17,7 @@ from overlay import netlink
 from overlay.hostbridges import named_links
 from overlay.naming import Naming
 from overlay.nftables import LEGACY_TABLES, Nft, open_nft
-from overlay.passage import CHAIN, dropping, overrules
+from overlay.passage import dropping
 from overlay.rtnetlink import NetlinkSocket
 from swarmlet.agent.cards import source_toward
 from swarmlet.quickclass import dataclass
@@ -78,20 +78,6 @@ def firewall(
     fix = opening(seen.name, port, data_path_port, named, zone=seen.zone, outgoing=seen.outgoing)
     error = seen.error
     return feature(group, "firewall", error, why=WHY, fix=fix, optional=optional, detail=detail)
-
-
-def rules_for_docker(group: str) -> Iterator[Finding]:
-    """Whoever comes from Docker may believe that these still guard the published ports."""
-    with suppress(OSError):
-        if os.geteuid() == 0 and overrules(open_nft(), f"{Naming().prefix}-*"):
-            yield feature(
-                group,
-                CHAIN,
-                "its rules that drop packets do not apply to swarmlet's containers",
-                why="who may reach published ports",
-                fix="to limit these too, see `Who may reach a port` in docs/operating.md",
-                optional=True,
-            )
 
 
 def card_of(address: str) -> str:

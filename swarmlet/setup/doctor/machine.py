@@ -17,7 +17,7 @@ from pathlib import Path
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
 from swarmlet.setup.doctor import node, traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
-from swarmlet.setup.doctor.firewalls import card_of, firewall, rules_for_docker, tunnel_ports
+from swarmlet.setup.doctor.firewalls import card_of, firewall, tunnel_ports
 
 RIGHTS, TOOLS, NETWORK, DISK, CLOCK, MEMORY = (
     "rights",
@@ -344,7 +344,6 @@ def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> l
         host_name(socket.gethostname()),
         firewall(NETWORK, port, data_path_port, daemon.address, encrypts=daemon.encrypts),
         *encryption(port, daemon),
-        *rules_for_docker(NETWORK),
         *traffic.settings(NETWORK),
         *traffic.routing(NETWORK),
         *traffic.forwarding(NETWORK, card_of(daemon.address)),

@@ -5,17 +5,15 @@ from __future__ import annotations
 import ctypes
 import fcntl
 import os
-import re
 import socket
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from overlay.forwarding import ACROSS
 from overlay.naming import Naming
 from overlay.nftables import open_nft
-from overlay.rulesets import ACROSS
-from overlay.tunnel import is_there
 from overlay.upstream import RESOLV_CONF, named_servers
 from swarmlet.setup import netmanagers
 from swarmlet.setup.doctor.findings import Finding, feature
@@ -34,16 +32,18 @@ def examine(group: str) -> list[Finding]:
 
 def routing(group: str) -> Iterator[Finding]:
     """Nothing is amiss, but `sysctl` shows forwarding as on, and somebody may expect routing."""
-    for version, table in (4, Naming().table), (6, Naming().table_6):
-        with suppress(OSError):  # there is no such chain, or no right to read it
-            named = set(re.findall(r'"([^"]+)"', open_nft()(f"list chain {table} {ACROSS}\n")))
-            if len(links := sorted(filter(is_there, named))) > 1:
+    names = Naming()
+    for version, own in (4, names.table), (6, names.table_6):
+        for table in own, names.guard_table(version):
+            with suppress(OSError):  # there is no such chain, or no right to read it
+                open_nft()(f"list chain {table} {ACROSS}\n")
                 detail = (
-                    f"none between {', '.join(links)}, since forwarding was found off; "
+                    "none between the host's own interfaces, since forwarding was found off; "
                     "for a router, switch forwarding on in /etc/sysctl.d and reboot"
                 )
                 why = "keeping the host's networks apart"
                 yield feature(group, f"IPv{version} routing", None, why=why, fix="", detail=detail)
+                break
 
 
 def settings(group: str) -> Iterator[Finding]:
