@@ -26,7 +26,7 @@ def stamp(root: Path) -> str:
     if (root / "PKG-INFO").exists() and path.exists():  # a source distribution keeps its version
         return str(runpy.run_path(str(path))["VERSION"])
     version = _version_of(root)
-    text = f'# Written by setup.py.\nVERSION = "{version}"\n'
+    text = f'# Written when the package is built.\nVERSION = "{version}"\n'
     if not path.exists() or path.read_text() != text:
         path.write_text(text)
     return version

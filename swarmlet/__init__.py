@@ -49,8 +49,8 @@ if TYPE_CHECKING:
 else:
     ModuleType = type(sys)
 
-#: The version of this build, which setup.py writes down. Asking the installed package for it
-#: (importlib.metadata) would cost each process a megabyte.
+#: The version of this build, which is written down when it is built. Asking the installed
+#: package for it (importlib.metadata) would cost each process a megabyte.
 VERSION: str
 try:
     from swarmlet._version import VERSION as VERSION
