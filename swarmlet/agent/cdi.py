@@ -160,10 +160,12 @@ class Registry:
         request: str,
         taken: Collection[str] = (),
         rank: Callable[[str, Edits], int] = lambda *_: 0,
+        reserved: Collection[str] = (),
     ) -> Iterator[tuple[str, Edits]]:
         """The devices that *request* means, by full names. Raises NoDevice.
 
-        Where any will do, those of the lowest *rank* are chosen.
+        Where any will do, those of the lowest *rank* are chosen. Those that are *reserved* are
+        given only to a request that names them: not for a count, nor as a part of `all`.
         """
         match = REQUEST.match(request)
         kind = full_kind(match["kind"], self.kinds) if match is not None else ""
@@ -175,12 +177,16 @@ class Registry:
                 f"device; there are {there}{broken}"
             )
         devices, singles = self.kinds[kind], self.singles(kind)
+        open_ = [name for name in singles if f"{kind}={name}" not in reserved]
         if match["count"]:
-            free = [name for name in singles if f"{kind}={name}" not in taken]
+            free = [name for name in open_ if f"{kind}={name}" not in taken]
             free.sort(key=lambda name: rank(f"{kind}={name}", devices[name]))
             wanted = free[: int(match["count"])]
             if len(wanted) < int(match["count"]):
                 raise NoDevice(f"{request}: {len(free)} of {len(singles)} are free on this host")
+        elif match["name"] == ALL and len(open_) < len(singles):
+            if not (wanted := open_):
+                raise NoDevice(f"{request}: tasks have reserved all of them on this host")
         elif match["name"] in devices:
             wanted = [match["name"]]
         elif match["name"] == ALL:

@@ -96,6 +96,14 @@ def test_devices_of_one_s_own_are_those_that_no_other_has(registry: Registry) ->
         registry.choose("gpu:1", ["nvidia.com/gpu=0", "nvidia.com/gpu=1"])
 
 
+def test_a_container_by_hand_gets_a_reserved_device_only_by_its_name(registry: Registry) -> None:
+    first, second = "nvidia.com/gpu=0", "nvidia.com/gpu=1"
+    for request, wanted in ("gpu:1", second), ("gpu=all", second), ("gpu=0", first):
+        assert [name for name, _ in registry.choose(request, reserved=[first])] == [wanted]
+    with pytest.raises(NoDevice, match="tasks have reserved all"):
+        registry.choose("gpu=all", reserved=[first, second])
+
+
 def test_a_library_is_there_under_each_of_its_names(registry: Registry) -> None:
     ((_, edits),) = registry.choose("gpu=0")
     found = with_libraries(edits, {"/lib/cuda": "libcuda.so.1"})

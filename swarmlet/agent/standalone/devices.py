@@ -53,11 +53,16 @@ def device_paths(config: ContainerConfig) -> list[str]:
 
 
 def handed_to(
-    config: ContainerConfig, taken: Collection[str] = (), lent: Collection[str] = ()
+    config: ContainerConfig,
+    taken: Collection[str] = (),
+    lent: Collection[str] = (),
+    *,
+    reserved: Collection[str] = (),
 ) -> Handed:
     """*taken* are names of devices that other containers have for themselves. Raises Invalid.
 
     Those that are *lent* are chosen first all the same, and those that have vanished last.
+    A container that is run by hand gets those that tasks have *reserved* only by their names.
     """
 
     def rank(name: str, edits: Edits) -> int:
@@ -69,7 +74,7 @@ def handed_to(
     try:
         for request in config.devices:
             if not request.is_node:
-                for name, own in registry.choose(request.source, chosen, rank):
+                for name, own in registry.choose(request.source, chosen, rank, reserved):
                     edits += own
                     chosen |= {name} if is_own(request.source) else set()
     except NoDevice as exc:

@@ -17,6 +17,7 @@ import trio
 
 from overlay.topology import IPNetwork
 from swarmlet.agent.building import MARK
+from swarmlet.agent.container import DEVICES
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone.amendments import Amendments
@@ -130,6 +131,7 @@ class Holdings:
             program_of=supervisor.programs.find,
             users_refused=supervisor.users_refused,
             spares=self.spares,
+            reserved_devices=self._reserved_devices,
         )
         self.image_mounts = ImageMounts(state_dir / "local" / "mounts", self.starter.layers)
 
@@ -141,6 +143,11 @@ class Holdings:
 
     def _records(self) -> list[ContainerRecord]:
         return [*self.table.records(), *self.amendments.records()]
+
+    def _reserved_devices(self) -> set[str]:
+        """The devices that the tasks of this node have for themselves."""
+        living = (state for state in self.supervisor.containers.values() if state.exit is None)
+        return {name for one in living for name in one.spec.annotations.get(DEVICES, "").split(",")}
 
     def find(self, reference: str) -> Container:
         """By id, by name, by the beginning of the id. Raises NoSuch, Invalid."""
