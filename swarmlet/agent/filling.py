@@ -52,7 +52,7 @@ VIEW_FOLDER = ".view"
 async def wait_for_binds(asked: Iterable[Mount], tell: Callable[[str], None]) -> None:
     """Return once the host's folders among *asked* have their disks, and their servers answer."""
     sources = [mount.source for mount in asked if mount.type is MountType.BIND]
-    await wait_for_disks(sources)
+    await wait_for_disks(sources, tell)
     await wait_for_servers(sources, tell)
 
 

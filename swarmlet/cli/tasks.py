@@ -33,7 +33,7 @@ def how_far(task: Mapping[str, Any]) -> str:
     status = task["Status"]
     message = str(status.get("Message", ""))
     is_fetching = status["State"] == "preparing" and message.startswith("fetching")
-    return message if is_fetching or message.startswith("waiting for /") else ""
+    return message if is_fetching or message.startswith("waiting for ") else ""
 
 
 def remark_on(task: Mapping[str, Any]) -> str:

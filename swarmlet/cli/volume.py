@@ -152,17 +152,17 @@ def rm(app: App, names: tuple[str, ...], force: bool) -> None:
 @option(
     "--pause",
     is_flag=True,
-    help="Pause the containers that use the volume meanwhile.",
+    help="If the node has no room for a copy, keep the writers paused for the whole backup.",
 )
 @argument("name", metavar="VOLUME")
 @pass_app
 def backup(app: App, name: str, output: str, pause: bool) -> None:
     """Save the files of a volume to a tar archive.
 
-    Files that a program changes meanwhile may be saved half written: stop it, use --pause, or save
-    a database with its own tool.
+    The archive has all files as they were at one moment. They are copied while their containers
+    run, and those that can write are paused only for the last changes.
 
-    swarmlet volume backup data --output data.tar --pause
+    swarmlet volume backup data --output data.tar
     """
     from swarmlet.cli.archives import write_archive
 

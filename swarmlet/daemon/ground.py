@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from overlay import modules
-from swarmlet.agent.standalone.latedisks import FSTAB, missing_disk, wait_for_disks
+from swarmlet.agent.standalone.latedisks import advice_for_disk, missing_disk, wait_during_boot
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.host import HostError, permitted_capabilities
 
@@ -71,12 +71,9 @@ def wait_for_state_disks(state_dir: Path, lock: Path) -> None:
     """
     paths = [str(state_dir)]
     if missing_disk(paths, below=True):
-        trio.run(partial(wait_for_disks, paths, below=True))
+        trio.run(partial(wait_during_boot, paths, below=True))
     if place := missing_disk(paths, below=True):
-        text = (
-            f"{FSTAB} or a mount unit has a disk for {place}, which is not mounted: mount it, or "
-            "remove its line or unit"
-        )
+        text = advice_for_disk(place)
         if not lock.exists():
             raise OSError(errno.ENOMEDIUM, text)
         logger.warning("state may be missing reason=%s", text)

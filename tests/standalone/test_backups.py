@@ -7,15 +7,19 @@ import fcntl
 import os
 import signal
 import stat
+import struct
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+import trio
 
-from swarmlet.agent.standalone import archives, tarin, tarout, volumefill
+from swarmlet.agent.standalone import archives, snapshot, tarin, tarout, volumefill
 from swarmlet.agent.standalone.errors import Conflict, Invalid
+from swarmlet.agent.standalone.rootfs import Folder
+from swarmlet.files.acls import ACL_XATTRS, acls_of
 from tests.standalone.test_archives import put, tree
 
 pytestmark = pytest.mark.level4  # owners are set, which takes the host's root
@@ -236,3 +240,67 @@ def test_a_copy_is_kept_where_an_open_folder_shows_no_new_names(
 
     assert volumefill.make_copy(target, write)
     assert (target / volumefill.COPIED / "db").is_dir()
+
+
+def acl(user: int) -> bytes:
+    """As `setfacl -m u:USER:rw` makes it of mode 0600."""
+    entries = (1, 6, -1), (2, 6, user), (4, 0, -1), (16, 6, -1), (32, 0, -1)
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+
+
+async def test_acls_come_back_and_none_is_inherited_anew(source: Path, target: Path) -> None:
+    os.mkfifo(source / "pipe")
+    access, default = ACL_XATTRS
+    for user, (name, key) in enumerate(
+        [("a", access), ("pipe", access), ("db", default), (".", access), (".", default)], 1000
+    ):
+        os.setxattr(source / name, key, acl(user))
+    await restore(target, await backup(source))
+    for name in (".", "a", "pipe", "db", "db/table"):
+        assert acls_of(target / name) == acls_of(source / name), name
+        assert top_of(target / name) == top_of(source / name)
+
+
+async def test_a_restore_fails_where_acls_cannot_be_kept(source: Path, target: Path) -> None:
+    os.setxattr(source / "a", ACL_XATTRS[0], acl(1000))
+    await trio.run_process(["mount", "-t", "ramfs", "ramfs", str(target)])
+    try:
+        with pytest.raises(Invalid, match="the ACL of '/a' cannot be restored"):
+            await restore(target, await backup(source))
+        assert not tree(target)
+    finally:
+        await trio.run_process(["umount", str(target)])
+
+
+async def test_a_snapshot_is_of_the_pause_and_reads_only_what_changed(
+    source: Path, target: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (scratch := tmp_path / "scratch").mkdir()
+    monkeypatch.setattr(snapshot, "sync_file_system", lambda _: None)
+    monkeypatch.setattr(snapshot, "SETTLED_NS", 0)
+    (source / "gone").write_text("a journal")
+    (source / "shrinks").write_bytes(b"x" * 600_000)
+    view = Folder(str(source))
+    with open(os.devnull, "wb") as progress:  # noqa: ASYNC230
+        snapshot.copy_live(view, scratch, progress.fileno())
+        before = (source / "a").stat().st_ctime_ns
+        while (source / "a").stat().st_ctime_ns == before:
+            (source / "a").write_text("A")  # of the same size
+        (source / "gone").unlink()
+        (source / "db").rename(source / "moved")
+        os.truncate(source / "shrinks", 300_000)
+        (source / "second name").hardlink_to(source / "a")
+        (source / "empty").touch()
+        read, update = set(), snapshot._Copier._copy_changed_blocks
+        monkeypatch.setattr(
+            snapshot._Copier,
+            "_copy_changed_blocks",
+            lambda self, file, *more: (read.add(os.fstat(file).st_ino), update(self, file, *more)),
+        )
+        snapshot.copy_paused(view, scratch, progress.fileno())
+    assert (source / "moved/table").stat().st_ino not in read
+    wanted = await backup(source)
+    (source / "a").write_text("after the pause")
+    with open(tmp_path / "archive", "wb") as archive:  # noqa: ASYNC230
+        snapshot.write_archive(scratch, archive.fileno())
+    assert (tmp_path / "archive").read_bytes() == wanted

@@ -7,6 +7,7 @@ import errno
 import pytest
 import trio
 
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import latedisks
 from swarmlet.daemon.ground import wait_for_state_disks
 from tests.lab import eventually
@@ -72,6 +73,18 @@ def test_no_empty_state_is_begun_below_a_disk_that_does_not_come(disk, monkeypat
     assert "which is not mounted" in caplog.text
 
 
+async def test_long_after_the_boot_a_task_waits_and_a_client_is_refused(disk, monkeypatch):
+    monkeypatch.setattr("swarmlet.agent.booting.BOOT_SECONDS", 0)
+    monkeypatch.setattr(latedisks, "LOOK_EVERY", 0)
+    with pytest.raises(BadVolume, match=f"a disk for {disk}"):
+        await latedisks.require_disks([f"{disk}/db"])
+    told, looks = [], iter([str(disk)] * 3 + [""])
+    monkeypatch.setattr(latedisks, "missing_disk", lambda *_, **__: next(looks))
+    await latedisks.wait_for_disks([f"{disk}/db"], told.append)
+    assert next(looks, None) is None
+    assert told == [f"waiting for a disk: {latedisks.advice_for_disk(str(disk))}"]
+
+
 @pytest.mark.level5
 @pytest.mark.skipif(not latedisks.FSTAB.exists(), reason="no /etc/fstab to cover")
 async def test_the_daemon_and_containers_wait_for_their_disks(tmp_path):
@@ -109,6 +122,10 @@ async def test_the_daemon_and_containers_wait_for_their_disks(tmp_path):
         await eventually(lambda: host.last_words(1000).count(f"place={place}") == 3)
         await eventually(host.main_pids, until=lambda pids: len(pids) == 1)  # `other`
         assert not await trio.Path(place, "db").exists()
+        await eventually(
+            lambda: host.run("swarmlet", "service", "ps", "--no-trunc", "db"),
+            until=lambda done: f"has a disk for {place}, which is not mounted" in done.stdout,
+        )
         await host.run("mount", "--bind", str(disk), str(place))
         for logs in ("logs", "bind"), ("logs", "volume"), ("service", "logs", "db"):
             await eventually(lambda words=logs: count(*words), until=lambda found: found == 2)

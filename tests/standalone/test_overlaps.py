@@ -9,10 +9,10 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from swarmlet.agent.standalone.backups import at_rest
 from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.mounting import at_rest
 from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.api.containers.lifecycle import update_container
 from tests.standalone.test_engine import engine as engine  # the fixture
@@ -77,7 +77,9 @@ async def test_a_paused_container_is_ended_though_another_call_lets_it_go_on(
 async def test_a_container_stands_still_until_the_last_copy_is_made(engine, order):
     point = MountPoint(kind=MountKind.VOLUME, source="data", target="/data")
     container, supervisor = await run(engine, mounts=(point,)), engine.supervisor
-    first, second = [engine.still(container), at_rest(engine.volumes, supervisor, "data")][::order]
+    first, second = [engine.still(container), at_rest(supervisor, engine.volumes.data("data"))][
+        ::order
+    ]
     async with AsyncExitStack() as longer:
         async with first:
             await longer.enter_async_context(second)

@@ -206,7 +206,7 @@ async def _seen[T](subject: Subject, see: Callable[[View], Awaitable[T]]) -> T:
 
 async def send_path(subject: Subject, path: str, send: Send) -> None:
     """Send the archive of *path*, whose entries begin with its last name."""
-    await _seen(subject, lambda view: _send(view, partial(write_path, view, path), send))
+    await _seen(subject, lambda view: send_from(view, partial(write_path, view, path), send))
 
 
 async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = True) -> None:
@@ -214,17 +214,17 @@ async def send_root(view: View, send: Send, *, below: str = "", is_last: bool = 
 
     In the archive it is the folder *below* if that is given. Not *is_last*: more roots follow.
     """
-    await _send(view, partial(write_root, view, below, is_last), send)
+    await send_from(view, partial(write_root, view, below, is_last), send)
 
 
 async def send_volume(data: Path, send: Send) -> None:
     """Send the volume's folder *data* with all that is in it, or raise OSError."""
     view = Folder(str(data))
     await touch([view.path], partial(settle, data))
-    await _send(view, partial(write_volume, view), send)
+    await send_from(view, partial(write_volume, view), send)
 
 
-async def _send(view: View, work: Callable[[int], None], send: Send) -> None:
+async def send_from(view: View, work: Callable[[int], None], send: Send) -> None:
     """Have *work* write into a pipe in a thread, and send on what comes out of it."""
     threads = await _threads_for(view)
     reader, writer = open_pipe(PIPE_BYTES)

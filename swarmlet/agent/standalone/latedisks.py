@@ -1,4 +1,4 @@
-"""Disks of /etc/fstab or of mount units that are not mounted yet while the host boots.
+"""Disks of /etc/fstab or of mount units that are not mounted: they are late, or missing.
 
 The init does not wait for those with `nofail`, as most disks on USB have it, nor does it start us
 after the shares of file servers. Whoever came first would find the empty folder below, and a
@@ -10,13 +10,14 @@ from __future__ import annotations
 import logging
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import trio
 
 from swarmlet.agent.booting import is_booting
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.servers import follow
 from swarmlet.runtime.mounttable import mounts_around, read_mountinfo
 
@@ -68,14 +69,40 @@ def missing_disk(paths: Sequence[str], *, below: bool = False) -> str:
 
 
 async def late_disk(paths: Sequence[str], *, below: bool = False) -> str:
-    """As missing_disk(), while it may still come."""
-    if not (paths and is_booting()):
+    """As missing_disk(), from the event loop."""
+    if not paths:
         return ""
     return await trio.to_thread.run_sync(lambda: missing_disk(paths, below=below))
 
 
-async def wait_for_disks(paths: Sequence[str], *, below: bool = False) -> None:
-    if place := await late_disk(paths, below=below):
+async def wait_for_disks(paths: Sequence[str], tell: Callable[[str], None]) -> None:
+    """Return once *paths* have their disks, however long that takes; *tell* hears which is late."""
+    told = ""
+    while place := await late_disk(paths):
+        if place != told:
+            logger.warning("waiting for a disk place=%s", place)
+            tell(f"waiting for a disk: {advice_for_disk(place)}")
+            told = place
+        await trio.sleep(LOOK_EVERY)
+
+
+async def wait_during_boot(paths: Sequence[str], *, below: bool = False) -> str:
+    """Wait only while the host boots; return the place of a disk that is still missing."""
+    if (place := await late_disk(paths, below=below)) and is_booting():
         logger.warning("waiting for a disk place=%s", place)
-        while await late_disk(paths, below=below):  # noqa: ASYNC110 (rare, and short)
+        while (place := await late_disk(paths, below=below)) and is_booting():  # noqa: ASYNC110
             await trio.sleep(LOOK_EVERY)
+    return place
+
+
+async def require_disks(paths: Sequence[str]) -> None:
+    """For a caller that a client waits for. Raises BadVolume if a disk does not come."""
+    if place := await wait_during_boot(paths):
+        raise BadVolume(advice_for_disk(place))
+
+
+def advice_for_disk(place: str) -> str:
+    return (
+        f"{FSTAB} or a mount unit has a disk for {place}, which is not mounted: mount it, or "
+        "remove its line or unit"
+    )

@@ -16,7 +16,7 @@ from collections.abc import (
     Iterable,
     Iterator,
 )
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -27,13 +27,12 @@ from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import volumemounts
 from swarmlet.agent.standalone.devices import device_paths
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
-from swarmlet.agent.standalone.latedisks import late_disk, wait_for_disks
+from swarmlet.agent.standalone.latedisks import late_disk, require_disks
 from swarmlet.agent.standalone.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.agent.standalone.servers import follow, servers_of
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.mounttable import is_shared, mounts_around, read_mountinfo
 from swarmlet.runtime.state import ContainerState
-from swarmlet.runtime.stillness import standing_still
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.waiting import Bell, run_long
 
@@ -58,7 +57,7 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
         found = True
         volumes.ask(name)
         if source.device.startswith("/"):  # a folder of the host, or an image of a disk
-            await wait_for_disks([source.device])
+            await require_disks([source.device])
         async with volumes.turn(name):  # a server that does not answer holds up no other volume
             if not volumes.is_mounted(name):
                 try:
@@ -68,6 +67,16 @@ async def mount_volumes(volumes: Volumes, names: Iterable[str], user: str) -> bo
                 continue
         # Outside the turn, so that its users share a look. It stays mounted: *user* holds it.
         await volumemounts.look(volumemounts.named(name, source), volumes.data(name))
+    return found
+
+
+def paths_behind(volumes: Volumes, names: Iterable[str]) -> list[str]:
+    """Return the host's directories and disk images that the volumes *names* mount. Sync."""
+    found = []
+    for name in names:
+        with suppress(BadVolume):  # mounting it will say so
+            if (source := volumes.file_system(name)) and source.device.startswith("/"):
+                found.append(source.device)
     return found
 
 
@@ -192,16 +201,6 @@ async def may_wait(volumes: Volumes, record: ContainerRecord) -> bool:
                 return True
     paths = host_paths(volumes, record.config.mounts)
     return bool(await late_disk(paths) or await servers_of([*paths, *device_paths(record.config)]))
-
-
-@asynccontextmanager
-async def at_rest(volumes: Volumes, supervisor: Supervisor, name: str) -> AsyncIterator[None]:
-    """Within the block every container that has the volume *name* is frozen."""
-    async with AsyncExitStack() as stack:
-        for state in list(supervisor.containers.values()):
-            if name in _in_use([state], volumes.folder):
-                await stack.enter_async_context(standing_still(supervisor, state.id))
-        yield
 
 
 @asynccontextmanager

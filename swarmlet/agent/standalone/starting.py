@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import socket
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -34,13 +34,14 @@ from swarmlet.agent.standalone.errors import (
     Taken,
 )
 from swarmlet.agent.standalone.imagemounts import as_bind
-from swarmlet.agent.standalone.latedisks import wait_for_disks
+from swarmlet.agent.standalone.latedisks import require_disks, wait_for_disks
 from swarmlet.agent.standalone.links import Linked, find_linked, links_of, variables
 from swarmlet.agent.standalone.mending import make_whole, may_be_needed
 from swarmlet.agent.standalone.mounting import (
     awaits_image,
     host_paths,
     mount_volumes,
+    paths_behind,
     takes_image,
     volumes_of,
 )
@@ -120,7 +121,9 @@ class Starter:
         program_of: Callable[[str], str],
         users_refused: Callable[[str], str],
         spares: Spares | None = None,
+        reserved_devices: Callable[[], Collection[str]] = tuple,
     ) -> None:
+        self._reserved_devices = reserved_devices
         self._images = images
         self._volumes = volumes
         self._folder = folder  # of the containers' records
@@ -174,9 +177,12 @@ class Starter:
         await wait_for_servers(device_paths(record.config), tell)
         if record.config.mounts:
             await trio.to_thread.run_sync(self.make_volumes, record)
-            is_mounted = await mount_volumes(self._volumes, volumes_of(record), record.id)
-            paths = host_paths(self._volumes, record.config.mounts)
-            await wait_for_disks(paths)
+            names, paths = volumes_of(record), host_paths(self._volumes, record.config.mounts)
+            if record.wanted:  # it comes back by itself, and no client waits for an answer
+                behind = await trio.to_thread.run_sync(paths_behind, self._volumes, names)
+                await wait_for_disks([*paths, *behind], tell)
+            await require_disks(paths)
+            is_mounted = await mount_volumes(self._volumes, names, record.id)
             await wait_for_servers(self._volumes.without_mounted(paths), tell)
             work = partial(self._prepare, record, layers)
             await run_stoppable(work, await threads_for(paths, mounted=is_mounted))
@@ -256,9 +262,11 @@ class Starter:
             env=(*(v for link in links for v in variables(record, link)), *record.config.env),
         )
         record = record.changed(config=config)
+        reserved = self._reserved_devices() if config.devices else ()
+        hand = partial(handed_to, config, reserved=reserved)
         handed, limits, host = await touch(
             device_paths(config),
-            lambda: (handed_to(record.config), io_limits(record.config.limits), read_host_files()),
+            lambda: (hand(), io_limits(record.config.limits), read_host_files()),
         )
         config = handed.added_to(config)
         record = record.changed(config=config)

@@ -28,6 +28,7 @@ from swarmlet.agent.standalone.rootfs import (
     set_mode,
 )
 from swarmlet.agent.standalone.tarout import volume_keeps_xattr
+from swarmlet.files.acls import set_acls
 from swarmlet.files.trees import sorted_names
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
@@ -299,6 +300,15 @@ class _Restorer(_Extractor):
         if not reader.has_end:
             raise BadLayer("it is cut off before its end")
 
+    def _set_xattrs(self, file: int, entry: Entry) -> None:
+        super()._set_xattrs(file, entry)
+        _restore_acls(file, entry)
+
+    def _dress(self, folder: int, name: str, entry: Entry) -> None:
+        super()._dress(folder, name, entry)
+        if entry.kind is not Kind.SYMLINK:
+            _restore_acls(f"/proc/self/fd/{folder}/{name}", entry)
+
     def _make_device(self, folder: int, name: str, entry: Entry) -> None:
         """Only overlayfs's mark of a deleted file: any other would be a device of this host."""
         if entry.is_whiteout:
@@ -307,6 +317,17 @@ class _Restorer(_Extractor):
             self._dress(folder, name, entry)
         else:
             self.devices += 1
+
+
+def _restore_acls(file: int | str, entry: Entry) -> None:
+    """Give *file* the ACLs of *entry*, and none that it has inherited. Raises Invalid."""
+    try:
+        set_acls(file, entry.xattrs)
+    except OSError as exc:
+        raise Invalid(
+            f"the ACL of {entry.name!r} cannot be restored ({exc.strerror}), and without it others "
+            "could read the file: restore to a file system that has POSIX ACLs"
+        ) from exc
 
 
 def _remove_folder(folder: int, name: str, entry: Entry) -> None:

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
 from swarmlet.agent.standalone.rootfs import READ_DIRECTORY
+from swarmlet.files.acls import ACL_XATTRS
 from swarmlet.files.tarheads import encode_head
 from swarmlet.files.trees import sorted_names
 from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
@@ -80,7 +81,7 @@ class TarOut:
         """Add the root *folder* itself, for its owner and mode."""
         entry = header_of("./", os.fstat(folder), self.owners)
         entry.type = tarfile.DIRTYPE
-        self._head(entry)
+        self._head(entry, folder)
 
     def finish(self) -> None:
         self.write(bytes(2 * tarfile.BLOCKSIZE))
@@ -96,7 +97,7 @@ class TarOut:
             self._add_link(folder, name, entry)
         elif stat.S_ISFIFO(mode):
             entry.type = tarfile.FIFOTYPE
-            self._head(entry)
+            self._head(entry, f"/proc/self/fd/{folder}/{name}")  # opening it would wake a writer
         elif stat.S_ISCHR(mode) or stat.S_ISBLK(mode):
             entry.type = tarfile.CHRTYPE if stat.S_ISCHR(mode) else tarfile.BLKTYPE
             entry.devmajor, entry.devminor = os.major(found.st_rdev), os.minor(found.st_rdev)
@@ -177,13 +178,13 @@ class TarOut:
             left -= len(data)
         self.write(bytes(-size % tarfile.BLOCKSIZE))
 
-    def _head(self, entry: tarfile.TarInfo, file: int = -1) -> None:
+    def _head(self, entry: tarfile.TarInfo, file: int | str = -1) -> None:
         if self.comes_back and len(os.fsencode(entry.name)) > PATH_BYTES_MAX:
             raise Invalid(
                 f"{entry.name[:60]}…: a path longer than {PATH_BYTES_MAX} bytes could not be"
                 " unpacked again; shorten or remove it"
             )
-        if file >= 0:
+        if file != -1:
             entry.pax_headers = _xattrs(file, self.owners, self.keeps)
         if self.latest is not None:
             entry.mtime = min(entry.mtime, self.latest)
@@ -222,18 +223,20 @@ def header_of(shown: str, found: os.stat_result, owners: Owners = HOST_OWNERS) -
 
 def volume_keeps_xattr(key: str) -> bool:
     """A volume is never our layer, but may hold the layers of an engine in a container."""
-    return keeps_xattr(key) or key.startswith("user.") or key in OPAQUE_XATTRS
+    return keeps_xattr(key) or key.startswith("user.") or key in (*OPAQUE_XATTRS, *ACL_XATTRS)
 
 
-def _xattrs(file: int, owners: Owners, keeps: Callable[[str], bool]) -> dict[str, str]:
-    found = {}
-    with suppress(OSError):
-        for key in os.listxattr(file):
-            if keeps(key):
-                value = os.getxattr(file, key)
-                if key == "security.capability":
-                    value = capability_inside(value, owners)
-                found[f"SCHILY.xattr.{key}"] = value.decode("utf-8", "surrogateescape")
+def _xattrs(file: int | str, owners: Owners, keeps: Callable[[str], bool]) -> dict[str, str]:
+    found, follow = {}, isinstance(file, int)  # Python refuses "no links" for a descriptor
+    try:
+        for key in filter(keeps, os.listxattr(file, follow_symlinks=follow)):
+            value = os.getxattr(file, key, follow_symlinks=follow)
+            if key == "security.capability":
+                value = capability_inside(value, owners)
+            found[f"SCHILY.xattr.{key}"] = value.decode("utf-8", "surrogateescape")
+    except OSError as exc:
+        if exc.errno in BROKEN:
+            raise
     return found
 
 

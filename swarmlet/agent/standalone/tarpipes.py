@@ -77,12 +77,15 @@ def write_root(view: View, below: str, is_last: bool, pipe: int) -> None:
 
 def write_volume(view: View, pipe: int) -> None:
     def work(root: int, write: Write) -> None:
-        out = TarOut(write, complete=True, comes_back=True, keeps=volume_keeps_xattr)
-        out.add_top(root)
-        out.add_children(root, but=COPYING)
-        out.finish()
+        add_volume(TarOut(write, complete=True, comes_back=True, keeps=volume_keeps_xattr), root)
 
     _write(view, work, pipe)
+
+
+def add_volume(out: TarOut, root: int) -> None:
+    out.add_top(root)
+    out.add_children(root, but=COPYING)
+    out.finish()
 
 
 def _write(view: View, work: Callable[[int, Write], None], pipe: int) -> None:

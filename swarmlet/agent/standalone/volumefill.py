@@ -18,7 +18,7 @@ import os
 import stat
 import threading
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -37,6 +37,7 @@ from swarmlet.agent.standalone.rootfs import (
     surely_lacks,
 )
 from swarmlet.fields.paths import plain_path
+from swarmlet.files.acls import acls_of, set_acls
 from swarmlet.files.trees import remove_all, sorted_names
 from swarmlet.images.files import sync_file_system
 from swarmlet.runtime.subpath import part_of
@@ -219,9 +220,10 @@ def _remove_left(volume: Path, data: Path) -> None:
 
 def _write_copy(data: Path, place: Path, write: Callable[[int], None]) -> bool:
     with _opened(place) as target:
-        _dress_like(target, data.stat())
+        _dress_like(target, data.stat(), acls_of(data))
         write(target)
         # Opened again: btrfs lists only the names that a folder had when it was opened.
+        acls = acls_of(target)
         found, has_files = os.fstat(target), bool(os.listdir(f"/proc/self/fd/{target}"))
     if has_files:
         sync_file_system(data)
@@ -231,7 +233,7 @@ def _write_copy(data: Path, place: Path, write: Callable[[int], None]) -> bool:
         place.rename(data / COPIED)
     else:  # an empty COPIED would keep no other copy from taking its place
         place.rmdir()  # fails if it is empty because another node has removed it
-        _dress_like(data, found)
+        _dress_like(data, found, acls)
     return True
 
 
@@ -242,21 +244,23 @@ def move_in(data: Path) -> None:
             copied = stack.enter_context(_opened(data / COPIED))
         except FileNotFoundError, NotADirectoryError:
             return
-        found = os.fstat(copied)
+        found, acls = os.fstat(copied), acls_of(copied)
         # First: while COPIED has files, a copy that is half removed cannot take its place.
         remove_all(data / COPYING)
         for name in os.listdir(copied):
             if not os.path.lexists(data / name):
                 with suppress(FileNotFoundError):
                     os.rename(name, data / name, src_dir_fd=copied)
-    _dress_like(data, found)
+    _dress_like(data, found, acls)
     remove_all(data / COPIED)
     with suppress(PermissionError):
         os.utime(data, ns=(found.st_atime_ns, found.st_mtime_ns))
 
 
-def _dress_like(folder: Path | int, found: os.stat_result) -> None:
-    """Give it that owner and mode, as far as its server allows."""
+def _dress_like(folder: Path | int, found: os.stat_result, acls: Mapping[str, bytes]) -> None:
+    """Give it that owner, mode and ACLs, as far as its server allows."""
+    with suppress(PermissionError):
+        set_acls(folder if isinstance(folder, int) else f"{folder}/.", acls)
     with suppress(PermissionError):
         os.chown(folder, found.st_uid, found.st_gid)
     with suppress(PermissionError):

@@ -7,6 +7,7 @@ One file a resource
     history.py    what is shown of tasks: each end, the next start, a node that is away
     logs.py       what a service's tasks wrote: asked of every node that had one, merged by time
                   (nodelogs.py asks, merging.py merges)
+    volumes.py    which volumes services count on, for a node that prunes its own
     recovery.py   a manager's copy of the state, and the way out when most managers are lost
 
 What always holds

@@ -12,7 +12,7 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.cluster import members, tokens
+from swarmlet.api.cluster import members, tokens, volumes
 from swarmlet.api.cluster.masking import mask_cluster
 from swarmlet.api.convert.cluster import write_cluster
 from swarmlet.api.convert.swarm import read_cluster_spec
@@ -92,4 +92,5 @@ ROUTES = (
     Route("GET", "/swarmlet/cluster", inspect_cluster, Right.READ),
     *tokens.ROUTES,
     *members.ROUTES,
+    *volumes.ROUTES,
 )

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack, suppress
+import fnmatch
+from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -10,7 +12,7 @@ import trio
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
-from swarmlet.agent.standalone.mounting import at_rest, volume_in_place
+from swarmlet.agent.standalone.mounting import volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
 from swarmlet.agent.standalone.servers import touch
 from swarmlet.agent.standalone.volumefill import is_empty, settle
@@ -46,6 +48,8 @@ from swarmlet.treesizes import measure_trees
 FILTERS = ("dangling", "driver", "label", "name")
 #: The label by which Docker marks a volume that nobody has named.
 ANONYMOUS = "com.docker.volume.anonymous"
+#: For the leader's answer about the volumes that services need.
+LEADER_SECONDS, NEEDED_BYTES_MAX = 10.0, 16 << 20
 
 #: A crowd of clients that list thousands of volumes must leave threads for all other work.
 _listing = trio.CapacityLimiter(1)
@@ -136,20 +140,22 @@ async def remove_volume(call: Call) -> Answer:
 
 
 async def send_volume(call: Call) -> Answer:
-    """Its files as a tar; with `pause` its containers stand still meanwhile."""
-    from swarmlet.agent.standalone import archives  # loaded only for a copy
+    """Its files as a tar, as they were at one moment. `pause` allows a long pause for that."""
+    from swarmlet.agent.standalone.backups import send_backup  # loaded only for a copy
 
     name, engine = (await _find(call)).name, call.node.standalone
 
     async def produce(send: Send) -> None:
-        async with AsyncExitStack() as stack:
-            if call.request.query.flag("pause"):
-                still = at_rest(engine.volumes, call.node.supervisor, name)
-                await stack.enter_async_context(still)
-            place = volume_in_place(engine.volumes, name, f"backup of {name}")
-            folder = await stack.enter_async_context(place)
+        async with volume_in_place(engine.volumes, name, f"backup of {name}"):
             try:
-                await archives.send_volume(folder, send)
+                await send_backup(
+                    engine.volumes,
+                    call.node.supervisor,
+                    name,
+                    send,
+                    users=engine.volume_users.of(name),
+                    may_pause_throughout=call.request.query.flag("pause"),
+                )
             except OSError as exc:
                 raise ApiError(500, f"volume {name} cannot be saved: {exc}") from exc
 
@@ -198,11 +204,31 @@ async def _find(call: Call) -> VolumeRecord:
     return record
 
 
+async def _needed_by_services(node: LocalNode, volumes: Mapping[str, VolumeRecord]) -> set[str]:
+    """Return those of *volumes* that a service refers to. Raises ApiError if that is not known."""
+    if not volumes or not node.status.in_swarm:
+        return set()
+    from swarmlet.api.calls.proxy import look_at_leader  # with a swarm
+
+    status, document = await look_at_leader(
+        node, "/swarmlet/volumes", seconds=LEADER_SECONDS, bytes_max=NEEDED_BYTES_MAX
+    )
+    if status != 200:
+        if all(record.anonymous for record in volumes.values()):
+            return set()
+        raise ApiError(
+            503,
+            "nothing was pruned: no leader of this release tells which volumes the swarm's "
+            "services need. Try again later, or remove volumes by name with `swarmlet volume rm`",
+        )
+    return {name for pattern in document["Patterns"] for name in fnmatch.filter(volumes, pattern)}
+
+
 async def prune_volumes(call: Call) -> Answer:
     """Anonymous ones that no container has; all such with the filter all=true.
 
     Those with options stay, as with Docker: a container that names one later would get an empty
-    folder in the place of, for instance, a server's.
+    folder in the place of, for instance, a server's. So do those that a service refers to.
     """
     filters = parse_filters(call.request.query, ("label", "label!", "all"))
     # Before API 1.42 there was no such filter, and named volumes were pruned, too.
@@ -212,15 +238,19 @@ async def prune_volumes(call: Call) -> Answer:
     found = await _all_volumes(call.node)
     volumes, used = call.node.standalone.volumes, call.node.standalone.volume_users.all()
     removed, freed = [], 0
-    for name, record in found.items():
-        if record.options or not (record.anonymous or every) or name in used:
-            continue
+    unused = {
+        name: record
+        for name, record in found.items()
+        if not record.options and (record.anonymous or every) and name not in used
+        if may_prune(filters, _labels(record), record.created_at)
+    }
+    needed = await _needed_by_services(call.node, unused)
+    for name in sorted(unused.keys() - needed):
         if await trio.to_thread.run_sync(volumes.damage, name):
             continue  # it may have options, or a label that spares it
-        if may_prune(filters, _labels(record), record.created_at):
-            with suppress(Conflict, NoSuch):
-                freed += await call.node.standalone.remove_volume(name)
-                removed.append(name)
+        with suppress(Conflict, NoSuch):
+            freed += await call.node.standalone.remove_volume(name)
+            removed.append(name)
     tell_prune(call, "volume", freed)
     return json_response({"VolumesDeleted": removed, "SpaceReclaimed": freed})
 
