@@ -7,7 +7,10 @@ nothing changes.
     meta      name -> value       epoch, index, boot, floor
     item      kind, id -> body    the assignment, and the node's own notes
 
-Bodies are sealed with the node's storage key, bound to their table and id.
+Bodies are sealed with the node's storage key, bound to their table and id. That key is on the same
+disk, so on a worker an item with a secret is sealed to the machine instead, in a row of the kind
+"machine/<kind>". On other hardware such rows stay shut, and a manager sends those items again. A
+task with a registry login also has an ordinary row without it, so that it still starts there.
 
 A file that power cuts or a worn card have damaged is put aside, and the node begins with an empty
 one: a manager tells it all of this again, and a person may be a day's drive away. If the damage
@@ -19,15 +22,17 @@ from __future__ import annotations
 import logging
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterator
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
 from swarmlet.agent.assignment import Assignment, Difference, load
+from swarmlet.codec import pack
 from swarmlet.files.durable import is_damage, sync_file, sync_folder
 from swarmlet.files.trees import remove_all
-from swarmlet.session import ItemKey, Kind
+from swarmlet.session import ItemKey, Kind, TaskAssignment
 
 logger = logging.getLogger(__name__)
 
@@ -52,6 +57,8 @@ _POSITION = ("epoch", "index")
 _KINDS = {kind.value for kind in Kind}
 #: The kind of notes. No assignment has it.
 _NOTE = "note"
+#: Before the kind of a row that is sealed to the machine. Older releases pass over such rows.
+_MACHINE = "machine/"
 
 
 class Seal(Protocol):
@@ -72,8 +79,15 @@ class JournalRefused(Exception):
 class Journal:
     """One process has it open at a time; any thread may write."""
 
-    def __init__(self, path: Path, seal: Seal) -> None:
-        """Raises OSError: the disk, or a newer release's file."""
+    def __init__(
+        self, path: Path, seal: Seal, machine: Seal | None = None, *, to_machine: bool = False
+    ) -> None:
+        """*machine* opens what is sealed to the machine; *to_machine* says that secrets are.
+
+        Raises OSError: the disk, or a newer release's file.
+        """
+        self._machine = machine or seal
+        self._to_machine = to_machine
         self._path = path
         self._seal = seal
         # What a new file is to get if this one turns out damaged.
@@ -162,6 +176,7 @@ class Journal:
     def load_assignment(self) -> Assignment:
         """The last assignment that was stored whole; an empty one if it cannot be read."""
         items: dict[ItemKey, bytes] = {}
+        of_machine: dict[ItemKey, bytes] = {}
         try:
             for kind, id_, body in self._db.execute("SELECT kind, id, body FROM item"):
                 context = f"item/{kind}/{id_}".encode()
@@ -169,13 +184,42 @@ class Journal:
                     self._notes[id_] = self._seal.open_untrusted(body, context)
                 elif kind in _KINDS:  # else a newer release stored it
                     items[ItemKey(Kind(kind), id_)] = self._seal.open_untrusted(body, context)
+                elif (inner := str(kind).removeprefix(_MACHINE)) in _KINDS:
+                    with suppress(ValueError):  # sealed on another machine
+                        opened = self._machine.open_untrusted(body, context)
+                        of_machine[ItemKey(Kind(inner), id_)] = opened
             epoch, index = map(self.number, _POSITION)
         except (ValueError, TypeError, sqlite3.DatabaseError) as exc:  # another key's, or damaged
             self._db.close()
             self._begin_anew(exc)
             return Assignment()
-        self._assignment = load(epoch, index, items)
+        self._assignment = load(epoch, index, items | of_machine)
+        self._reseal(of_machine.keys())
         return self._assignment
+
+    def _reseal(self, of_machine: Container[ItemKey]) -> None:
+        """Seal again what an older release, or this node in another role, has sealed otherwise."""
+        assignment = self._assignment
+        puts = {
+            key: body
+            for key, body in assignment.items.items()
+            if self._is_for_machine(assignment, key) != (key in of_machine)
+        }
+        if not puts:
+            return
+        try:
+            self._write(lambda: self._put(assignment, Difference(puts, frozenset())))
+            # Free pages, sqlite's log and a damaged file still have them under the old seal.
+            self._db.execute("VACUUM")
+            self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            remove_all(files_of(self._path)[2])
+        except (JournalRefused, sqlite3.DatabaseError, OSError) as exc:
+            logger.warning("secrets not sealed again reason=%s", exc)
+
+    def _is_for_machine(self, assignment: Assignment, key: ItemKey) -> bool:
+        record = assignment.records.get(key)
+        has_login = isinstance(record, TaskAssignment) and bool(record.registry_auth)
+        return self._to_machine and (key.kind is Kind.SECRET or has_login)
 
     def store_assignment(self, assignment: Assignment, difference: Difference) -> None:
         """Make the disk agree with *assignment*, which *difference* led to.
@@ -188,18 +232,35 @@ class Journal:
 
     def _put(self, assignment: Assignment, difference: Difference) -> None:
         self._db.executemany(
-            "INSERT OR REPLACE INTO item VALUES (?, ?, ?)",
+            "DELETE FROM item WHERE kind IN (?, ?) AND id = ?",
             (
-                (key.kind.value, key.id, self._sealed(f"item/{key.kind.value}/{key.id}", body))
-                for key, body in difference.puts.items()
+                (key.kind.value, _MACHINE + key.kind.value, key.id)
+                for key in (*difference.puts, *difference.removes)
             ),
         )
         self._db.executemany(
-            "DELETE FROM item WHERE kind = ? AND id = ?",
-            ((key.kind.value, key.id) for key in difference.removes),
+            "INSERT INTO item VALUES (?, ?, ?)",
+            (
+                (kind, key.id, seal.seal(content, f"item/{kind}/{key.id}".encode()))
+                for key, body in difference.puts.items()
+                if key not in difference.removes
+                for kind, seal, content in self._rows(assignment, key, body)
+            ),
         )
         self._set("epoch", assignment.epoch)
         self._set("index", assignment.index)
+
+    def _rows(
+        self, assignment: Assignment, key: ItemKey, body: bytes
+    ) -> Iterator[tuple[str, Seal, bytes]]:
+        """Yield the kind, the seal and the content of each row that the item is stored in."""
+        if not self._is_for_machine(assignment, key):
+            yield key.kind.value, self._seal, body
+            return
+        yield _MACHINE + key.kind.value, self._machine, body
+        if key.kind is Kind.TASK:
+            without_login = replace(assignment.records[key], registry_auth="")
+            yield key.kind.value, self._seal, pack(without_login)
 
     # Small things.
 

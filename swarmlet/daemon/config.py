@@ -33,6 +33,8 @@ FORMAT = 1
 IDENTITY_FOLDER, RAFT_FOLDER, JOURNAL = "identity", "raft", "agent.db"
 #: There while this host stays out of its swarm, because another one is the same node.
 COPY_NOTE = "copy-of"
+#: There while this host keeps the log of a swarm that was recovered without it.
+SUPERSEDED_NOTE = "superseded-by"
 #: What Raft makes in its folder. A worker loads nothing of Raft, so it cannot ask.
 LOG_FILES = ("wal-*", "snap-*", "damaged-*", "spare", "spare.tmp", "incoming", "LOCK")
 DEFAULT_PORT = 7947

@@ -25,6 +25,7 @@ from swarmlet.api.backend import JoinRequest
 from swarmlet.daemon.config import (
     COPY_NOTE,
     JOURNAL,
+    SUPERSEDED_NOTE,
     Membership,
     Reach,
     Settings,
@@ -71,7 +72,10 @@ ROOM_KIB, MANAGERS_ROOM_KIB = 256, 5 * 1024
 def open_journal(state_dir: Path, vault: Vault) -> Journal:
     """The node's journal, which only the node's own identity opens."""
     key = derive_key(vault.storage_key(), JOURNAL_KEY_PURPOSE)
-    return Journal(state_dir / JOURNAL, Seal(key))
+    # A manager's log has every secret anyway, and it has to survive the move to another board.
+    own = vault.load()
+    is_worker = own is not None and own.role is not Role.MANAGER
+    return Journal(state_dir / JOURNAL, Seal(key), vault.machine_seal(), to_machine=is_worker)
 
 
 async def join_cluster(
@@ -177,7 +181,7 @@ async def forget_cluster(settings: Settings, vault: Vault) -> None:
     def forget() -> None:
         state = settings.state_dir
         Membership.forget(state)
-        for path in (*files_of(state / JOURNAL), state / COPY_NOTE):
+        for path in (*files_of(state / JOURNAL), state / COPY_NOTE, state / SUPERSEDED_NOTE):
             remove_all(path)
         remove_log(state)
         vault.erase()

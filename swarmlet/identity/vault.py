@@ -7,6 +7,7 @@ Sync: a write takes two fsyncs, so call it in a worker thread.
       pending.pem        key of a join or a renewal under way; with a chain once it was issued
       trust.pem          the bundle of roots
       storage.key        the storage key, wrapped (sealing.py)
+      machine.key        the key of a worker's secrets, which only this machine opens (machine.py)
       log-<number>.key   a manager's key for Raft's log and snapshots, wrapped; none: it is derived
                          from the storage key. Two while the newer one takes the older one's place.
                          With autolock only an unlock key opens them, which is on no disk
@@ -40,6 +41,7 @@ from swarmlet.files.trees import remove_all
 from swarmlet.identity.certificates import BadCertificate
 from swarmlet.identity.credentials import Credentials
 from swarmlet.identity.keys import BadKey, KeyPair
+from swarmlet.identity.machine import MachineSeal
 from swarmlet.identity.sealing import BadSeal, Locked, WrappedKey, derive_key, new_key
 from swarmlet.identity.trust import TrustBundle, der_of, from_pem_untrusted, pem_of, to_pem
 from swarmlet.quickclass import dataclass
@@ -49,7 +51,7 @@ VERSION = 1
 FILE_BYTES_MAX = 256 * 1024
 
 CURRENT, PENDING = "current.pem", "pending.pem"
-TRUST, STORAGE = "trust.pem", "storage.key"
+TRUST, STORAGE, MACHINE = "trust.pem", "storage.key", "machine.key"
 LOG_KEY = re.compile(r"log-(\d{1,9})\.key")
 #: What the first key of the log is derived for.
 _LOG_PURPOSE = b"raft log"
@@ -183,6 +185,10 @@ class Vault:
         self._write(STORAGE, WrappedKey(()).added(storage_key, node=current.key).to_text())
         return storage_key
 
+    def machine_seal(self) -> MachineSeal:
+        """Return what seals data to both this node and this machine. Raises Locked."""
+        return MachineSeal(self.folder / MACHINE, self.storage_key())
+
     # The keys of a manager's log, which only an unlock key may open (autolock):
 
     def log_keys(self) -> LogKeys:
@@ -258,7 +264,7 @@ class Vault:
         """Forget who this node is: what was sealed with its storage key stays shut for ever."""
         with self._wrapping:
             self._is_beginning = False
-            self._remove([*self._wrapped_names(), PENDING, CURRENT, TRUST])
+            self._remove([*self._wrapped_names(), MACHINE, PENDING, CURRENT, TRUST])
             self._unlock = None
 
     # Slots:

@@ -1,0 +1,67 @@
+"""What a worker keeps is neither lost, nor copied half written, nor given to another machine."""
+
+from __future__ import annotations
+
+import tarfile
+
+import pytest
+
+from tests.lab import eventually
+from tests.swarm.cluster import WAITS_FOR_NODE, swarm
+
+pytestmark = pytest.mark.level5
+
+#: At every moment, the number in `z` is that in `a` or one less. A large file lies between them.
+COUNT = """
+dd if=/dev/urandom of=/d/m bs=1M count=8; i=0
+while :; do i=$((i+1)); for f in a z; do echo $i > /d/.$f; mv /d/.$f /d/$f; done; usleep 1000; done
+"""
+
+
+async def test_backup_prune_and_another_board() -> None:
+    async with swarm(1, 1) as s:
+        manager, worker = s.hosts
+        await manager.run("swarmlet", "secret", "create", "key", "-", stdin="precious")
+        options = "--constraint", "node.role==worker", "--secret", "key", *WAITS_FOR_NODE
+        mount = "--mount", "src=ledger-{{.Task.Slot}},dst=/d"
+        await s.create("db", *options, *mount, command=("sh", "-c", COUNT))
+        counter = worker.state_dir / "volumes/ledger-1/_data/z"
+        await eventually(counter.exists)
+
+        # The client reads one byte and then nothing for as long as the writer stands still.
+        saved = worker.folder / "home/saved.tar"
+        stall = f"head -c1; n=$(cat {counter}); while [ $n = $(cat {counter}) ]; do sleep .1; done"
+        backup = f"swarmlet volume backup ledger-1 -o - | {{ {stall}; cat; }} > {saved}"
+        await worker.run("sh", "-c", backup)
+        with tarfile.open(saved) as archive:
+            first, last = (int(archive.extractfile(name).read()) for name in "az")
+        assert first - last in (0, 1)
+        assert not list(worker.state_dir.glob("volumes/.backup*"))
+
+        read = "sh", "-c", "swarmlet exec $(swarmlet ps -q) cat /run/secrets/key"
+        await manager.stop_daemon()
+        for is_replaced in (False, True):
+            await worker.kill()
+            if is_replaced:
+                (worker.folder / "board").unlink()
+            await worker.boot()
+            await worker.start_daemon()
+            await worker.wait_ready()
+            if not is_replaced:
+                await eventually(lambda: worker.run(*read), until=lambda r: r.stdout == "precious")
+        assert "stored secrets do not open on this machine" in worker.last_words(200)
+        assert not worker.main_pids()
+        await worker.run("swarmlet", "volume", "create", "spare")
+        refused = await worker.run("swarmlet", "volume", "prune", "-af", check=False)
+        assert "nothing was pruned" in refused.stderr
+        await manager.start_daemon()
+        await eventually(lambda: worker.run(*read), until=lambda r: r.stdout == "precious")
+
+        await manager.run("swarmlet", "service", "scale", "db=0")
+        unused = "swarmlet", "volume", "ls", "-q", "--filter", "dangling=true"
+        await eventually(lambda: worker.run(*unused), until=lambda r: "ledger-1" in r.stdout)
+        await worker.run("docker", "volume", "prune", "-af")
+        assert (await worker.run("swarmlet", "volume", "ls", "-q")).stdout == "ledger-1\n"
+        await manager.run("swarmlet", "service", "rm", "db")
+        await worker.run("swarmlet", "volume", "prune", "-af")
+        assert not (await worker.run("swarmlet", "volume", "ls", "-q")).stdout
