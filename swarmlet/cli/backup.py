@@ -28,8 +28,11 @@ _phrase_file = option(
 @command()
 @option("-o", "--output", required=True, metavar="FILE", help="Where to write the backup.")
 @_phrase_file
+@option(
+    "--allow-stale", is_flag=True, help="Without a leader, save what this manager has, old or not."
+)
 @pass_app
-def backup(app: App, output: str, passphrase_file: IO[bytes] | None) -> None:
+def backup(app: App, output: str, passphrase_file: IO[bytes] | None, allow_stale: bool) -> None:
     """Save the swarm: services, networks, secrets, configs, nodes and keys. Run it on a manager.
 
     The swarm goes on meanwhile. Volumes and images are not in it; see `swarmlet volume backup` and
@@ -37,7 +40,8 @@ def backup(app: App, output: str, passphrase_file: IO[bytes] | None) -> None:
 
     swarmlet backup -o site-2026-12-22.backup
     """
-    body = json.dumps({"Passphrase": _passphrase(passphrase_file, new=True)}).encode()
+    stale = {"AllowStale": True} if allow_stale else {}
+    body = json.dumps({"Passphrase": _passphrase(passphrase_file, new=True), **stale}).encode()
     write_archive(output, lambda: app.client.stream("POST", "/swarmlet/backup", body=body))
     if output != "-":
         emit(f"The swarm is saved in {output}. Nothing opens it without the passphrase.")
@@ -60,8 +64,8 @@ def restore(
 
     For a swarm whose managers are lost, on a host that is in no swarm; its address may be another
     one. Nodes that live on come back by themselves; former managers are workers until they are
-    promoted. Restore volumes first: tasks start at once. Never do it while the swarm still has a
-    leader: there would be two swarms.
+    promoted. Restore volumes first: tasks start at once. It is refused while a manager of the
+    swarm answers.
 
     swarmlet restore site-2026-12-22.backup --advertise-addr 10.0.0.7
     """

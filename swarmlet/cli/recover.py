@@ -22,8 +22,8 @@ def recover(app: App, yes: bool, force: bool) -> None:
 
     Run it on the surviving manager that has the newest log; it says what the others have. Changes
     that only the lost managers had are lost. The nodes of the other managers come back as workers;
-    `swarmlet node promote` makes them managers again. Never start a majority of the lost managers
-    again: they would be a second swarm.
+    `swarmlet node promote` makes them managers again. An old leader that comes back steps down as
+    soon as it reaches this node.
 
     swarmlet recover
     """

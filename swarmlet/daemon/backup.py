@@ -82,8 +82,7 @@ async def back_up(node: Node, name: str, phrase: str) -> tuple[bytes, str]:
     """Return a backup of the manager *node*, and why it may be old, if it may."""
     manager = node.manager
     assert manager is not None
-    # Without a leader it is made all the same: that is when one is wanted most.
-    doubt = votes_missed_by(node)
+    doubt = manager.fault or votes_missed_by(node)
     if not doubt:
         try:
             await manager.wait_current()

@@ -42,6 +42,7 @@ from swarmlet.daemon.joining import (
 )
 from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import votes_missed_by
+from swarmlet.daemon.raftlog import discard_superseded_log
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.daemon.taskcontainers import TaskContainers
@@ -208,7 +209,8 @@ class Belonging:
             self.node = None
             raise
         node.on_role = self._role_changed
-        if node.credentials.role is not credentials.role:  # it has got another one meanwhile
+        # It may have got another role meanwhile.
+        if node.credentials.role is not credentials.role or node.rejoins:
             self._role_changed()
         self._error = ""
         self._begun(node, self._node_gone)
@@ -268,18 +270,17 @@ class Belonging:
         in_touch = node.agent.link.connected or takes_part or is_excused
         state = LocalState.ACTIVE if in_touch else LocalState.PENDING
         error = (
-            fault
-            or removed_text(node.agent, node.id)
+            removed_text(node.agent, node.id)
+            or fault
             or votes_missed_by(node)
             or ("" if in_touch else node.agent.link.why_no_session)
         )
-        warning = node.manager.warning if node.manager is not None else ""
         return replace(
             of_host,
             state=LocalState.LOCKED if node.lock else state,
             node_id=node.id,
             cluster_id=ClusterId(node.cluster_id),
-            role=node.role,
+            role=Role.WORKER if node.superseded else node.role,
             is_leader=self.control is not None,
             leader=node.leader,
             has_majority=takes_part and not error,
@@ -292,7 +293,7 @@ class Belonging:
             ),
             address=node.address,
             domain=node.membership.domain,
-            error=error or warning or (ADVICE_FOR_AHEAD if node.agent.keeps_newer else ""),
+            error=error or (ADVICE_FOR_AHEAD if node.agent.keeps_newer else ""),
         )
 
     @property
@@ -549,6 +550,10 @@ class Belonging:
             self._round_trip_before = node.calls.round_trip(None)
             await node.stop(back_in=BACK_IN)
             await self._end()
+            if node.rejoins:
+                with self._boundary.contained("removal of the superseded log"):
+                    state_dir = self._settings.state_dir
+                    await trio.to_thread.run_sync(discard_superseded_log, state_dir, self._vault)
             logger.info("role changed role=%s", node.credentials.role)
             # As they are now: it may have renewed its certificate while it stopped.
             node = await self._begin(node.membership, node.credentials, must_listen=False)

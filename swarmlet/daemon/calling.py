@@ -8,7 +8,7 @@ from swarmlet.agent.cards import way_to
 from swarmlet.api.calls.kept import Kept, Way
 from swarmlet.daemon.config import ANY_ADDRESS, parse_address
 from swarmlet.daemon.quorum import why_no_leader
-from swarmlet.daemon.removal import give_up_if_removed
+from swarmlet.daemon.removal import give_up_if_removed, removed_text
 from swarmlet.identity import Reason
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
@@ -78,6 +78,8 @@ class Calls(Kept):
         node = self._node
         target = to or node.leader
         if target is None:
+            if removed := removed_text(node.agent, node.id):
+                raise Unavailable(removed)
             told = node.agent.link.why_no_session if node.manager is None else ""
             why = told or why_no_leader(node.manager, node.gossip.alive)
             raise Unavailable(f"The swarm does not have a leader; {why}")

@@ -13,7 +13,7 @@ import math
 import random
 import secrets
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -33,7 +33,7 @@ from swarmlet.daemon.faults import ManagerFault, explain
 from swarmlet.daemon.lateimages import LateImages
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
 from swarmlet.daemon.raftlink import RaftLink
-from swarmlet.daemon.rivals import Rivals
+from swarmlet.daemon.superseded import FIRST_PATIENCE, PATIENCE, PERIOD, Superseded, find_successor
 from swarmlet.identity import Vault, new_key
 from swarmlet.identity.certificates import digest_of
 from swarmlet.manager import autolock
@@ -95,17 +95,10 @@ GIVE_WAY_PAUSE = 30.0
 class Term:
     """What exists while this node leads."""
 
-    def __init__(
-        self,
-        leadership: Leadership,
-        control: Control,
-        dispatcher: Dispatcher,
-        rivals: Rivals | None = None,
-    ) -> None:
+    def __init__(self, leadership: Leadership, control: Control, dispatcher: Dispatcher) -> None:
         self.leadership = leadership
         self.control = control
         self.dispatcher = dispatcher
-        self.rivals = rivals
 
 
 class Manager:
@@ -126,6 +119,7 @@ class Manager:
         report_copy: ReportCopy,
         pin_image: PinImage,
         dial_api: Dial,
+        ask_epoch: Callable[[Node], Awaitable[int]],
         boundary: Boundary,
         rng: random.Random,
         least_round_trips: Callable[[], Collection[float]] = tuple,
@@ -149,6 +143,8 @@ class Manager:
         self._report_copy = report_copy
         self._pin_image = pin_image
         self._dial_api = dial_api
+        self._ask_epoch = ask_epoch
+        self._state_dir = state_dir
         self._boundary = boundary
         self._rng = rng
         self.link = RaftLink(
@@ -174,6 +170,8 @@ class Manager:
         self._started = False
         #: Why this manager takes no part, and what to do; "" while it does.
         self.fault = ""
+        #: Set once the swarm is known to go on without this manager's log.
+        self.superseded = Superseded.load(state_dir)
         #: Until when Raft here last knew of a leader.
         self.led_until = -math.inf
 
@@ -186,6 +184,7 @@ class Manager:
         node does what it can without its manager, and says what is wrong.
         """
         try:
+            self._stop_if_superseded()
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.link.run, self.replica)
                 await nursery.start(self._run_replica)
@@ -213,6 +212,7 @@ class Manager:
     async def _lead_forever(self) -> None:
         status = self.replica.status
         while True:
+            self._stop_if_superseded()  # the term may have ended just as this was found out
             is_led = status.leader is not None
             if status.leads:
                 await self._lead(status)
@@ -231,6 +231,9 @@ class Manager:
                 if self.founding is not None and self.store.state.cluster is None:
                     await self._found(self.founding, status.term)
                 await self._be_reborn(status)
+                if self.led_until == -math.inf:  # it may have been off during a recovery
+                    others = status.configuration.servers()
+                    await self._look_for_successor(others, FIRST_PATIENCE)
             except (ReadTimedOut, StoreNotLeader, OutcomeUnknown, ChangeConflict) as exc:
                 logger.warning("leadership not started term=%d reason=%s", status.term, exc)
                 await trio.sleep(1.0)
@@ -266,8 +269,7 @@ class Manager:
                 is_unplugged=lambda toward: trio.to_thread.run_sync(is_unplugged, toward),
             )
             await nursery.start(dispatcher.run)
-            rivals = Rivals(self._silent_managers, self._dial_api)
-            self.term = Term(leadership, control, dispatcher, rivals)
+            self.term = Term(leadership, control, dispatcher)
             self._on_lead()
             logger.info("leadership began term=%d index=%d", status.term, self.store.state.index)
             if leadership.after_boot and len(self.store.state.nodes) > 1:
@@ -278,22 +280,36 @@ class Manager:
                 late = LateImages(leadership, self._pin_image)
                 nursery.start_soon(self._boundary.keep_up, late.run)
                 nursery.start_soon(self._give_way)
-                nursery.start_soon(self._boundary.keep_up, rivals.run)
+                nursery.start_soon(self._watch_for_successor)
                 nursery.start_soon(Autoscaler(leadership, self._dial_api, self._boundary).run)
                 await self._keep_membership(leadership)
             finally:
                 self.term = None
                 logger.info("leadership ended term=%d", status.term)
 
-    @property
-    def warning(self) -> str:
-        """What an operator has to know of a second leader; else ""."""
-        return self.term.rivals.warning if self.term and self.term.rivals else ""
+    async def _watch_for_successor(self) -> None:
+        while True:
+            await trio.sleep(PERIOD)
+            if silent := {one.server for one in self.replica.status.progress if one.silent}:
+                await self._look_for_successor(silent, PATIENCE)
 
-    def _silent_managers(self) -> dict[NodeId, str]:
-        silent = {one.server for one in self.replica.status.progress if one.silent}
-        nodes = self.store.state.nodes.values() if silent else ()
-        return {n.id: n.facts.hostname or n.id for n in nodes if n.facts.raft_server in silent}
+    async def _look_for_successor(self, servers: Collection[int], within: float) -> None:
+        """Raise ManagerFault if a manager with one of these *servers* is in a later epoch."""
+        state = self.store.state
+        if state.cluster is None:
+            return
+        nodes = state.nodes.values()
+        others = [n for n in nodes if n.facts.raft_server in servers and n.id != self._node]
+        with self._boundary.contained("search for a recovered swarm"):
+            self.superseded = await find_successor(state.cluster, others, self._ask_epoch, within)
+        if self.superseded is not None:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(self.superseded.store, self._state_dir)
+        self._stop_if_superseded()
+
+    def _stop_if_superseded(self) -> None:
+        if self.superseded is not None:
+            raise ManagerFault(self.superseded.advice(self._state_dir, self._facts().hostname))
 
     async def _end_with_term(self, term: int, scope: trio.CancelScope) -> None:
         status = self.replica.status

@@ -40,6 +40,7 @@ from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
 from swarmlet.daemon.roots import RootFollower
 from swarmlet.daemon.sharing import NodeSharing
+from swarmlet.daemon.superseded import Superseded, ask_epoch, is_promoted_again
 from swarmlet.daemon.twins import Twins
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
@@ -207,6 +208,9 @@ class Node:
             dial=self.calls.open_twin,
             withdraw=withdraw,
         )
+        self._superseded = Superseded.load(settings.state_dir)
+        #: Whether it is to begin again without the log that it kept after a recovery elsewhere.
+        self.rejoins = False
         #: Why its manager waits for `swarmlet unlock` (autolock), which its tasks do not; else "".
         self.lock = LOCKED if credentials.role is CertificateRole.MANAGER and vault.locked else ""
         if credentials.role is CertificateRole.MANAGER and not self.lock:
@@ -236,6 +240,16 @@ class Node:
                 return leader.node
         return self.agent.link.leader
 
+    @property
+    def superseded(self) -> Superseded | None:
+        """Set while this node keeps the log of a swarm that was recovered without it."""
+        return self.manager.superseded if self.manager is not None else self._superseded
+
+    def _has_peers(self) -> bool:
+        if self.manager is not None and self.manager.term is not None:
+            return any(self.manager.term.dispatcher.addresses_seen())
+        return self.agent.link.leader not in (None, self.id)
+
     def name_of(self, id_: str) -> str:
         view = self.agent.find_node(id_)
         return view.name if view is not None else ""
@@ -260,7 +274,7 @@ class Node:
 
     def _state(self) -> ClusterState | None:
         """The replicated state, if this manager has it."""
-        if self.manager is None or self.manager.store.state.cluster is None:
+        if self.manager is None or self.manager.store.state.cluster is None or self.superseded:
             return None
         return self.manager.store.state
 
@@ -448,6 +462,7 @@ class Node:
             pin_image=self.pinner.choose,
             look_up_image=self._look_up_image,
             dial_api=partial(self.calls.dial, looks=True),
+            ask_epoch=partial(ask_epoch, self),
             boundary=self._boundary,
             rng=self._rng,
         )
@@ -459,7 +474,9 @@ class Node:
         own = self.agent.find_node(self.id)
         detour_address, detour_key = self._network.detour.facts
         server, fault = 0, self.lock
-        if self.manager is not None:
+        if self.superseded is not None:
+            fault = ""  # to the recovered swarm it is a worker, with no server of Raft
+        elif self.manager is not None:
             server, fault = self.manager.replica.server, self.manager.fault
         elif self.lock:  # it keeps its place among the managers
             server = next((m.raft_server for m in self.managers() if m.node == self.id), 0)
@@ -504,7 +521,12 @@ class Node:
     def _look_at_role(self) -> None:
         """Get the certificate of the role that the store wants of this node."""
         own = self.agent.find_node(self.id)
-        if own is not None and own.role is not self.role:
+        if (superseded := self.superseded) is not None:
+            if not self.rejoins and is_promoted_again(self, superseded):
+                self.rejoins = True
+                if self.on_role is not None:
+                    self.on_role()
+        elif own is not None and own.role is not self.role:
             self.renewer.hurry()
 
     def _welcomed(self, welcome: Welcome, peer: Peer) -> None:

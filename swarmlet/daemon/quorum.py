@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from swarmlet.api.raftstate import RaftPeer
+from swarmlet.daemon.removal import removed_text
 from swarmlet.model import NodeId
 
 if TYPE_CHECKING:
@@ -54,7 +55,9 @@ def votes_missed_by(node: Node) -> str:
     manager, link = node.manager, node.agent.link
     if manager is not None and link.connected and link.heard_at > manager.led_until:
         return ""
-    return missing_quorum(manager, node.gossip.alive)
+    missing = missing_quorum(manager, node.gossip.alive)
+    # A removed manager hears no others, and must not be told to recover a swarm that is well.
+    return missing and (removed_text(node.agent, node.id) or missing)
 
 
 def missing_quorum(manager: Manager | None, alive: Callable[[], Collection[NodeId]]) -> str:

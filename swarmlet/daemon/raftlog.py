@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.daemon.config import RAFT_FOLDER, remove_log
+from swarmlet.daemon.config import RAFT_FOLDER, SUPERSEDED_NOTE, remove_log
 from swarmlet.identity import Credentials, Role, Vault
 from swarmlet.session import ManagerView
 
@@ -35,6 +35,8 @@ async def see_to_log(
     Returns False if the disk has no room for the log.
     """
     folder = state_dir / RAFT_FOLDER
+    if (state_dir / SUPERSEDED_NOTE).exists():
+        return True  # the log is kept in any role, until the operator lets the node rejoin
     if credentials.role is not Role.MANAGER:
         await trio.to_thread.run_sync(remove_log, state_dir)
         await trio.to_thread.run_sync(vault.forget_log_keys)
@@ -57,6 +59,13 @@ async def see_to_log(
             return False
         logger.error("raft log not made folder=%s reason=%s", folder, exc)
     return True
+
+
+def discard_superseded_log(state_dir: Path, vault: Vault) -> None:
+    """Remove the log that was kept after a recovery elsewhere. Raises OSError."""
+    remove_log(state_dir)
+    vault.forget_log_keys()
+    (state_dir / SUPERSEDED_NOTE).unlink(missing_ok=True)
 
 
 async def run_once_there_is_room(manager: Manager, see: Callable[[], Awaitable[bool]]) -> None:

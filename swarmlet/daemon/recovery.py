@@ -20,10 +20,12 @@ from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.cluster.recovery import read_state
 from swarmlet.api.raftstate import OtherManager, RaftPeer, RaftState, Survey
 from swarmlet.codec import pack
+from swarmlet.daemon.config import SUPERSEDED_NOTE
 from swarmlet.daemon.manager import Manager, cluster_bytes, new_epoch
 from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import raft_peers
 from swarmlet.daemon.removal import removed_text
+from swarmlet.daemon.superseded import own_epoch
 from swarmlet.manager.errors import Conflicting, ControlError, Unavailable
 from swarmlet.model import NodeId, Role
 from swarmlet.session import ManagerView
@@ -86,6 +88,9 @@ class NodeRecovery:
             log_key=manager.log_key.number,
             log_key_changing=manager.log_key.changing,
         )
+
+    def epoch(self) -> int:
+        return own_epoch(self._node) if self._node is not None else 0
 
     def peers(self) -> Mapping[int, RaftPeer]:
         return raft_peers(self._node.manager if self._node is not None else None)
@@ -182,13 +187,15 @@ class NodeRecovery:
 
     async def recover(self, *, force: bool) -> None:
         node, manager = self._manager()
+        if removed := removed_text(node.agent, node.id):
+            raise Conflicting(removed)
+        if not force and manager.superseded is not None:
+            raise Conflicting(manager.fault)
         if not force and await self._has_majority(manager):
             raise Conflicting(
                 "a majority of the managers is there and has a leader, so nothing is lost: take "
                 "dead managers out with `swarmlet node demote` and `swarmlet node rm --force`"
             )
-        if removed := removed_text(node.agent, node.id):
-            raise Conflicting(removed)
         keys, cluster, folder = self._keys(), cluster_bytes(node.cluster_id), self._folder
         server = boot.random_server()
         context = pack(
@@ -203,6 +210,7 @@ class NodeRecovery:
 
         def rewrite() -> None:
             repair.recover_alone(folder, keys, cluster, context=context, new_id=server)
+            (folder.parent / SUPERSEDED_NOTE).unlink(missing_ok=True)
 
         logger.warning("recovering alone node=%s", node.id)
         try:

@@ -9,9 +9,11 @@ nothing, which removes work only under the same guard as any other (agent/assign
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from swarmlet.agent.agent import Agent
 from swarmlet.identity import Credentials, NodeCertificate, Reason, Refused, Role, accept
+from swarmlet.identity.messages import Removed
 from swarmlet.model import NodeId
 from swarmlet.model import Role as NodeRole
 from swarmlet.session import Assign
@@ -30,6 +32,30 @@ def removed_text(agent: Agent, own: NodeId) -> str:
     )
 
 
+async def ask_if_removed(
+    own: Credentials,
+    manager: tuple[str, int],
+    was_manager: Callable[[str], bool],
+    *,
+    floor: float,
+    within: float,
+) -> Removed | None:
+    """Return the answer of the manager at that address; None unless it confirms the removal."""
+
+    def check(certificate: NodeCertificate) -> None:
+        accept(certificate, floor=floor, cluster=own.cluster, role=Role.MANAGER)
+        if not was_manager(certificate.node):
+            raise Refused(
+                Reason.WRONG_ROLE, f"node {certificate.node} was not a manager when this node left"
+            )
+
+    try:
+        return await ask_removed(manager, own.node, own.trust, check=check, within=within)
+    except ConnectFailed as exc:
+        logger.debug("not told whether removed reason=%s", exc)
+        return None
+
+
 async def give_up_if_removed(
     agent: Agent, own: Credentials, manager: tuple[str, int], *, floor: float, within: float
 ) -> None:
@@ -37,19 +63,11 @@ async def give_up_if_removed(
     if not agent.assignment.items:
         return  # given up already
 
-    def check(certificate: NodeCertificate) -> None:
-        accept(certificate, floor=floor, cluster=own.cluster, role=Role.MANAGER)
-        known = agent.find_node(NodeId(certificate.node))
-        if known is None or known.role is not NodeRole.MANAGER:
-            raise Refused(
-                Reason.WRONG_ROLE, f"node {certificate.node} was not a manager when this node left"
-            )
+    def was_manager(id_: str) -> bool:
+        known = agent.find_node(id_)
+        return known is not None and known.role is NodeRole.MANAGER
 
-    try:
-        removed = await ask_removed(manager, own.node, own.trust, check=check, within=within)
-    except ConnectFailed as exc:
-        logger.debug("not told whether removed reason=%s", exc)
-        return
+    removed = await ask_if_removed(own, manager, was_manager, floor=floor, within=within)
     if removed is None:
         return
     logger.warning("removed from the cluster: tasks end, and what they had from it is deleted")

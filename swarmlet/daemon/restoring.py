@@ -7,7 +7,7 @@ come back to it, and those that were managers as well are workers until they are
 from __future__ import annotations
 
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import asdict, replace
 
 import trio
@@ -19,12 +19,20 @@ from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
 from swarmlet.daemon.joining import find_reach, open_journal
 from swarmlet.daemon.logkeys import keys_for_raft
 from swarmlet.daemon.manager import cluster_bytes, new_epoch
-from swarmlet.identity import Credentials, Role, Vault
+from swarmlet.identity import Credentials, NodeCertificate, Role, Vault, accept
+from swarmlet.identity.credentials import joining_context
 from swarmlet.identity.rotation import Phase
+from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.rootrotation import authority_of, trust_of
-from swarmlet.model import Table
+from swarmlet.model import Node, Table
+from swarmlet.model import Role as NodeRole
 from swarmlet.session import ManagerView
 from swarmlet.state import ClusterState, encode_snapshot
+from swarmlet.transport import Protocol
+from swarmlet.transport.dial import dial
+
+#: Seconds for a manager named in the backup to answer.
+KNOCK_SECONDS = 3.0
 
 
 async def restore_cluster(
@@ -36,6 +44,7 @@ async def restore_cluster(
     cluster = state.cluster
     assert cluster is not None
     node = backup.node
+    await _refuse_beside_managers(state)
 
     def lay_down() -> Credentials:
         vault.adopt_key(backup.key)
@@ -66,6 +75,36 @@ async def restore_cluster(
     credentials = await trio.to_thread.run_sync(lay_down)
     membership = Membership(cluster=cluster.id, node=node, settings=settings.where, **asdict(reach))
     return membership, credentials, None
+
+
+async def _refuse_beside_managers(state: ClusterState) -> None:
+    """Raise Conflicting if a manager of the swarm answers where the backup has one."""
+    cluster = state.cluster
+    assert cluster is not None
+    context = joining_context(Protocol.CA, trust_of(cluster))
+    answering: list[str] = []
+
+    async def knock(row: Node) -> None:
+        def check(certificate: NodeCertificate) -> None:
+            accept(certificate, floor=0.0, cluster=cluster.id, role=Role.MANAGER)
+            answering.append(f"{row.facts.hostname} ({row.facts.address})")
+
+        with suppress(OSError):
+            where = row.facts.address, row.facts.port
+            stream, _ = await dial(where, context, Protocol.CA, check=check, within=KNOCK_SECONDS)
+            await trio.aclose_forcefully(stream)
+
+    async with trio.open_nursery() as nursery:
+        for row in state.nodes.values():
+            if NodeRole.MANAGER in (row.role, row.spec.role) and row.facts.address:
+                nursery.start_soon(knock, row)
+    if answering:
+        raise Conflicting(
+            f"the swarm of this backup still has a manager at {', '.join(sorted(answering))}, and "
+            "a restore would make a second swarm. Join this host to it; if it has no leader, run "
+            "`swarmlet recover` there. To go back to the backup all the same, first run `swarmlet "
+            "leave --force` on each manager"
+        )
 
 
 def _signed_by_newest_root(state: ClusterState) -> ClusterState:

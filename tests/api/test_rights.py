@@ -93,7 +93,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         right: sorted(f"{r.method} {r.pattern}" for r in routes if r.right is right)
         for right in Right
     }
-    assert by_right[Right.PUBLIC] == ["GET /_ping", "GET /version"]
+    assert by_right[Right.PUBLIC] == ["GET /_ping", "GET /swarmlet/epoch", "GET /version"]
     assert by_right[Right.HOST] == [
         "GET /swarmlet/recovery",
         "POST /swarm/init",
@@ -118,6 +118,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /swarmlet/images/{name...}",
         "GET /swarmlet/registry",
         "GET /swarmlet/registry/{name...}",
+        "GET /swarmlet/volumes",
         "GET /tasks",
         "GET /tasks/{id}",
     ]

@@ -32,7 +32,7 @@ def node_without_session(**given: Any) -> Mock:
     async def stop(**_: object) -> None:
         await trio.sleep(1)
 
-    node.run, node.stop = run, stop
+    node.run, node.stop, node.rejoins = run, stop, False
     return node
 
 

@@ -53,3 +53,11 @@ def test_a_leader_that_the_session_has_heard_since_is_not_missed(connected, hear
     """Else a change would go to that leader, and the next read to this manager's old copy."""
     own = without_leader(connected=connected, heard_at=heard_at)
     assert ("h1 cannot be reached" in votes_missed_by(own)) is is_missed
+
+
+def test_a_removed_manager_is_not_told_to_recover() -> None:
+    own = without_leader(connected=False)
+    assert "`swarmlet recover`" in votes_missed_by(own)
+    own.agent.find_node.return_value = None
+    assert "was removed" in votes_missed_by(own)
+    assert "recover" not in votes_missed_by(own)

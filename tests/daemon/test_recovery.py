@@ -46,7 +46,7 @@ async def test_an_election_is_not_taken_for_a_lost_majority(
 ) -> None:
     node = Mock(lock="", id="h1", cluster_id="a" * 26, address="10.0.0.1", port=7947)
     node.manager.has_leader = AsyncMock(side_effect=lambda: trio.current_time() >= elected_after)
-    node.manager.status.server = server
+    node.manager.status.server, node.manager.superseded = server, None
     node.manager.status.configuration.all_voters.return_value = [1, 2, 3]
     monkeypatch.setattr(recovery, "removed_text", lambda *_: "")
     restart = AsyncMock(side_effect=Restarted)

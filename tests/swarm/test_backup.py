@@ -34,14 +34,16 @@ async def test_a_backup_restores_the_swarm_on_a_host_with_another_address() -> N
         await eventually(lambda: h3.run(*info, check=False), until=lambda r: "false" in r.stdout)
         containers = h3.main_pids()
         assert len(containers) == 3
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(h1.kill)
-            nursery.start_soon(h2.kill)
 
         new = await s.lab.add_host()
         await new.start_daemon()
         await new.wait_ready()
         restore = ("swarmlet", "restore", str(saved), "--passphrase-file", "-")
+        refused = await new.run(*restore, stdin="pass\n", check=False)
+        assert "still has a manager at h1" in refused.stderr
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(h1.kill)
+            nursery.start_soon(h2.kill)
         await new.run(*restore, stdin="pass\n")
         # The worker finds its manager at the new address, and has just what it had then.
         (task,) = await s.wait_running("web", 1, on=new)

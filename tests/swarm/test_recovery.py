@@ -138,16 +138,35 @@ async def test_the_second_of_two_managers_notices_that_the_first_is_gone_and_tak
         await eventually(h2.container_pids, until=lambda pids: not pids)
 
         await h1.heal()  # it was not lost after all, and has led all the while
-        said = await eventually(
-            lambda: h1.run("swarmlet", "node", "ls"),
-            until=lambda done: "two swarms now" in done.stderr,
-        )
-        assert "h2 went on alone" in said.stderr
-        assert "two swarms now" in (await info(h1))["Error"]
+        await eventually(lambda: info(h1), until=lambda now: "goes on at h2" in now["Error"])
         assert not (await info(h2))["Error"]
-        await h1.run("swarmlet", "leave", "--force")
-        token = await s.token("worker", h2)
-        await h1.run("swarmlet", "join", "--token", token, h2.address)
+        await h2.stop_daemon()  # h1 does not need it to remember
+        await h1.stop_daemon()
+        await h1.start_daemon()
+        await h1.wait_ready()
+        for command in ("config", "create", "late", "-"), ("recover", "--yes"):
+            refused = await h1.run("swarmlet", *command, stdin="x", check=False)
+            assert refused.code
+            assert "`swarmlet node promote h1`" in refused.stderr
+        await h2.start_daemon()
+        await eventually(lambda: info(h1), until=lambda now: now["LocalNodeState"] == "active")
+        assert list((h1.state_dir / "raft").glob("wal-*")), "its log is kept"
+
+        await h2.run("swarmlet", "node", "promote", "h1")
+        await eventually(lambda: h1.run("swarmlet", "config", "create", "late", "-", stdin="x"))
+        await eventually(lambda: raft(h1), until=lambda state: state["Leader"])
+        assert not (await info(h1))["Error"]
+
+        # The other way round, and the old leader is removed while it is off.
+        await h2.kill()
+        await h1.run("swarmlet", "recover", "--yes", "--force")
+        await h1.run("swarmlet", "node", "rm", "--force", "h2")
+        await h2.boot()
+        await h2.start_daemon()
+        await h2.wait_ready()
+        said = await eventually(lambda: info(h2), until=lambda now: "leave --force" in now["Error"])
+        assert "`swarmlet recover`" not in said["Error"]
+        assert (await h2.run("swarmlet", "config", "rm", "late", check=False)).code
 
 
 async def test_four_managers_bear_the_loss_of_two_one_after_the_other():

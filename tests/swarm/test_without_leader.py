@@ -39,7 +39,10 @@ async def test_two_of_four_hosts_lose_their_power_and_the_others_serve_on() -> N
             until=lambda done: done.stdout == "h1 Ready\nh2 Down\nh3 Down\nh4 Ready\n",
         )
         backup = "echo a long passphrase | swarmlet backup --passphrase-file - -o /dev/null"
-        saved = await h1.run("sh", "-c", backup)
+        refused = await h1.run("sh", "-c", backup, check=False)
+        assert refused.code
+        assert "--allow-stale" in refused.stderr
+        saved = await h1.run("sh", "-c", f"{backup} --allow-stale")
         assert "may be old: no manager leads" in saved.stderr
 
         state = partial(h4.run, "swarmlet", "info", "--format", "{{.Swarm.LocalNodeState}}")

@@ -122,7 +122,8 @@ def _decide_for_client(right: Right, here: LocalStatus, *, forwarded: bool) -> D
         return Refuse(
             503,
             "This node is not a swarm manager. Worker nodes can't be used to view or modify "
-            f"cluster state. Run this on a manager: {managers_of(here)}.",
+            f"cluster state. Run this on a manager: {managers_of(here)}."
+            + (f" Note: {here.error}" if here.error else ""),
         )
     if forwarded:
         return Refuse(508, "this call was already forwarded once; see `swarmlet node ls`")

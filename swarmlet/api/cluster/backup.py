@@ -1,6 +1,6 @@
 """/swarmlet/backup and /swarmlet/restore: the whole swarm in one sealed file.
 
-POST /swarmlet/backup    {"Passphrase": …}; answers with the file
+POST /swarmlet/backup    {"Passphrase": …, "AllowStale": false}; answers with the file
 POST /swarmlet/restore   the file; X-Passphrase in base64, ?listen=&advertise= as in /swarm/init
 """
 
@@ -20,11 +20,17 @@ PASSPHRASE_HEADER = "x-passphrase"
 
 async def make_backup(call: Call) -> Answer:
     fields = Fields(await call.request.body.json())
-    phrase = fields.text("Passphrase")
+    phrase, allow_stale = fields.text("Passphrase"), fields.flag("AllowStale")
     fields.done()
     if not phrase:
         raise ApiError(400, "Passphrase: is missing; the backup holds all secrets of the swarm")
     data, doubt = await call.node.backup(phrase)
+    if doubt and not allow_stale:
+        raise ApiError(
+            503,
+            "no leader confirms that this manager has the latest changes; `swarmlet backup "
+            f"--allow-stale` saves what it has: {doubt}",
+        )
     if len(data) > FILE_BYTES_MAX:
         raise ApiError(
             409,

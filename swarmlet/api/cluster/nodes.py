@@ -42,7 +42,7 @@ async def list_nodes(call: Call) -> Answer:
     nodes.sort(key=lambda node: (node.facts.hostname, node.id))
     answer = await json_list_response(write_node(node, view, leader, peers) for node in nodes)
     here = call.node.status
-    # Such as a second swarm, which explains the nodes that are down here.
+    # What is wrong with the leader itself may explain what the list shows.
     return with_warning(answer, here.error) if here.is_leader and here.error else answer
 
 

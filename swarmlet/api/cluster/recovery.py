@@ -1,5 +1,6 @@
 """/swarmlet/raft and /swarmlet/recovery: a manager's copy of the state, and its last resort.
 
+GET  /swarmlet/epoch      which history of the swarm this node is in; a recovery begins a new one
 GET  /swarmlet/raft       how this manager's server of Raft stands
 GET  /swarmlet/recovery   the same, and what the other managers say
 POST /swarmlet/recovery   make this manager the only one; ?force=1 also beside a leader
@@ -46,6 +47,10 @@ def read_state(document: Any) -> RaftState:
     )
 
 
+async def inspect_epoch(call: Call) -> Answer:
+    return json_response({"Epoch": call.node.recovery.epoch()})
+
+
 async def inspect_raft(call: Call) -> Answer:
     return json_response(write_state(call.node.recovery.state()))
 
@@ -71,6 +76,8 @@ async def recover(call: Call) -> Answer:
 
 
 ROUTES = (
+    # Public, because the recovered swarm takes the old leader that asks for a worker.
+    Route("GET", "/swarmlet/epoch", inspect_epoch, Right.PUBLIC),
     Route("GET", "/swarmlet/raft", inspect_raft, Right.NODE),
     Route("GET", "/swarmlet/recovery", survey, Right.HOST),
     Route("POST", "/swarmlet/recovery", recover, Right.HOST),
