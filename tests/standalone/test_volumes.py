@@ -202,9 +202,11 @@ async def test_damaged_files_cost_no_data_and_the_host_can_leave_its_swarm() -> 
         assert [path.read_bytes() for path in records] == [b"rot", b"rot"]
         await b.docker("rm", "rotten", unnamed[:12])
         assert not any(path.parent.exists() for path in records)
-        await b.docker("volume", "prune", "-f", "--filter", "all=true")
-        assert await b.out("volume", "ls", "-q") == "fast"
+        prune = "volume", "prune", "-f", "--filter", "all=true"
+        assert "nothing was pruned" in await b.refused(*prune)  # its services may need them
         await b.swarmlet("leave", "--force")
+        await b.docker(*prune)
+        assert await b.out("volume", "ls", "-q") == "fast"
         assert not [name for name in of_swarm if (state / name).exists()]
 
 
