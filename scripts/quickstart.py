@@ -1,4 +1,4 @@
-"""Three hosts become a swarm, run a service, lose a host and heal: what a user would type.
+"""Three hosts become a swarm, lose one, and heal without losing data: what a user would type.
 
 Every command that is typed is printed with its answer. Any failure ends it with the reason and a
 non-zero exit; whatever the end, nothing is left behind, unless --keep asks for it.
@@ -30,6 +30,9 @@ REPLICAS = 3
 SERVER = ["busybox", "httpd", "-f", "-p", "80", "-h", "/www"]
 #: A task that asks for http://web/ again and again; busybox-static's wget crashes, nc does not.
 ASK = r"while sleep 0.2; do printf 'GET / HTTP/1.0\r\n\r\n' | nc web 80 | tail -n 1; done"
+#: A stand-in for a database: it serves what its volume has.
+STORE = ["busybox", "httpd", "-f", "-p", "80", "-h", "/data"]
+ORDER = "order 1: two coffees"
 ANSWER = re.compile(r"hello (\S+) from (\S+)")
 #: Seconds after which a step that makes no progress has failed.
 PATIENCE = 45.0
@@ -60,7 +63,9 @@ class Story:
         await self.timed("published port of every host answered", self.request_ports)
         await self.timed("asked by name from inside a task", self.request_by_name)
         await self.timed("docker client", self.use_docker)
+        await self.timed("a service with a volume has data", self.store_an_order)
         await self.lose_a_host()
+        await self.timed("power back until the data is served again", self.get_the_host_back)
 
     async def start_daemons(self) -> None:
         for host in self.lab.hosts:
@@ -163,6 +168,30 @@ class Story:
             expected = self.victim.name if words[0] == "node" else "web"
             if expected not in said.stdout:
                 raise Failure(f"docker {shlex.join(words)} does not show {expected}")
+
+    async def store_an_order(self) -> None:
+        """Have a service with a volume on the host that will lose its power."""
+        options = f"--name db --mount source=orders,target=/data --publish {PORT + 1}:80"
+        options += " --stop-grace-period 1s --update-monitor 1s --no-resolve-image"
+        place = f"node.hostname=={self.victim.name}"
+        create = ["swarmlet", "service", "create", *options.split(), "--constraint", place]
+        await self.type(self.first, *create, *STORE)
+        write = f"echo {ORDER} > /data/index.html; sync"
+        await self.type(self.first, "swarmlet", "exec", "db", "sh", "-c", write)
+        # From here on only its data keeps it on that host.
+        await self.type(self.first, "swarmlet", "service", "update", "--constraint-rm", place, "db")
+
+    async def get_the_host_back(self) -> None:
+        listed = await self.type(self.first, "swarmlet", "service", "ls")
+        if f"waits for volume orders on node {self.victim.name}" not in listed.stdout:
+            raise Failure("the service with a volume does not wait for its host")
+        print(f"\n{self.victim.name}: the power is back", flush=True)
+        await self.victim.boot()
+        await self.victim.start_daemon()
+        curl = "curl", "--silent", "--max-time", "2", f"http://{self.first.address}:{PORT + 1}/"
+        await eventually(partial(self.lab.client, *curl), within=PATIENCE)
+        if ORDER not in (await self.type_outside(*curl)).stdout:
+            raise Failure("the service with a volume has lost its data")
 
     async def lose_a_host(self) -> None:
         survivors = [host for host in self.lab.hosts if host is not self.victim]

@@ -51,7 +51,6 @@ else:
 
 #: The version of this build, which is written down when it is built. Asking the installed
 #: package for it (importlib.metadata) would cost each process a megabyte.
-VERSION: str
 try:
     from swarmlet._version import VERSION as VERSION
 except ImportError:  # a source tree that was never installed

@@ -550,6 +550,8 @@ class TaskAssignment:
     drained: bool = False  # no load balancer sends to it any more
     part: str = ""  # the companion of which its node has made *template*; "": the task itself
     log_only: bool = False  # stopped, or of a job's earlier run: files and anonymous volumes go
+    #: Whether its anonymous volumes belong to its replica, and so pass to the next task.
+    keeps_volumes: bool = False
 
     @property
     def name(self) -> str:

@@ -28,6 +28,7 @@ import msgpack
 from swarmlet.codec import BadMessage, PieceReader, encoder_of, pack, unpack_untrusted
 from swarmlet.lineage import Successor
 from swarmlet.model import (
+    Binding,
     Cluster,
     Config,
     ContainerEndpoint,
@@ -70,6 +71,7 @@ CLASSES: dict[Table, type[Any]] = {
         Config,
         ImageTag,
         ContainerEndpoint,
+        Binding,
     )
 }
 
@@ -79,7 +81,11 @@ SNAPSHOT_FORMAT = 1
 SCHEMA: Final = 25
 #: Tables that the first SCHEMA did not have, with the one that brought them. An older manager can
 #: apply no change of them, so they are used once all managers know them (manager/levels.py).
-SINCE: Final[Mapping[Table, int]] = {Table.IMAGE_TAG: 9, Table.CONTAINER_ENDPOINT: 9}
+SINCE: Final[Mapping[Table, int]] = {
+    Table.IMAGE_TAG: 9,
+    Table.CONTAINER_ENDPOINT: 9,
+    Table.BINDING: 25,
+}
 #: Bytes of a change that a user asks for, and of one that the managers need themselves: a record
 #: that a user has filled to the limit must still take its next state, or its removal.
 CHANGE_BYTES_MAX: Final = 512 * 1024
@@ -199,6 +205,10 @@ class ClusterState:
     @property
     def join_tokens(self) -> Mapping[str, JoinToken]:
         return self.rows(Table.JOIN_TOKEN)
+
+    @property
+    def bindings(self) -> Mapping[str, Binding]:
+        return self.rows(Table.BINDING)
 
     @property
     def ingress(self) -> Network | None:

@@ -282,6 +282,7 @@ PURE = {
     "swarmlet/manager/gossippreset.py",
     "swarmlet/manager/decisions.py",
     "swarmlet/manager/placement.py",
+    "swarmlet/manager/bindings.py",
     "swarmlet/manager/homes.py",
     "swarmlet/manager/orders.py",
     "swarmlet/manager/reaper.py",

@@ -23,6 +23,7 @@ async def test_three_hosts_become_a_swarm_that_loses_one_and_heals(
     assert "h2# swarmlet join --token SWL1-" in told.out
     steps = dict(FIGURE.findall(told.out))
     assert "power cut until 3/3 on the others" in steps
+    assert "power back until the data is served again" in steps
     assert "Nothing left" in told.out
 
 

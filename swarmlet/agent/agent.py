@@ -128,7 +128,7 @@ class Agent:
             hear_time=hear_time,
             boundary=boundary,
         )
-        self._replicas: Replicas = Replicas(journal, volumes, self.link.poke)
+        self._replicas: Replicas = Replicas(node, journal, volumes, self.link.poke)
 
     @property
     def assignment(self) -> Assignment:
@@ -193,7 +193,8 @@ class Agent:
         await self.link.wait_connected()
 
     def _report(self, task: TaskId, seen: Observation) -> None:
-        self._replicas.see(task, seen, self.assignment)
+        if (entry := self.worker.tasks.get(task)) is not None:
+            self._replicas.see(task, seen, self.assignment, entry.data)
         self.network.serve(task, seen.ready)
         self.network.mesh_servers.report(task, seen)
 

@@ -16,6 +16,7 @@ from swarmlet.agent import building
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import as_asked, merge_healthcheck
 from swarmlet.agent.hostfiles import HostFiles
+from swarmlet.agent.replicavolumes import name_of
 from swarmlet.agent.standalone.devices import Handed
 from swarmlet.agent.standalone.records import (
     BY_MOUNT,
@@ -329,11 +330,15 @@ _VOLUME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 
 
 def _mount_points(task: TaskAssignment) -> Iterator[MountPoint]:
-    """A volume without a name is the container's alone, and goes with its task (filling.py)."""
+    """A volume without a name is its replica's, or else goes with its task (filling.py)."""
     beginning = f"{task.id}-{task.part}-" if task.part else f"{task.id}-"
     for index, mount in enumerate(task.template.container.mounts):
-        own = mount.type is MountType.VOLUME and not mount.source
-        yield _usable(replace(mount, source=f"{beginning}{index}") if own else mount)
+        if mount.type is not MountType.VOLUME or mount.source:
+            yield _usable(mount)
+        elif task.keeps_volumes:
+            yield _usable(replace(mount, source=name_of(task, plain_path(mount.target))))
+        else:
+            yield _usable(replace(mount, source=f"{beginning}{index}"))
 
 
 def point_of(mount: Mount) -> MountPoint:

@@ -15,7 +15,7 @@ from swarmlet.agent.lifecycle import Exit, Phase, Progress
 from swarmlet.agent.probes import Gate
 from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.agent.standing import Standing
-from swarmlet.model import End, Observation, TaskId, TaskState
+from swarmlet.model import Desired, End, Observation, TaskId, TaskState
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
 from swarmlet.session import TaskAssignment
@@ -74,6 +74,7 @@ class Entry:
     noted: tuple[str, Standing] | None = None  # as in Part
     gone: TaskAssignment | None = None  # what *task* was before it left the assignment
     has_files: bool = False  # it has ended, and more than its log was kept
+    data: frozenset[str] = frozenset()  # the node-local volumes that it writes to
 
     @property
     def key(self) -> str:
@@ -113,6 +114,20 @@ class Entry:
                 for one in containers
             )
         )
+
+    def precedes(self, other: Entry) -> bool:
+        """Whether this task is being stopped, and *other* takes its slot and writes to its data."""
+        own, next_ = self.task or self.gone, other.task
+        if own is None or next_ is None or own.slot != next_.slot:
+            return False
+        is_stopped = self.task is None or own.desired > Desired.RUNNING
+        is_alive = self.progress.phase is not Phase.ENDED
+        return is_stopped and is_alive and not self._mounted.isdisjoint(other.data)
+
+    @property
+    def _mounted(self) -> set[str]:
+        configs = [self.config, *(part.config for part in self.parts.values())]
+        return {point.source for config in configs if config for point in config.mounts}
 
     def is_news(self, task: TaskAssignment | None) -> bool:
         """Whether its loop has to look at *task*, which is to take the place of the one here.

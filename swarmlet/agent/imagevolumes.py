@@ -1,34 +1,37 @@
 """The volumes that a task's container has because its image says VOLUME.
 
-Each container has new ones, which go with its files. A task that is started again on its node so
-begins with what the image has, as the new task does that Docker would make.
+They belong to the task's replica (replicavolumes.py). A container of a job, or of a service whose
+volumes are caches, has new ones, which go with its files.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import PurePosixPath
 
 from swarmlet.agent.building import volume_path
 from swarmlet.agent.ids import dotted, task_of
+from swarmlet.agent.replicavolumes import name_of
 from swarmlet.agent.standalone.records import MountKind, MountPoint
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, Stored, look, open_in, real_path
-from swarmlet.model import ContainerTemplate
 from swarmlet.model.validation import path_of
 from swarmlet.runtime.state import ContainerState
+from swarmlet.session import TaskAssignment
 
 #: What the runtime mounts for every container.
 OF_KERNEL = ("/dev", "/proc", "/sys")
 
 
 def plan(
-    container: str, template: ContainerTemplate, declared: Collection[str], image: Stored
+    container: str, task: TaskAssignment, declared: Collection[str], image: Stored
 ) -> list[MountPoint]:
     """Return the volumes of a new *container*, whose *image* has *declared* them.
 
     Blocks. Raises OSError.
     """
+    template = task.template.container
     taken = [*OF_KERNEL, *(mount.target for mount in template.mounts)]
     taken += [path_of(secret, "secrets") for secret in template.secrets]
     taken += [path_of(config, "configs") for config in template.configs]
@@ -41,6 +44,8 @@ def plan(
         return [path for path in free if _may_be_folder(root, path)]
 
     places = look(image, find)
+    if task.keeps_volumes:
+        return [_point(name_of(task, path), path) for path in places]
     return [_point(f"{_beginning(container)}{n}", path) for n, path in enumerate(places)]
 
 
@@ -69,10 +74,28 @@ def free_places(declared: Mapping[str, str], taken: Mapping[str, str]) -> list[s
 
 
 def of_container(state: ContainerState) -> list[MountPoint]:
-    """Return those that a container has: one that the first release made has none."""
+    """Return those that are a container's alone, and go with its files."""
+    return [point for point in _volumes(state) if point.source.startswith(_beginning(state.id))]
+
+
+def as_mounted(asked: Sequence[MountPoint], state: ContainerState) -> tuple[MountPoint, ...]:
+    """Return the mounts of a container: those *asked* for, then the volumes of its image.
+
+    Anonymous volumes get the names that they had when the container was made.
+    """
+    mounted = {point.target: point for point in _volumes(state)}
+    named = [
+        replace(point, source=mounted.pop(point.target).source)
+        if point.target in mounted
+        else point
+        for point in asked
+    ]
+    return *named, *mounted.values()
+
+
+def _volumes(state: ContainerState) -> Iterator[MountPoint]:
     volumes = (mount for mount in state.spec.mounts if mount.type == "volume")
-    points = (_point(PurePosixPath(mount.source).parent.name, mount.target) for mount in volumes)
-    return [point for point in points if point.source.startswith(_beginning(state.id))]
+    return (_point(PurePosixPath(mount.source).parent.name, mount.target) for mount in volumes)
 
 
 def _beginning(container: str) -> str:

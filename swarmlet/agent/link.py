@@ -482,7 +482,10 @@ class Link:
             # Once the leader has an Ack or the host, it places replicas by what it has heard.
             replicas = self._replicas()
             if changed := ReplicaNews.between(replicas_told, replicas):
-                await stream.send(Status(replicas=changed))
+                is_whole, gone = changed.is_whole, changed.gone
+                for came in in_pieces(changed.came, lambda replica: replica.bytes_max):
+                    await stream.send(Status(replicas=ReplicaNews(came, gone, is_whole)))
+                    is_whole, gone = False, ()
             replicas_told = replicas
             reported.set()
             if (host := self._host()) != self._host_told:

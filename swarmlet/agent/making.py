@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
@@ -11,10 +11,10 @@ from functools import partial
 import trio
 
 from swarmlet.agent import container as containers
-from swarmlet.agent import filling, imagevolumes, templates
+from swarmlet.agent import filling, imagevolumes, replicavolumes, templates
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.doors import Doors, doors_of
-from swarmlet.agent.entry import Entry
+from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.hostfiles import read_host_files
 from swarmlet.agent.imaging import Images, UnpackedImage
@@ -31,7 +31,8 @@ from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageError
-from swarmlet.model import HOST_NETWORK, Desired, Mount, MountType, PortConfig
+from swarmlet.model import ACCESS, HOST_NETWORK, Desired, Mount, MountType, PortConfig
+from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
@@ -61,6 +62,7 @@ class Making:
         self._network = network
         self._assignment = assignment
         self._choosing = trio.Lock()
+        self._renaming = trio.Lock()
         # One thread: with many, the loop would wait for Python's lock behind each of them.
         self._templating = FairTurns(1)
         self._turns = FairTurns(MAKING_AT_ONCE)
@@ -78,11 +80,26 @@ class Making:
         address = self._place.address() if on_host else self._address_of(task)
         return partial(templates.fill_in, task, self._place, address=address, lenient=True)
 
-    def claim_volumes(self, entry: Entry) -> None:
-        """Keep the task's volumes from being removed for as long as it is meant to run."""
-        self._volumes.claims.pop(entry.id, None)
+    async def pass_volumes_to_replica(self, entry: Entry) -> None:
+        """Keep the anonymous volumes of a task that was started when they still went with it."""
+        task = entry.task
+        if task is None or not task.keeps_volumes or entry.progress.phase is Phase.ENDED:
+            return
+        holders: list[tuple[TaskAssignment, Entry | Part]] = [(task, entry)]
+        made = (one for one in task.template.companions if one.name in entry.parts)
+        holders += ((containers.part_of(task, one, "host"), entry.parts[one.name]) for one in made)
+        for part, holder in holders:
+            if replicavolumes.of_task_alone(part, holder.config):
+                async with self._renaming:
+                    assert holder.config is not None
+                    rename = partial(replicavolumes.take_over, part, holder.config, self._volumes)
+                    holder.config = await trio.to_thread.run_sync(rename)
+
+    async def claim_volumes(self, entry: Entry) -> None:
+        """Keep the task's volumes from being removed while it is to run, and note its data."""
         task = entry.task
         if task is None or task.desired > Desired.RUNNING or entry.progress.phase is Phase.ENDED:
+            self._volumes.claims.pop(entry.id, None)
             return
         # Those that an image asks for are known only once a container was made.
         configs = [entry.config, *(part.config for part in entry.parts.values())]
@@ -93,8 +110,25 @@ class Making:
             )
             with suppress(UnusableTemplate):  # its start will say so
                 points += containers.points_of(self._filling(replace(task, template=mounting))())
-        if names := {point.source for point in points if point.kind is MountKind.VOLUME}:
+        points = [point for point in points if point.kind is MountKind.VOLUME]
+        names = {point.source for point in points}
+        if names and names != self._volumes.claims.get(entry.id):
             self._volumes.claims[entry.id] = names
+            entry.data = await trio.to_thread.run_sync(self._data_among, entry.id, points)
+            entry.is_told = False  # the report of its replica goes by these
+
+    def _data_among(self, task: str, points: Iterable[MountPoint]) -> frozenset[str]:
+        """The volumes that outlive *task* and hold data that no other node has. Blocks.
+
+        A volume that was created by hand may be an NFS share, though the service only names it.
+        """
+
+        def is_local(point: MountPoint) -> bool:
+            record = self._volumes.find(point.source)
+            return is_of_one_node(point.volume_options or (record.options if record else {}))
+
+        written = (point for point in points if not point.read_only or ACCESS in point.labels)
+        return frozenset(one.source for one in written if task not in one.source and is_local(one))
 
     async def image_of(self, task: TaskAssignment, tell: Callable[[str], None]) -> UnpackedImage:
         """*tell* hears how far it is. Raises ImageError."""
@@ -116,7 +150,7 @@ class Making:
         """From what an earlier daemon made the container of *state*."""
         try:
             config = containers.recall(task, self._place, self._images.config, state.spec)
-            return replace(config, mounts=(*config.mounts, *imagevolumes.of_container(state)))
+            return replace(config, mounts=imagevolumes.as_mounted(config.mounts, state))
         except Exception as exc:
             # The image is gone, say: `inspect` shows less, and the container runs on.
             level = logging.WARNING if state.exit is None else logging.DEBUG
@@ -192,7 +226,7 @@ class Making:
         more: list[MountPoint] = []
         if declared:
             view = await trio.to_thread.run_sync(filling.view_of, image.layers, self._volumes)
-            more = await trio.to_thread.run_sync(imagevolumes.plan, id_, own, declared, view)
+            more = await trio.to_thread.run_sync(imagevolumes.plan, id_, task, declared, view)
             config = replace(config, mounts=(*config.mounts, *more))
             asked += [Mount(type=MountType.VOLUME, target=point.target) for point in more]
         if config.devices or config.privileged:
@@ -218,7 +252,8 @@ class Making:
         except Exception:
             # Without a manager the task is tried again and again, each time with new volumes.
             self._volumes.leave(id_)
-            await filling.remove_unused(self._volumes, (p.source for p in more))
+            if not task.keeps_volumes:
+                await filling.remove_unused(self._volumes, (p.source for p in more))
             raise
         finally:
             self._chosen.pop(id_, None)

@@ -123,6 +123,7 @@ class Worker:
         )
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
+        self._ended = Bell()
         self._endings = Endings(network)
         self._stopping = Stopping(
             supervisor=supervisor,
@@ -257,7 +258,8 @@ class Worker:
 
     async def _look(self, entry: Entry) -> None:
         """Do what is next for the task."""
-        self._making.claim_volumes(entry)
+        await self._making.pass_volumes_to_replica(entry)
+        await self._making.claim_volumes(entry)
         if not entry.is_told:
             self._tell(entry)
         if entry.progress.phase is Phase.EXITED and entry.parts:
@@ -374,6 +376,9 @@ class Worker:
         assert entry.image is not None
         image, container = entry.image, container_id(task.id, entry.progress.attempt)
         task = await self._making.fill_in(task)
+        if task.keeps_volumes and (image.config.volumes or entry.data or task.template.companions):
+            for other in self._others_of_replica(task):  # before this one makes empty volumes
+                await self._making.pass_volumes_to_replica(other)
 
         async def make() -> None:
             if entry.progress.attempt:  # a server may have gone since it was prepared
@@ -392,6 +397,8 @@ class Worker:
 
     async def _begin(self, entry: Entry, task: TaskAssignment) -> bool:
         """Wait for what comes before the task's own container; return whether that may start."""
+        if entry.data and not await self._interruptible(entry, partial(self._await_volumes, entry)):
+            return False
         self._reach(entry, TaskState.STARTING, "starting")
         if task.template.companions:
             tell = partial(self._reach, entry, TaskState.STARTING)
@@ -404,6 +411,24 @@ class Worker:
             entry.progress = replace(entry.progress, phase=Phase.PREPARED)
             return False
         return True
+
+    def _others_of_replica(self, task: TaskAssignment) -> list[Entry]:
+        return [
+            other
+            for other in self._entries.values()
+            if other.task is not None and other.id != task.id
+            if (other.task.service, other.task.slot) == (task.service, task.slot)
+        ]
+
+    async def _await_volumes(self, entry: Entry) -> None:
+        """Wait until no earlier task writes to the volumes of *entry*.
+
+        The leader starts a task after its predecessor has ended, but gives up on one that it does
+        not hear of, and does not know the task of a removed service as a predecessor.
+        """
+        while any(other.precedes(entry) for other in self._entries.values()):
+            self._reach(entry, entry.reached, "waits until an earlier task has left its volumes")
+            await self._ended.wait()
 
     async def _start(self, entry: Entry, task: TaskAssignment) -> None:
         entry.image = entry.image or await self._making.image_of(task, lambda _: None)
@@ -465,6 +490,7 @@ class Worker:
         keeps = is_well and task is not None and keeps_files(task.template.restart)
         entry.has_files = keeps and bool(entry.container)
         entry.progress = replace(entry.progress, phase=Phase.ENDED)
+        self._ended.ring()
         entry.error = entry.error or error
         if state is TaskState.SHUTDOWN:
             recall_failure(entry)
@@ -565,6 +591,7 @@ class Worker:
         self._network.detach(entry.id)
         await filling.clear_volumes(self._volumes, entry.id)
         self._entries.pop(entry.id, None)
+        self._ended.ring()
         self._cleared.ring()
 
     def _reach(self, entry: Entry, state: TaskState, message: str) -> None:

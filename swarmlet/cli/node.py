@@ -185,7 +185,7 @@ def update(
     """Change the availability, the role or the labels of a node.
 
     With --availability drain it waits until the node's tasks have stopped.
-    Their volumes stay on the node.
+    Replicas that have data on the node do not move: they wait until it is active again.
 
     swarmlet node update --availability drain h2
     swarmlet node update --label-add zone=north h2
@@ -206,17 +206,17 @@ def update(
 
 
 def _warn_of_volumes(app: App, node: str, name: str) -> None:
-    """A database that starts empty on another node looks healthy."""
-    from swarmlet.stack.claims import has_data_on_node
-
-    filters = {"node": {node: True}, "desired-state": {"running": True}}
-    here = {task["ServiceID"] for task in app.client.get("/tasks", brief=True, filters=filters)}
-    specs = (one["Spec"] for one in app.client.get("/services") if one["ID"] in here)
-    moving = (spec for spec in specs if "Replicated" in spec["Mode"])
-    if names := ", ".join(sorted(spec["Name"] for spec in moving if has_data_on_node(spec))):
+    """Say before the drain which replicas will stop rather than move."""
+    bound = [
+        f"{service['Spec']['Name']}.{one['Slot']} ({', '.join(one['Volumes'])})"
+        for service in app.client.get("/services")
+        for one in service.get("Bindings") or ()
+        if one["NodeID"] == node
+    ]
+    if bound:
         progress(
-            f"warning: the volumes of {names} stay on {name}; tasks that move to another node "
-            "start without that data"
+            f"warning: these replicas have volumes on {name}, so they stop and wait until it is "
+            f"active again: {', '.join(bound)}"
         )
 
 

@@ -38,6 +38,8 @@ FAILURES_MAX = 3
 NO_NODE_SECONDS = 10.0
 #: Seconds that the leader has to make a successor for a task that had failed before.
 SUCCESSOR_SECONDS = 5.0
+#: Seconds that a replica may wait for its data: its node may only be opening a new session.
+BOUND_SECONDS = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +86,7 @@ class Convergence:
         self._was_stable = False
         self._no_node_since: float | None = None
         self._stuck_since: float | None = None
+        self._held_since: float | None = None
 
     def forgive(self, tasks: Sequence[Document]) -> None:
         """Let the failures so far be no reason to stop waiting while the swarm keeps trying."""
@@ -101,6 +104,8 @@ class Convergence:
 
         The places *waiting* for their nodes are not waited for here.
         """
+        if error := self._held_by_data(service, now):
+            return Look((), error=error)
         if _is_job(service):
             return self._step_job(service, tasks, nodes, now)
         status = service.get("UpdateStatus") or {}
@@ -138,6 +143,7 @@ class Convergence:
         # A node starts a task again by itself, and between two looks it runs: only the count tells.
         has_failed_since, self._failures = failures > self._failures, failures
         is_stable = running == wanted and not (_is_global(service) and not current)
+        is_stable = is_stable and self._held_since is None
         if is_stable and not (has_failed_since and self._stable_since is not None):
             return self._verify(service, lines, state, now, may_end=wanted > 0 or not waiting)
         is_next_node = _is_global(service) and state in UNDER_WAY and not has_failed_since
@@ -146,6 +152,21 @@ class Convergence:
         self._stable_since = None
         error = left_out or self._hopeless(service, tasks, current)
         return Look(tuple(lines), error=error or self._given_up(service, current, now))
+
+    def _held_by_data(self, service: Document, now: float) -> str:
+        """Name a replica that waits for the node with its volumes, once that has lasted."""
+        held = next((one for one in service.get("Bindings") or () if one["Waiting"]), None)
+        if held is None or self._held_since is None:
+            self._held_since = now if held else None
+        if held is None or self._held_since is None or now - self._held_since < BOUND_SECONDS:
+            return ""
+        replica, advice = f"{self._name}.{held['Slot']}", ""
+        if "--abandon-data" not in held["Waiting"]:
+            advice = (
+                ". It starts when that node can run it, but this command stops waiting; `swarmlet "
+                f"service update --abandon-data {replica}` starts it elsewhere without that data"
+            )
+        return f"{replica} {held['Waiting']}{advice}"
 
     def _given_up(self, service: Document, current: Mapping[str, Document], now: float) -> str:
         """Name a task that failed before the change and gets no successor, once all others run."""
@@ -241,7 +262,11 @@ class Convergence:
             # The leader still watches the last tasks. Or, of a global service, there are nodes
             # whose turn has not come: they have no new task to count.
             return Look(tuple(lines))
-        verified = (*lines, Line("verify", f"Service {self._name} converged"))
+        verified = (
+            *lines,
+            *_bound_lines(service),
+            Line("verify", f"Service {self._name} converged"),
+        )
         if state.startswith("rollback") and not self._wants_rollback:
             reason = (service.get("UpdateStatus") or {}).get("Message", "")
             return Look(verified, done=True, error=f"{self._name} was rolled back: {reason}")
@@ -295,6 +320,17 @@ class Convergence:
         )
 
 
+def _bound_lines(service: Document) -> list[Line]:
+    """Say which nodes the replicas of *service* are bound to from now on."""
+    bindings = service.get("Bindings") or []
+    nodes = list(dict.fromkeys(one["Hostname"] for one in bindings))[:BARS_MAX]
+    if not nodes:
+        return []
+    where = f"node{'s' * (len(nodes) > 1)} {', '.join(nodes)}"
+    volumes = f"volume{'s' * (len(bindings[0]['Volumes']) > 1)} {', '.join(bindings[0]['Volumes'])}"
+    return [Line("data", f"{service['Spec']['Name']} is bound to {where} by {volumes}")]
+
+
 def rotation_lines(swarm: Document, nodes: Sequence[Document]) -> list[Line]:
     """How far the nodes have moved to the newest root certificate."""
     wanted = swarm["TLSInfo"]
@@ -326,7 +362,7 @@ def _failures_of(task: Document) -> int:
 def awaited_nodes(service: Document, nodes: Sequence[Document]) -> set[str]:
     """The nodes that are away, if tasks of *service* wait for theirs."""
     own = service["Spec"].get("Swarmlet") or {}
-    is_pinned = own.get("Offline") == "pin"
+    is_pinned = own.get("Offline") == "pin" or "Bindings" in service
     if "Replicated" not in service["Spec"]["Mode"] or not (is_pinned or own.get("ReplaceAfter")):
         return set()
     return {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.base import for_each, refused
 from swarmlet.cli.changing import change
@@ -206,6 +207,12 @@ def _with_update_defaults(options: dict[str, Any]) -> dict[str, Any]:
 @other_options
 @option("--force", is_flag=True, help="Replace all tasks even if nothing has changed.")
 @option("--rollback", is_flag=True, help="Undo the last update.")
+@option(
+    "--abandon-data",
+    is_flag=True,
+    help="Start the replicas that wait for their volumes on other nodes, without that data. "
+    "Name one replica as SERVICE.SLOT.",
+)
 @_registry_auth
 @_no_resolve_image
 @_detach
@@ -213,17 +220,20 @@ def _with_update_defaults(options: dict[str, Any]) -> dict[str, Any]:
 @refused(REFUSED)
 @argument("service_", metavar="SERVICE")
 @pass_app
-def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -> None:
+def update(
+    app: App, service_: str, detach: bool, quiet: bool, abandon_data: bool, **options: Any
+) -> None:
     """Change a service. Its tasks are replaced step by step.
 
     swarmlet service update --image nginx:1.27 web
     swarmlet service update --env-add MODE=test --publish-rm 80 web
+    swarmlet service update --abandon-data db.1
     """
-    current = app.client.get(f"/services/{service_}")
+    current, slot = _find_replica(app, service_, may_have_slot=abandon_data)
     if options["rollback"]:
         _refuse_others_beside_rollback(options)
         _update(app, current, rollback=True)
-    else:
+    elif _given(options) or not abandon_data:
         names = options["network_rm"]
         options["network_rm"] = _ids_of_networks(app, names)
         typed = dict(zip(options["network_rm"], names, strict=True))
@@ -240,10 +250,25 @@ def update(app: App, service_: str, detach: bool, quiet: bool, **options: Any) -
                 progress(f"WARNING: {said}: service {spec['Name']} has no such entry")
 
         current = change(app, f"/services/{current['ID']}", send, current)
+    if abandon_data:  # after the update, whose constraints may be why a replica has to move
+        answer = app.client.post(f"/swarmlet/services/{current['ID']}/abandon-data", slot=slot)
+        for notice in answer.get("Warnings") or ():
+            progress(notice)
     print(service_, flush=True)
     if not detach:
         wanted = options["rollback"]
         _watch(app, {current["ID"]: current["Spec"]["Name"]}, quiet=quiet, wants_rollback=wanted)
+
+
+def _find_replica(app: App, name: str, *, may_have_slot: bool) -> tuple[Any, int | None]:
+    """Return the service that *name* means, and the slot if it is SERVICE.SLOT."""
+    service, _, slot = name.rpartition(".")
+    try:
+        return app.client.get(f"/services/{name}"), None
+    except Refused as exc:
+        if exc.status != 404 or not (may_have_slot and service and is_number(slot)):
+            raise
+    return app.client.get(f"/services/{service}"), int(slot[:9])
 
 
 def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[tuple[str, str]]:
@@ -271,12 +296,16 @@ def _change_spec(spec: dict[str, Any], options: dict[str, Any]) -> list[tuple[st
     return missed
 
 
-def _refuse_others_beside_rollback(options: dict[str, Any]) -> None:
+def _given(options: dict[str, Any]) -> list[str]:
+    """The options of `update` that the user has typed."""
     # 0 is a value like any other, and so is the False of --no-tty.
     valued = {"replicas", "max_concurrent", *(scalar.name for scalar in SCALARS)}
     unsaid = {name: (None,) if name in valued else (None, (), False) for name in options}
-    given = [k for k, v in options.items() if v not in unsaid[k] and k != "rollback"]
-    if given:
+    return [name for name, value in options.items() if value not in unsaid[name]]
+
+
+def _refuse_others_beside_rollback(options: dict[str, Any]) -> None:
+    if given := [name for name in _given(options) if name != "rollback"]:
         flag = given[0].replace("_", "-")
         raise Misuse(f"--rollback restores the previous spec as it was; leave out --{flag}")
 

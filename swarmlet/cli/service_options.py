@@ -223,8 +223,9 @@ SCALARS: tuple[Scalar, ...] = (
     *_update_scalars("update", "UpdateConfig", "update"),
     *_update_scalars("rollback", "RollbackConfig", "rollback"),
     # What only swarmlet knows:
-    Scalar("--offline", "Swarmlet.Offline", Choice("keep", "pin"),
-           "When a node is lost: run its tasks elsewhere (keep), or wait for it (pin)."),
+    Scalar("--offline", "Swarmlet.Offline", Choice("keep", "pin", "move"),
+           "When a node is lost: tasks with data on it wait and others move (keep), all wait "
+           "(pin), or all move because their volumes are caches (move)."),
     Scalar("--replace-after", "Swarmlet.ReplaceAfter", DURATION,
            "How long a node must be lost before its tasks run elsewhere, such as 1m."),
     Scalar("--drain-connections", "Swarmlet.DrainConnections", DURATION,

@@ -69,7 +69,14 @@ def ls(app: App, filters: Any, format_: str, quiet: bool, no_trunc: bool) -> Non
     swarmlet service ls
     """
     services = app.client.get("/services", status=True, filters=filters_query(filters))
-    show([service_row(s, no_trunc) for s in services], LS_COLUMNS, format_, quiet=quiet)
+    show_services([service_row(s, no_trunc) for s in services], format_, quiet=quiet)
+
+
+def show_services(rows: Sequence[Mapping[str, str]], format_: str, *, quiet: bool) -> None:
+    """Docker's table, with one more column while there is something to explain."""
+    has_status = any(row["Status"] for row in rows) or "Status" in format_
+    columns = (*LS_COLUMNS, ("STATUS", "Status")) if has_status else LS_COLUMNS
+    show(rows, columns, format_, quiet=quiet)
 
 
 def service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
@@ -82,7 +89,8 @@ def service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
     if mode in JOBS:
         completed = status.get("CompletedTasks", 0)
         total = spec["Mode"][mode].get("TotalCompletions", desired + completed)
-        replicas += f" ({completed}/{total} completed)"
+        failed = f", {count} failed" if (count := status.get("FailedTasks")) else ""
+        replicas += f" ({completed}/{total} completed{failed})"
     return {
         "ID": short_id(service["ID"], no_trunc),
         "Name": spec["Name"],
@@ -90,7 +98,17 @@ def service_row(service: Mapping[str, Any], no_trunc: bool) -> dict[str, str]:
         "Replicas": f"{replicas} (max {limit} per node)" if limit else replicas,
         "Image": short_image(spec["TaskTemplate"]["ContainerSpec"]["Image"], no_trunc),
         "Ports": _ports_of(service),
+        "Status": _waiting_text(service) or status.get("Message", ""),
     }
+
+
+def _waiting_text(service: Mapping[str, Any]) -> str:
+    """Name the first replica that waits for its data."""
+    waiting = [one for one in service.get("Bindings") or () if one["Waiting"]]
+    if not waiting:
+        return ""
+    others = f"; {len(waiting) - 1} more in `service ps`" if len(waiting) > 1 else ""
+    return f"{service['Spec']['Name']}.{waiting[0]['Slot']} {waiting[0]['Waiting']}{others}"
 
 
 def _ports_of(service: Mapping[str, Any]) -> str:
@@ -226,6 +244,7 @@ def _task_row(
     since = ago(parse_time(status["Timestamp"]), now)
     state = f"{status['State'].capitalize()} {since[:1].lower()}{since[1:]}".strip()
     ports = (status.get("PortStatus") or {}).get("Ports") or ()
+    error = status.get("Err", "")
     return {
         "ID": short_id(task["ID"], no_trunc),
         "Name": name,
@@ -233,7 +252,8 @@ def _task_row(
         "Node": nodes.get(node, node),
         "DesiredState": task["DesiredState"].capitalize(),
         "CurrentState": f"{state}, {remark}" if (remark := remark_on(task)) else state,
-        "Error": short_error(status.get("Err", ""), no_trunc),
+        # Cut short, the reason why a replica waits would lack its volume and its node.
+        "Error": short_error(error, no_trunc or error.startswith("waits for volume")),
         "Ports": _ports_text(ports),
     }
 
@@ -316,6 +336,10 @@ def pretty_service(service: Mapping[str, Any], networks: Mapping[str, str]) -> l
         ("Endpoint mode", "" if endpoint_mode == "vip" else endpoint_mode),
         ("Addresses", " ".join(v["Addr"] for v in service["Endpoint"].get("VirtualIPs", ()))),
         ("Ports", _ports_of(service)),
+        *(
+            ("Bound", f"{spec['Name']}.{one['Slot']} to {one['Hostname']}")
+            for one in service.get("Bindings") or ()
+        ),
         ("When a node is lost", ours.get("Offline", "")),
         ("Network", _bandwidth(ours)),
         ("Runtime", ours.get("Runtime", "")),

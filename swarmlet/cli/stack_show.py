@@ -19,7 +19,7 @@ from swarmlet.cli.base import (
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import by_name, show
 from swarmlet.cli.service_logs import log_options, show_logs
-from swarmlet.cli.service_show import LS_COLUMNS, PS_COLUMNS, service_row, task_rows, tasks_of
+from swarmlet.cli.service_show import PS_COLUMNS, service_row, show_services, task_rows, tasks_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def services(app: App, stack: str, filters: Any, format_: str, quiet: bool, no_t
     swarmlet stack services shop
     """
     found = _services(app, stack, filters, status=True)
-    show(by_name(service_row(one, no_trunc) for one in found), LS_COLUMNS, format_, quiet=quiet)
+    show_services(by_name(service_row(one, no_trunc) for one in found), format_, quiet=quiet)
 
 
 @command()

@@ -7,15 +7,17 @@ daemon reads them, and what is left is a difference.
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import field, replace
+from pathlib import PurePosixPath
 from typing import Any
 
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.errors import SpecError
-from swarmlet.model import NAMESPACE
+from swarmlet.model import NAMESPACE, Replicated, ReplicatedJob
+from swarmlet.model.localvolumes import data_volumes, keeps_anonymous_volumes
 from swarmlet.model.secretvariables import PLACEHOLDER
 from swarmlet.model.validation import check_service
 from swarmlet.quickclass import dataclass
@@ -126,6 +128,20 @@ def _check(spec: Document, present: Present) -> None:
             raise SpecError("placement.preferences", fault)
     except SpecError as exc:
         raise SpecError(f"service {spec['Name']}: {exc.path}", exc.reason) from None
+
+
+def binding_notice(spec: Document, present: Present, image_volumes: Iterable[str]) -> str:
+    """Say which volumes will bind the replicas of a service to their nodes; "" if none will."""
+    read = read_service_spec(named(spec, present))
+    if not isinstance(read.mode, Replicated | ReplicatedJob):
+        return ""
+    volumes = [mount.source or mount.target for mount in data_volumes(read)]
+    if keeps_anonymous_volumes(read):
+        targets = [mount.target for one in read.task.containers for mount in one.mounts]
+        paths = map(PurePosixPath, image_volumes)
+        volumes += (str(path) for path in paths if not any(map(path.is_relative_to, targets)))
+    names = ", ".join(dict.fromkeys(volumes))
+    return f"each replica is bound to its node by {names}" if names else ""
 
 
 def service_update(wanted: Document, current: Document, *, resolves: bool) -> Document:

@@ -8,8 +8,9 @@ The life of a task
     1. orchestrator.py sees a service with a slot that no task fills, and decides NewTask
        (places.py; for the runs of a job, jobs.py).
     2. scheduler.py finds a node for it: the least loaded (candidates.py) of those that
-       fitting.py allows; or it says in words why there is none, which `service ps` shows. A pinned
-       slot keeps its node (homes.py). On mixed processors its image counts, too (survey.py).
+       fitting.py allows; or it says in words why there is none, which `service ps` shows. A replica
+       stays on the node that has its data (bindings.py), and so does a pinned one
+       (homes.py). On mixed processors its image counts, too (survey.py).
     3. changes.py makes a guarded change of each decision; allocator.py gives the task its addresses
        in the same change. Raft agrees on it.
     4. assignments.py works out what that means for each node, and dispatcher.py tells the nodes

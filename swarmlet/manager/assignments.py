@@ -64,6 +64,7 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.model.identifiers import digest_in
+from swarmlet.model.localvolumes import keeps_anonymous_volumes
 from swarmlet.quickclass import dataclass
 from swarmlet.session import (
     ClusterView,
@@ -490,6 +491,7 @@ class Assignments:
             registry_auth=login_of(service, template),
             drained=bool(drained),
             log_only=log_only,
+            keeps_volumes=service is not None and keeps_anonymous_volumes(service.spec),
         )
 
     def _image_items(self, digest: str, node: NodeId) -> Items:

@@ -31,6 +31,7 @@ from swarmlet.manager.decisions import (
     Run,
     SetDesired,
     SetUpdate,
+    Store,
     straight,
 )
 from swarmlet.manager.errors import Exhausted
@@ -50,6 +51,7 @@ from swarmlet.model import (
     revision_id,
 )
 from swarmlet.model.identifiers import ID_ALPHABET, ID_CHARACTERS
+from swarmlet.model.localvolumes import local_volumes
 from swarmlet.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, ClusterState, Draft
 
 #: Decisions in one change, a step of some milliseconds: others have their turn behind it. A task is
@@ -152,7 +154,7 @@ def subject_of(decision: Decision) -> Object:
             return task
         case Connect(node):
             return node
-        case Relist(row=row) | Forget(row=row):
+        case Relist(row=row) | Store(row=row) | Forget(row=row):
             return row
 
 
@@ -189,6 +191,8 @@ def _enact(
             draft.put(dataclasses.replace(node, ingress=endpoint, updated_at=now))
         case Relist(row):
             draft.put(dataclasses.replace(row, removed=False, updated_at=now))
+        case Store(row):
+            draft.put(row)
         case Forget(row):
             draft.delete(row)
 
@@ -307,6 +311,7 @@ def put_spec(
         registry_auth=carry_login(service.registry_auth, _image(service.spec), _image(spec)),
         # Another schedule, or the end of a pause, makes up for nothing.
         due_at=service.due_at if spec.schedule == service.spec.schedule else now,
+        has_local_volumes=_local_volumes_after(service, spec),
         updated_at=now,
     )
     if replaces:
@@ -330,6 +335,13 @@ def put_size(draft: Draft, service: Service, spec: ServiceSpec, now: float) -> S
     )
     draft.put(changed)
     return changed
+
+
+def _local_volumes_after(service: Service, spec: ServiceSpec) -> bool | None:
+    """That the volumes of *service* are remote was found out for those mounts, and no others."""
+    if local_volumes(spec) == local_volumes(service.spec):
+        return service.has_local_volumes
+    return service.has_local_volumes or None
 
 
 def _image(spec: ServiceSpec) -> str:

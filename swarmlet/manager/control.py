@@ -30,6 +30,7 @@ from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import RotationRefused
 from swarmlet.manager import (
     autolock,
+    bindings,
     containerendpoints,
     imagetags,
     levels,
@@ -58,6 +59,7 @@ from swarmlet.manager.rows import check_version, cluster_of, find_row, refuse_ta
 from swarmlet.manager.view import View
 from swarmlet.manager.writing import Unchanged, Writer
 from swarmlet.model import (
+    Binding,
     Cluster,
     ClusterSpec,
     Config,
@@ -241,9 +243,25 @@ class Control:
         changed = await self._write(write, bytes_max=STEP_BYTES_MAX)
         if not known or changed.ports != known.ports:
             self.warnings += [fault.advice for fault in port_faults(self.view, changed, ())]
+        if known and changed.spec.task.placement != known.spec.task.placement:
+            self.warnings += bindings.placement_warnings(self.view, changed)
         if changed != known:
             logger.info("service updated id=%s spec_version=%d", service, changed.spec_version)
         return changed
+
+    async def abandon_data(self, service: ServiceId, slot: int | None) -> None:
+        """Let the replica in *slot*, or all that wait for their volumes, start without them."""
+        freed: list[Binding] = []
+
+        def write(state: ClusterState, draft: Draft) -> Service:
+            current: Service = find_row(state, Table.SERVICE, service)
+            view = dataclasses.replace(self.view, state=state)
+            freed[:] = bindings.abandon(view, draft, current, slot)
+            return current
+
+        await self._remove(write)
+        self.warnings += bindings.abandon_notices(self.view, freed)
+        logger.warning("data abandoned replicas=%s", ",".join(binding.id for binding in freed))
 
     async def remove_service(self, service: ServiceId) -> None:
         def write(state: ClusterState, draft: Draft) -> Service:

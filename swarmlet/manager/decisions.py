@@ -157,6 +157,13 @@ class Relist:
 
 
 @dataclass(frozen=True, slots=True)
+class Store:
+    """Write *row* as it is."""
+
+    row: Object
+
+
+@dataclass(frozen=True, slots=True)
 class Forget:
     row: Object
 
@@ -172,6 +179,7 @@ Decision: TypeAlias = (
     | Run
     | Connect
     | Relist
+    | Store
     | Forget
 )
 

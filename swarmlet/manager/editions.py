@@ -44,7 +44,7 @@ def _edition(state: ClusterState, id_: VersionId) -> object:
         spec = service.spec
         run = service.spec_version if spec.is_job else None
         found += spec.name, spec.labels, service.registry_auth, service.ports, run
-        found.append(spec.mode == Replicated(0))
+        found += spec.mode == Replicated(0), spec.offline
     if service is not None and service.spec_version == id_[1]:
         template, ports = service.spec.task, service.ports
     elif (revision := state.revisions.get(revision_id(*id_))) is not None:

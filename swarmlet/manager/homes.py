@@ -1,8 +1,8 @@
-"""The node that a slot belongs to: with `--offline pin` its tasks stay there, with their data.
+"""The node that a slot goes back to although no data binds it there (for that, see bindings.py).
 
-Other slots with a volume of their node only prefer it. Pure. It is not stored, but read from the
-slot's tasks; the reaper keeps the one that tells it. For a slot that has no tasks any more, the
-nodes tell who has its volumes.
+Pure. A slot with `--offline pin` stays on its node, and one with a cache or a read-only volume
+prefers it. The node is not stored, but read from the slot's tasks; the reaper keeps the one that
+tells it. For a slot that has no tasks any more, the nodes tell who has its volumes.
 """
 
 from __future__ import annotations
@@ -10,22 +10,19 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable
 from operator import itemgetter
 
-from swarmlet.docker.volumes import is_of_one_node
 from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Cluster,
     Desired,
-    Mount,
-    MountType,
     NodeId,
     OfflinePolicy,
     Replicated,
-    ReplicatedJob,
     Service,
     Task,
     TaskState,
 )
+from swarmlet.model.localvolumes import has_slots, is_bound, local_volumes
 from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
 from swarmlet.quickclass import dataclass
 
@@ -54,19 +51,10 @@ def is_pinned(service: Service | None) -> bool:
 
 
 def has_home(service: Service | None) -> bool:
-    """Whether its slots are pinned, or keep data in named volumes that other nodes do not have."""
-    if service is None or not isinstance(service.spec.mode, Replicated | ReplicatedJob):
+    """Whether its slots are pinned, or use volumes that other nodes do not have."""
+    if service is None or not has_slots(service):
         return False
-    return is_pinned(service) or any(
-        _is_local_volume(mount)
-        for container in service.spec.task.containers
-        for mount in container.mounts
-    )
-
-
-def _is_local_volume(mount: Mount) -> bool:
-    is_local = is_of_one_node(mount.driver_options)
-    return mount.type is MountType.VOLUME and bool(mount.source) and is_local
+    return is_pinned(service) or is_bound(service) or bool(local_volumes(service.spec))
 
 
 def told_replicas(view: View, names: Container[str]) -> dict[str, list[tuple[NodeId, Replica]]]:
@@ -96,7 +84,7 @@ def former_homes(
     for (node, replica), pause in paced(told):
         yield from pause
         if replica.slot in slots and not marks.isdisjoint(replica.marks):
-            since = _in_order(view.state.cluster, replica.since)
+            since = recency_of(view.state.cluster, replica)
             found.setdefault(replica.slot, []).append((since, node, replica))
     sources = (mount.source for one in template.containers for mount in one.mounts)
     have_own = any(".Task.Slot" in source or ".Task.Ordinal" in source for source in sources)
@@ -111,8 +99,9 @@ def former_homes(
     return homes
 
 
-def _in_order(cluster: Cluster | None, since: tuple[int, ...]) -> tuple[int, ...]:
-    """Return *since* with the rank of its epoch, which is a random number. Unknown ones are old."""
+def recency_of(cluster: Cluster | None, replica: Replica) -> tuple[int, ...]:
+    """Return when *replica* last started, for sorting. Epochs are random; unknown ones are old."""
+    since = replica.since
     if cluster is None or not since:
         return since
     epochs = [*cluster.past_epochs, cluster.epoch]

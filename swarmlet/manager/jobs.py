@@ -20,6 +20,7 @@ from swarmlet.model import (
     Desired,
     NodeId,
     NodeState,
+    OfflinePolicy,
     Overlap,
     ReplicatedJob,
     Schedule,
@@ -32,6 +33,9 @@ from swarmlet.model import (
 PLACED_WITHIN = 30.0
 #: Seconds after a task's end in which an earlier run gets its next one, also from a new leader.
 FOLLOWED_WITHIN = 60.0
+#: Seconds for which `forbid` takes a task on a node that is down to be running. Without an end, one
+#: dead box would stop the schedule for good.
+DOWN_NODE_HOLDS_UP = 900.0
 
 
 def begin_due_run(
@@ -72,7 +76,10 @@ def _holds_up(view: View, service: Service, task: Task, due: float) -> bool:
     node = view.state.nodes.get(task.node)
     if node is None or node.state is not NodeState.DOWN:
         return True
-    return is_wanted(task) and not task.only_node and not find_loss(view, service, task)
+    if not is_wanted(task) or task.only_node or find_loss(view, service, task):
+        return False
+    is_recent = view.now - node.state_since < DOWN_NODE_HOLDS_UP
+    return is_recent or service.spec.offline is OfflinePolicy.PIN or service.spec.replace_after > 0
 
 
 def _fits_nowhere(task: Task, at: float) -> bool:

@@ -23,6 +23,7 @@ import trio
 from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.codec import pack
 from swarmlet.manager import (
+    bindings,
     encrypting,
     gossipkeys,
     levels,
@@ -158,6 +159,7 @@ class Leadership:
     async def run_roles(self) -> None:
         """Keep the state as the services want it, until cancelled."""
         roles: tuple[Role, ...] = (
+            bindings.record,  # first: the reaper forgets the tasks that confirm a node's report
             reaper.reap_in_steps,
             orchestrator.reconcile_in_steps,
             self._schedule,

@@ -15,7 +15,15 @@ from typing import TypeAlias
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
-from swarmlet.model import ClusterSpec, Network, Node, Role, ServiceSpec, TaskTemplate
+from swarmlet.model import (
+    ClusterSpec,
+    Network,
+    Node,
+    OfflinePolicy,
+    Role,
+    ServiceSpec,
+    TaskTemplate,
+)
 from swarmlet.model.attachments import SYSCTLS_OPTION
 from swarmlet.model.networkchecks import has_small_mtu
 from swarmlet.model.validation import VALUE_SIGNS
@@ -116,6 +124,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
     """Refuse a service that an older manager could not see to. Raises BadRequest."""
     if spec.is_job:
         require(state, JOBS, "jobs")
+    if spec.offline is OfflinePolicy.MOVE:
+        require(state, SAFE_DEFAULTS, "services with --offline move")
     if spec.schedule is not None:
         require(state, SCHEDULES, "jobs on a schedule")
     if spec.task.companions:

@@ -13,6 +13,7 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
+from swarmlet.model.localvolumes import writes_local_data
 
 
 def config_of(service: Service) -> UpdateConfig:
@@ -24,9 +25,11 @@ def config_of(service: Service) -> UpdateConfig:
 def order_of(service: Service, config: UpdateConfig) -> UpdateOrder:
     """Start-first cannot be with a given port of the host: the old task still holds it.
 
-    Nor where a pinned task and its successor may not both fit on their node, nor where a
-    global service is limited to one task a node.
+    Nor where both tasks would write to one volume, nor where a pinned task and its successor may
+    not both fit on their node, nor where a global service is limited to one task a node.
     """
+    if config.order is UpdateOrder.STOP_FIRST or writes_local_data(service):
+        return UpdateOrder.STOP_FIRST
     task = service.spec.task
     needs_room = task.reserved != Resources() or task.placement.max_replicas_per_node
     if is_pinned(service) and (needs_room or any(one.devices for one in task.containers)):

@@ -19,8 +19,6 @@ from swarmlet.model import (
     Desired,
     Global,
     NodeState,
-    OfflinePolicy,
-    Replicated,
     ReplicatedJob,
     RestartCondition,
     RestartPolicy,
@@ -29,6 +27,7 @@ from swarmlet.model import (
     TaskState,
     UpdateOrder,
 )
+from swarmlet.model.localvolumes import is_replaced_when_lost
 from swarmlet.quickclass import dataclass
 
 #: Seconds after which a task has held: failing after that is not a crash loop to slow down.
@@ -54,6 +53,9 @@ def find_loss(view: View, service: Service, task: Task) -> Loss | None:
     node = view.state.nodes.get(task.node)
     if node is None:
         return Loss(told=False)
+    is_down, is_job = node.state is NodeState.DOWN, isinstance(service.spec.mode, ReplicatedJob)
+    if is_down and is_job and not is_replaced_when_lost(service):
+        return None  # not even by a drain: the node cannot confirm that the task has stopped
     template = service.spec.task
     if task.spec_version != service.spec_version:
         template = view.state.template_of(task) or template
@@ -61,11 +63,8 @@ def find_loss(view: View, service: Service, task: Task) -> Loss | None:
         return Loss(told=True)
     if isinstance(service.spec.mode, Global) and missed_update(service, task, node):
         return Loss(told=True)
-    if node.state is NodeState.DOWN and isinstance(service.spec.mode, Replicated | ReplicatedJob):
-        overdue = view.now - node.state_since >= service.spec.replace_after
-        if service.spec.offline is OfflinePolicy.KEEP and overdue:
-            return Loss(told=False)
-    return None
+    is_overdue = is_down and view.now - node.state_since >= service.spec.replace_after
+    return Loss(told=False) if is_overdue and is_replaced_when_lost(service) else None
 
 
 def fill(view: View, service: Service, tasks: list[Task], new: NewTask) -> Decisions:

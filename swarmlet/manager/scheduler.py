@@ -8,12 +8,13 @@ user reads in `service ps`.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Set
 from dataclasses import replace
 from functools import cache, cached_property, partial
 from itertools import chain
 from typing import TypeAlias
 
+from swarmlet.manager.bindings import Bindings, stale_text, waiting_text
 from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
 from swarmlet.manager.census import Census, census_of
 from swarmlet.manager.crews import Crew
@@ -56,6 +57,7 @@ from swarmlet.manager.hosts import ports_in_use, swarm_ports, unreserved_first
 from swarmlet.manager.placement import NodeIndex, may_keep
 from swarmlet.manager.view import View, is_wanted, place_key
 from swarmlet.model import (
+    Binding,
     Desired,
     Node,
     NodeId,
@@ -68,6 +70,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
+from swarmlet.model.localvolumes import is_bound
 from swarmlet.state import ClusterState, by_service
 
 #: Where a task finds ports that its service does not name; published ones are below (ports.py).
@@ -116,11 +119,11 @@ class Misfits:
         return {id_: why for id_, (_, _, why) in self._known.items() if why}
 
     def add(self, task: Task, service: Service, explanation: str) -> None:
-        """Not where more counts: a revision, or the other tasks of a pinned slot.
+        """Not where more counts: a revision, or the node that a slot belongs to.
 
         Without an *explanation* the task only lacks room: it is tried again, but not read again.
         """
-        if task.spec_version == service.spec_version and not is_pinned(service):
+        if task.spec_version == service.spec_version and not has_home(service):
             self._known[task.id] = task, service, explanation
 
 
@@ -148,13 +151,14 @@ def schedule_in_steps(
     pinned = {id_ for id_ in asked if is_pinned(services.get(id_))}
     homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
     homes = yield from _homes(view, attempt, census, places, homed)
+    bound = yield from _bound(view, attempt, census, places.bindings, waiting)
     yield
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there;
     # and of these first those whose predecessors have ended, since the free room was theirs.
     waiting.sort(
         key=lambda t: (
-            t.service not in pinned or t.id not in homes,
+            t.id not in bound and (t.service not in pinned or t.id not in homes),
             not t.only_node,
             t.id not in homes,
             t.id in homes and homes[t.id].is_taken,
@@ -169,15 +173,31 @@ def schedule_in_steps(
         if number % PLACED_A_STEP == 0:
             yield
         home, heard_by = homes.get(task.id), task.created_at + HOSTS_PATIENCE
-        if task.service in unheard and (home is None or home.was_given_up) and view.now < heard_by:
+        is_known = task.id in bound or (home is not None and not home.was_given_up)
+        if task.service in unheard and not is_known and view.now < heard_by:
             decisions.wake(heard_by)
             continue
-        match attempt(task, partial(_place, view, places, misfits, task, home)):
+        siblings = census.crews[task.service].places[place_key(task)].values()
+        match attempt(task, partial(_place, view, places, misfits, task, siblings, home)):
             case Place() as place:
                 decisions.append(place)
             case str(explanation):
                 explanations[task.id] = explanation
     return decisions, explanations
+
+
+def _bound(
+    view: View, attempt: Attempt, census: Census, bindings: Bindings, waiting: Iterable[Task]
+) -> Steps[set[TaskId]]:
+    """Those of the *waiting* tasks that can only run on the node that has their data."""
+    found = set()
+    for task, pause in paced(waiting):
+        yield from pause
+        if (service := view.state.services.get(task.service)) is not None and has_home(service):
+            siblings = census.crews[task.service].places[place_key(task)].values()
+            if attempt(task, partial(bindings.find, service, task.slot, siblings)):
+                found.add(task.id)
+    return found
 
 
 def _homes(
@@ -216,22 +236,35 @@ def _homes(
 
 
 def _place(
-    view: View, places: _Places, misfits: Misfits, task: Task, home: Home | None
+    view: View,
+    places: _Places,
+    misfits: Misfits,
+    task: Task,
+    siblings: Collection[Task],
+    home: Home | None,
 ) -> Place | str | None:
-    """The placement of *task*, or why there is none."""
-    if home is not None and (at_home := places.go_home(task, home)) is not None:
+    """The placement of *task*, or why there is none. *siblings* are the tasks of its slot."""
+    service = view.state.services.get(task.service)
+    if service is None:
+        return None  # the orchestrator retires it
+    # Asked again here: a task that was placed a moment ago may have a volume that this one shares.
+    if binding := places.bindings.find(service, task.slot, siblings):
+        return places.at_binding(task, binding)
+    stale = {} if task.only_node else places.bindings.stale_copies(service, task.slot)
+    may_return = home is not None and not is_bound(service) and home.node not in stale
+    if home and may_return and (at_home := places.go_home(task, home)) is not None:
         return at_home
     if places.awaits_images(task):
         return None
-    candidates = places.candidates_for(task)
+    candidates = places.candidates_for(task, without=stale.keys())
     if candidates is None:
-        return None  # the orchestrator retires it
+        return None
     chosen = candidates.take()
     if chosen is None:
         explanation = candidates.explanation
-        lasting = "" if candidates.has_able_nodes else explanation
-        misfits.add(task, view.state.services[task.service], lasting)
-        return explanation
+        lasting = "" if candidates.has_able_nodes or stale else explanation
+        misfits.add(task, service, lasting)
+        return explanation + stale_text(view, stale)
     return places.settle(task, chosen, candidates.version)
 
 
@@ -262,6 +295,7 @@ class _Places:
     ) -> None:
         self._view = view
         self._loads = loads
+        self.bindings = Bindings(view)
         #: The slots that are to try other nodes.
         self._failing = {
             (version_id(task), task.slot) for task in waiting if task.attempt >= TRIES_BEFORE_MOVING
@@ -294,11 +328,18 @@ class _Places:
         elif now - task.updated_at < FAILURES_WINDOW:
             load.blame(id_, 1)
 
-    def candidates_for(self, task: Task) -> Candidates | None:
-        """The nodes for *task*; None if its service is gone."""
+    def candidates_for(self, task: Task, *, without: Set[NodeId]) -> Candidates | None:
+        """The nodes for *task*, *without* some; None if its template is gone."""
         version = self._version_of(task)
-        if version is None or task.service not in self._view.state.services:
+        if version is None:
             return None
+        if without:
+            self._candidates.pop(task.service, None)  # its heap does not learn of this task
+            others = (load for id_, load in self._loads.items() if id_ not in without)
+            pool = Pool(self._view, others, self._needs_of(version))
+            if count := len(self._loads.keys() & without):
+                pool.refused["abandoned volume"] = count
+            return Candidates(pool, version, self._used_by(task.service))
         if task.only_node:
             only = [load for load in [self._loads.get(task.only_node)] if load is not None]
             return Candidates(Pool(self._view, only, version.needs), version, ())
@@ -364,6 +405,28 @@ class _Places:
     @cached_property
     def _in_use_somewhere(self) -> set[HostPort]:
         return {port for node in self._loads for port in ports_in_use(self._view, node)}
+
+    def at_binding(self, task: Task, binding: Binding) -> Place | str | None:
+        """Put *task* on the node that has its data, or say why it waits."""
+        load, version = self._loads.get(binding.node), self._version_of(task)
+        if version is None:
+            return None
+        if load is None:
+            return waiting_text(binding, "")
+        if reason := why_unfit(self._view, load.node, version.needs):
+            return waiting_text(binding, reason)
+        if reason := why_full(load, version):
+            is_soon_free = binding.node in self._stopping_on
+            return _waiting_for(load, reason) if is_soon_free else waiting_text(binding, reason)
+        load.take(version)
+        self._candidates.pop(task.service, None)  # its heap does not know of this task
+        return self.settle(task, load, version)
+
+    @cached_property
+    def _stopping_on(self) -> set[NodeId]:
+        """The nodes with a task that is about to end and leave its room, such as a predecessor."""
+        tasks = self._view.state.tasks.values()
+        return {task.node for task in tasks if task.outcome is None and not is_wanted(task)}
 
     def go_home(self, task: Task, home: Home) -> Place | str | None:
         """Put *task* on its node, or say why it waits; None: it has to go elsewhere."""
@@ -447,6 +510,7 @@ class _Places:
     def settle(self, task: Task, load: Load, version: Version) -> Place:
         """The placement of *task* on the node that has taken it."""
         self._given[task.service].add(load.node.id)
+        self.bindings.note_placed(task.service, load.node.id)
         self._tried.clear()
         return Place(task, load.node.id, self._choose_ports(load, version))
 

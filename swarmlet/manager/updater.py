@@ -58,7 +58,9 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
     UpdateStatus,
+    binding_id,
 )
+from swarmlet.model.localvolumes import is_bound
 from swarmlet.quickclass import dataclass
 
 UNDER_WAY = {UpdatePhase.UPDATING, UpdatePhase.ROLLBACK_STARTED}
@@ -221,7 +223,8 @@ def _reopen(view: View, service: Service, crew: Crew) -> Decisions:
 
 def _waits_for_nodes(service: Service) -> bool:
     is_replicated = isinstance(service.spec.mode, Replicated)
-    return is_pinned(service) or (is_replicated and service.spec.replace_after > 0)
+    waits = is_pinned(service) or is_bound(service) or service.spec.replace_after > 0
+    return is_replicated and waits
 
 
 def _crowded_out(
@@ -387,11 +390,15 @@ def _slots_away(view: View, service: Service, crew: Crew) -> Steps[set[PlaceKey]
     """The slots that wait for their node. They are updated when it is back (_reopen)."""
     if not _waits_for_nodes(service):
         return set()
-    pinned, patience = is_pinned(service), service.spec.replace_after
+    pinned, bound, patience = is_pinned(service), is_bound(service), service.spec.replace_after
     present = (crew.sole_where(version, partial(_takes_tasks, view)) for version in crew.sole)
     away = set()
     for slot, pause in paced(crew.places.keys() - set[PlaceKey]().union(*present)):
         yield from pause
+        if bound:
+            if _waits_for_data(view, service, crew.places[slot].values()):
+                away.add(slot)
+            continue
         last = last_at_home(crew.places[slot].values())
         node = view.state.nodes.get(last.node) if last else None
         if last is None or node is None or _takes_tasks(view, node.id):
@@ -401,6 +408,22 @@ def _slots_away(view: View, service: Service, crew: Crew) -> Steps[set[PlaceKey]
         if (pinned or (is_old and has_time)) and may_keep(service.spec.task, node):
             away.add(slot)
     return away
+
+
+def _waits_for_data(view: View, service: Service, tasks: Iterable[Task]) -> bool:
+    """Whether the bound replica with these *tasks* is on a node that takes no tasks now.
+
+    One whose node does not meet the new constraints is not meant: it holds up the update, so that a
+    wrong constraint does not stop every replica.
+    """
+    for task in filter(is_wanted, tasks):
+        binding = view.state.bindings.get(binding_id(service.spec.name, task.slot))
+        id_ = task.node or (binding.node if binding is not None else NodeId(""))
+        node = view.state.nodes.get(id_)
+        is_active = node is not None and node.spec.availability is Availability.ACTIVE
+        if id_ and not (is_active and view.is_up(id_)):
+            return True
+    return False
 
 
 def _takes_tasks(view: View, id_: NodeId) -> bool:

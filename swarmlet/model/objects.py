@@ -51,6 +51,7 @@ class Table(enum.StrEnum):
     CONFIG = "config"
     IMAGE_TAG = "image_tag"
     CONTAINER_ENDPOINT = "container_endpoint"
+    BINDING = "binding"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -266,6 +267,9 @@ class Service:
     due_at: float = 0.0  # when its latest run was due, or since when its schedule counts
     run_version: int = 0  # the *spec_version* of that run; of another one no tasks are made
     settled_after: int = -1  # the version before the last change of its spec; -1: not known
+    #: Whether its tasks write to node-local volumes, where only their nodes can tell: an image may
+    #: declare a VOLUME, and a volume's name may stand for an NFS share. None: the spec tells.
+    has_local_volumes: bool | None = None
 
     @property
     def due_version(self) -> int:
@@ -506,6 +510,35 @@ def endpoint_id(container: str, network: str) -> str:
     return f"{container}.{network}"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Binding:
+    """The node that has the volumes of one replica.
+
+    It is keyed by the service's name, so it outlives the replica's tasks and the service itself.
+    """
+
+    table: ClassVar[Table] = Table.BINDING
+
+    id: str  # binding_id(service, slot)
+    version: int = 0
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    service: str = ""
+    slot: int = 0
+    service_id: ServiceId = ServiceId("")  # of the service that used the volumes last
+    node: NodeId = NodeId("")  # "": the data was given up, and the next task may start anywhere
+    hostname: str = ""  # for messages after the node was removed
+    volumes: tuple[str, ...] = ()
+    marks: tuple[int, ...] = ()  # replicas.volume_marks()
+    has_anonymous: bool = False  # some of *volumes* have no name in the spec
+    #: Nodes that still have a copy that was given up. No replica is newly placed on such a copy.
+    abandoned: tuple[NodeId, ...] = ()
+
+
+def binding_id(service: str, slot: int) -> str:
+    return f"{service}.{slot}"
+
+
 Object: TypeAlias = (
     Cluster
     | Node
@@ -519,4 +552,5 @@ Object: TypeAlias = (
     | Config
     | ImageTag
     | ContainerEndpoint
+    | Binding
 )

@@ -1,11 +1,12 @@
-"""What a node tells the leader of a replica whose named volumes it has."""
+"""What a node tells the leader of a replica whose volumes it has."""
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Sequence
+from dataclasses import replace
 
-from swarmlet.model.objects import ServiceId, TaskId
+from swarmlet.model.objects import NodeId, ServiceId, TaskId
 from swarmlet.model.specs import MountType, TaskTemplate
 from swarmlet.quickclass import dataclass
 
@@ -25,10 +26,19 @@ class Replica:
     #: Empty if it has only failed there.
     since: tuple[int, ...] = ()
     service_id: ServiceId = ServiceId("")
+    #: Its volumes that hold data of this node alone. None: an older release does not tell.
+    volumes: tuple[str, ...] | None = None
+    has_anonymous: bool = False  # some of those have no name in the spec
+    node: NodeId = NodeId("")  # the node's id then: it has another one after it joins again
 
     @property
     def key(self) -> tuple[str, int]:
         return self.service, self.slot
+
+    @property
+    def bytes_max(self) -> int:
+        """How much room it takes in a message, at most."""
+        return 256 + 5 * len(self.marks) + sum(len(name) + 2 for name in self.volumes or ())
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +59,7 @@ class ReplicaNews:
         before = {replica.key: replica for replica in told}
         # One that has not changed is the same object in both.
         came = tuple(replica for replica in now if before.pop(replica.key, None) is not replica)
-        return cls(came, tuple(before.values()))
+        return cls(came, tuple(replace(replica, volumes=None) for replica in before.values()))
 
     def applied_to(self, known: Sequence[Replica]) -> tuple[Replica, ...]:
         meant = {replica.key for replica in (*self.came, *self.gone)}

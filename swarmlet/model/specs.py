@@ -473,8 +473,10 @@ class EndpointSpec:
 class OfflinePolicy(enum.StrEnum):
     """What happens to a node's tasks while it is DOWN."""
 
-    KEEP = "keep"  # replaced elsewhere; the surplus copy stops when the node is back
+    #: Replaced elsewhere, unless they have data on the node (manager/bindings.py) or are a job's.
+    KEEP = "keep"
     PIN = "pin"  # never replaced: the slot waits for its node
+    MOVE = "move"  # always replaced: the service's volumes are caches
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from swarmlet.docker.volumes import is_of_one_node
+from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.naming import scoped
 from swarmlet.stack.payloads import Key, Known

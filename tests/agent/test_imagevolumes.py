@@ -13,7 +13,8 @@ from swarmlet.agent.ids import companion_id
 from swarmlet.agent.imagevolumes import free_places, plan
 from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.model import ContainerTemplate
+from swarmlet.session import Kind, TaskAssignment
+from tests.agent.test_worker_faults import VICTIM, assigned
 
 LINKS = {"/link": "/var/db", "/var/run": "/run"}
 
@@ -39,7 +40,8 @@ async def test_volumes_whose_container_is_gone_go_with_the_task(tmp_path: Path) 
     volumes = Volumes(tmp_path / "volumes")
     image: Any = Folder(str(tmp_path))
     for container in "t1.0", companion_id("t1.0", "proxy", 0), companion_id("t1.0", "proxy", 1):
-        (point,) = plan(container, ContainerTemplate(image="db"), ["/data"], image)
+        (task,) = assigned(VICTIM).all(Kind.TASK, TaskAssignment)
+        (point,) = plan(container, task, ["/data"], image)
         volumes.create(point.source, labels={}, options={}, anonymous=True)
     assert len(volumes.all()) == 3
     await clear_volumes(volumes, "t1")

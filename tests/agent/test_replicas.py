@@ -3,6 +3,7 @@
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 
+import msgpack
 import pytest
 import trio
 
@@ -32,7 +33,7 @@ def volumes(tmp_path, monkeypatch):
 async def daemon(volumes):
     with closing(Journal(volumes.folder.parent / "agent.db", Plain())) as journal:
         journal.load_assignment()
-        replicas = Replicas(journal, volumes, lambda: None)
+        replicas = Replicas("n1", journal, volumes, lambda: None)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(replicas.run)
             yield replicas
@@ -42,7 +43,9 @@ async def daemon(volumes):
 
 def report(replicas, index, desired=Desired.RUNNING, **fields):
     assignment = replace(with_volumes(desired), epoch=1, index=index)
-    replicas.see(VICTIM, Observation(state=TaskState.RUNNING, at=0, **fields), assignment)
+    replicas.see(
+        VICTIM, Observation(state=TaskState.RUNNING, at=0, **fields), assignment, {"data-1"}
+    )
     return [replica.since for replica in replicas.told]
 
 
@@ -83,3 +86,17 @@ async def test_a_task_that_is_replaced_while_it_starts_is_not_the_latest(volumes
         report(replicas, 5)
     async with daemon(volumes) as replicas:
         assert report(replicas, 9, Desired.SHUTDOWN) == [(1, 5)]
+
+
+async def test_the_list_of_the_last_release_moves_beside_the_volumes(volumes, autojump_clock):
+    journal_file = volumes.folder.parent / "agent.db"
+    with closing(Journal(journal_file, Plain())) as journal:
+        journal.load_assignment()
+        journal.set_note(
+            "replicas", msgpack.packb([[[["db", 1, "t1", [7], [1, 5], "s1"], ["data-1"]]]])
+        )
+    async with daemon(volumes) as first:
+        assert [(one.key, one.node, one.volumes) for one in first.told] == [(("db", 1), "n1", None)]
+    journal_file.unlink()  # as when the node leaves its swarm
+    async with daemon(volumes) as second:
+        assert second.told == first.told

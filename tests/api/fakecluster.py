@@ -11,6 +11,7 @@ from typing import Any
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import autolock, containerendpoints, imagetags, payloads
 from swarmlet.manager.allocator import Allocator
+from swarmlet.manager.bindings import abandon
 from swarmlet.manager.control import settle_gossip
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.manager.networks import unlist_ingress
@@ -256,6 +257,11 @@ class FakeCluster:
         self.commit(draft)
         self.settle()
         return self.state.services[service]
+
+    async def abandon_data(self, service: ServiceId, slot: int | None) -> None:
+        draft = Draft(self.state)
+        abandon(self.view, draft, self.state.services[service], slot)
+        self.commit(draft)
 
     async def remove_service(self, service: ServiceId) -> None:
         draft = Draft(self.state)

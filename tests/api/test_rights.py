@@ -113,6 +113,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "GET /secrets/{id}",
         "GET /services",
         "GET /services/{id}",
+        "GET /swarmlet/bindings",
         "GET /swarmlet/cluster",
         "GET /swarmlet/containers/{id}",
         "GET /swarmlet/images/{name...}",
@@ -148,6 +149,7 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /services/create",
         "POST /services/{id}/update",
         "POST /swarm/update",
+        "POST /swarmlet/services/{id}/abandon-data",
         "POST /swarmlet/tokens",
     ]
     assert by_right[Right.BOTH] == [

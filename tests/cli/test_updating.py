@@ -195,9 +195,10 @@ def test_pretty_shows_init_ulimits_and_the_endpoint_mode(shell: Shell) -> None:
         assert row in shown
 
 
-def test_a_drain_names_the_services_that_leave_data_behind(shell):
+def test_a_drain_names_the_replicas_that_will_stop(shell):
     share = "volume-opt=type=cifs,volume-opt=device=//nas/a"
     for name, mount in (("db", "src=a"), ("reads", "src=a,ro"), ("shares", f"src=b,{share}")):
         say(shell, f"service create -d --replicas 3 --name {name} --mount {mount},dst=/a busybox")
     code, _, said = shell.type("swarmlet node update -d --availability drain h3")
-    assert (code, said.partition(";")[0]) == (0, "warning: the volumes of db stay on h3")
+    assert code == 0
+    assert said.endswith("on h3, so they stop and wait until it is active again: db.3 (a)\n")

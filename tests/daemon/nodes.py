@@ -7,6 +7,7 @@ from ipaddress import ip_network
 from pathlib import Path
 from unittest.mock import Mock
 
+from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.backend import InitRequest
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.daemon.founding import found_cluster
@@ -29,7 +30,7 @@ async def founder(folder: Path, advertise: str = "127.0.0.1", listen: str = "") 
         credentials=credentials,
         supervisor=Mock(run_dir=folder, table=Mock(boot_id="boot")),
         images=Mock(),
-        volumes=Mock(),
+        volumes=Volumes(settings.state_dir / "volumes"),
         amendments=Mock(),
         network=network,
         boundary=NO_FILES,

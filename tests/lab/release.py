@@ -13,6 +13,8 @@ from tests.lab.network import LabError
 ROOT = Path(__file__).parents[2]
 #: The last commit of the first release.
 RELEASED = "5115e5fb1e86"
+#: The release before this one.
+LAST = "7331df59"
 PACKAGES = ("swarmlet", "raft", "overlay")
 
 

@@ -1,4 +1,4 @@
-"""A task with a volume of its node is replaced on that node, where nothing speaks against it."""
+"""A task whose volume is a cache is replaced on the same node, where nothing speaks against it."""
 
 from dataclasses import replace
 
@@ -24,6 +24,7 @@ from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import GIB, World, service_spec, with_task
 
 DATA = Mount(type=MountType.VOLUME, source="data", target="/data")
+MOVE = OfflinePolicy.MOVE
 HOST_PORTS = (PortConfig(target=1, published=1, mode=PublishMode.HOST),)
 SPREAD = {"placement": Placement(spread=("node.hostname",))}
 
@@ -32,7 +33,7 @@ def start(world, replicas=1, mount=DATA, ports=(), task=None, **update):
     container = ContainerTemplate(image="db:1", mounts=(mount,))
     spec = with_task(service_spec("db", replicas=replicas), container=container, **task or {})
     db = world.add_service(
-        replace(spec, endpoint=EndpointSpec(ports=ports), update=rolling(**update))
+        replace(spec, endpoint=EndpointSpec(ports=ports), update=rolling(**update), offline=MOVE)
     )
     world.tick(6)
     return db
@@ -171,7 +172,7 @@ def test_a_replica_that_has_settled_elsewhere_after_failures_stays_there():
     assert places(world, db) == updated(world, db) == {1: "n2"}
 
 
-@pytest.mark.parametrize("offline", [OfflinePolicy.KEEP, OfflinePolicy.PIN])
+@pytest.mark.parametrize("offline", list(OfflinePolicy))
 @pytest.mark.parametrize("slow", [0, 1])
 def test_the_room_of_a_task_goes_to_its_own_successor(monkeypatch, slow, offline):
     world = World(1)
@@ -207,7 +208,7 @@ def made(world, spec):
     return places(world, db)
 
 
-@pytest.mark.parametrize("offline", [OfflinePolicy.KEEP, OfflinePolicy.PIN])
+@pytest.mark.parametrize("offline", list(OfflinePolicy))
 def test_a_replica_that_was_scaled_away_finds_its_volume_again(offline):
     world, db = on_a_busy_node()
     tell_of_volumes(world, db)
@@ -261,11 +262,9 @@ def test_it_waits_until_the_removed_task_has_left_the_volume(monkeypatch):
     assert places(world, db) == {1: "n1"}
 
 
-@pytest.mark.parametrize(
-    ("offline", "found"), [(OfflinePolicy.KEEP, {1: "n2"}), (OfflinePolicy.PIN, {})]
-)
+@pytest.mark.parametrize(("offline", "found"), [(MOVE, {1: "n2"}), (OfflinePolicy.PIN, {})])
 def test_only_a_pinned_one_waits_for_a_former_node_that_is_away(offline, found):
-    world, db = on_a_busy_node()
+    world, db = on_a_busy_node(mount=replace(DATA, read_only=True))
     spec = replace(world.state.services[db].spec, offline=offline)
     tell_of_volumes(world, db)
     world.update(db, replace(spec, mode=Replicated(replicas=0)))
@@ -292,7 +291,8 @@ def test_a_volume_that_goes_with_its_task_does_not_keep_replicas_together():
     world = World(1)
     scratch = replace(DATA, source="{{.Task.ID}}-scratch", target="/scratch")
     container = ContainerTemplate(image="db:1", mounts=(DATA, scratch))
-    db = world.add_service(with_task(service_spec("db", replicas=2), container=container))
+    spec = with_task(service_spec("db", replicas=2), container=container)
+    db = world.add_service(replace(spec, offline=MOVE))
     world.tick(6)
     world.add_node("n2")
     assert made(world, removed(world, db)) == {1: "n1", 2: "n2"}

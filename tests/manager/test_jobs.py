@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.manager.jobs import DOWN_NODE_HOLDS_UP
 from swarmlet.manager.keptlogs import kept_for_their_logs
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
@@ -19,6 +20,7 @@ from swarmlet.model import (
     GlobalJob,
     Mount,
     MountType,
+    OfflinePolicy,
     Overlap,
     Placement,
     ReplicatedJob,
@@ -39,6 +41,10 @@ ON_FAILURE = RestartPolicy(condition=RestartCondition.ON_FAILURE, delay=0.0)
 
 def job(mode: ServiceMode, restart: RestartPolicy = ON_FAILURE) -> ServiceSpec:
     return with_task(dataclasses.replace(service_spec("job"), mode=mode), restart=restart)
+
+
+def movable(spec: ServiceSpec) -> ServiceSpec:
+    return dataclasses.replace(spec, offline=OfflinePolicy.MOVE)
 
 
 def completed(world: World, service: ServiceId) -> list[str]:
@@ -137,7 +143,7 @@ def test_the_task_of_a_lost_node_runs_elsewhere_and_ends_well_once() -> None:
     cluster = world.state.cluster
     assert cluster
     world.write(dataclasses.replace(cluster, spec=ClusterSpec(task_history=0)))
-    one = world.add_service(job(ReplicatedJob()))
+    one = world.add_service(movable(job(ReplicatedJob())))
     world.tick(5)
     (task,) = world.running(one)
     world.lose(task.node)
@@ -291,9 +297,9 @@ def test_more_completions_do_not_revive_a_run_that_is_over() -> None:
 
 @pytest.mark.parametrize("fault", [World.drain, World.lose])
 def test_a_run_leaves_a_node_though_its_job_was_changed(fault) -> None:
-    world, one = in_its_first_run(scheduled())
+    world, one = in_its_first_run(movable(scheduled()))
     (task,) = world.running(one)
-    world.update(one, changed(scheduled()))
+    world.update(one, movable(changed(scheduled())))
     fault(world, task.node)
     world.tick(10)
     (other,) = world.running(one)
@@ -302,8 +308,8 @@ def test_a_run_leaves_a_node_though_its_job_was_changed(fault) -> None:
 
 
 def test_the_version_before_a_change_is_not_tried_again_and_again() -> None:
-    world, one = in_its_first_run(scheduled())
-    world.update(one, changed(scheduled()))
+    world, one = in_its_first_run(movable(scheduled()))
+    world.update(one, movable(changed(scheduled())))
     world.lose(world.running(one)[0].node)
     world.broken.add("busybox:1")
     world.tick(40)
@@ -316,6 +322,11 @@ def test_a_node_that_is_lost_amid_a_run_forbids_no_later_run(mode: ServiceMode) 
     world, one = in_its_first_run(dataclasses.replace(scheduled(Overlap.FORBID), mode=mode))
     world.lose(world.running(one)[0].node)
     world.tick(10)
+    if mode == ReplicatedJob():
+        world.tick(120)
+        assert not world.running(one), "its task may still be running"
+        world.now += DOWN_NODE_HOLDS_UP
+        world.tick(10)
     for _ in range(3):
         (task,) = world.running(one)
         world.complete(task.id)
@@ -327,6 +338,7 @@ def test_a_node_that_is_lost_amid_a_run_forbids_no_later_run(mode: ServiceMode) 
 def test_runs_that_fit_nowhere_neither_pile_up_nor_hold_up_a_mended_job(overlap, node) -> None:
     world, one = in_its_first_run(tied(scheduled(overlap), node))
     world.lose("n1")
+    world.now += DOWN_NODE_HOLDS_UP
     world.tick(300)
     assert 1 <= sum(not task.node for task in world.tasks(one)) <= 2
     world.update(one, tied(scheduled(overlap), "n2"))
@@ -385,7 +397,7 @@ def test_after_any_trouble_a_schedule_gets_whole_runs_again(overlap, mode, seed:
         world.tick(rng.randrange(5))
     world.add_node("n3")
     world.update(one, tied(world.state.services[one].spec, "n3"))
-    world.now += 60 - world.now % 60
+    world.now += DOWN_NODE_HOLDS_UP + 60 - world.now % 60
     for _ in range(175):
         world.tick()
         for task in world.running(one):

@@ -149,7 +149,7 @@ class PlainPlaces(scheduler._Places):
                 load.host_ports |= host_ports(self._view.state.ports_of(task))
         yield
 
-    def candidates_for(self, task):
+    def candidates_for(self, task, without):
         version = self._version_of(task)
         loads = [load for id_, load in self._loads.items() if task.only_node in ("", id_)]
         if task.only_node:

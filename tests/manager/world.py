@@ -9,7 +9,7 @@ import dataclasses
 import random
 from collections.abc import Iterable, Sequence
 
-from swarmlet.manager import orchestrator, reaper, scheduler
+from swarmlet.manager import bindings, orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.census import Census
 from swarmlet.manager.changes import changes_of, delete_service, new_id, put_spec
@@ -226,10 +226,13 @@ class World:
     def look(self) -> None:
         """Let every loop look once."""
         view = self.view
-        for loop in (self.reap, self.reconcile, self._schedule, scheduler.connect_nodes):
+        for loop in (self.bind, self.reap, self.reconcile, self._schedule, scheduler.connect_nodes):
             if decisions := loop(view):  # mostly there are none, and a view costs more than a loop
                 self._enact(decisions)
                 view = self.view
+
+    def bind(self, view: View) -> Decisions:
+        return at_once(bindings.record(view, straight, self.census))
 
     def reap(self, view: View) -> Decisions:
         return at_once(reaper.reap_in_steps(view, straight, self.census))

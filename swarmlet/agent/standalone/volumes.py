@@ -159,6 +159,24 @@ class Volumes:
         sync_folder(self.folder)
         return record
 
+    def rename(self, old: str, new: str) -> None:
+        """Give a volume another name, if it is still there. Raises OSError.
+
+        A volume that has the name already is kept, with the time added to its name.
+        """
+        with self._making:
+            if not self._has(old):
+                return
+            if self._has(new):
+                self._move(new, f"{new}.{int(time.time())}")
+            self._move(old, new)
+
+    def _move(self, old: str, new: str) -> None:
+        write_record(self.folder / old / RECORD, replace(self._read(old), name=new))
+        (self.folder / old).rename(self.folder / new)
+        sync_folder(self.folder)
+        self.note_mounts()
+
     def _is_whole(self, name: str) -> bool:
         """Whether it was made to its end: a power cut may come in between.
 

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarmlet.docker.ages import human_age
+from swarmlet.manager.bindings import Bindings, waiting_text
 from swarmlet.manager.hosts import name_of
 from swarmlet.manager.places import tried_again_at
 from swarmlet.manager.reaper import history_limit
@@ -24,16 +25,14 @@ from swarmlet.model import (
     Node,
     NodeState,
     Observation,
-    OfflinePolicy,
     Outcome,
-    Replicated,
-    ReplicatedJob,
     Task,
     TaskId,
     TaskState,
     last_words,
 )
 from swarmlet.model.identifiers import row_id
+from swarmlet.model.localvolumes import is_bound, is_replaced_when_lost
 from swarmlet.quickclass import dataclass
 
 #: Ends in a row that make a loop.
@@ -203,18 +202,25 @@ def _away(view: View, task: Task, node: Node, siblings: Sequence[Task]) -> Obser
         error = f"node {name} is down; started elsewhere {_in_time(due - view.now)}"
     else:
         state, message = TaskState.PENDING, "waits for its node"
-        error = f"waits for its node {name}, which is down"
+        error = _why_it_waits(view, task, name, siblings)
     return Observation(state=state, at=node.state_since, message=message, error=error)
+
+
+def _why_it_waits(view: View, task: Task, node: str, siblings: Sequence[Task]) -> str:
+    service = view.state.services.get(task.service)
+    bound = service is not None and is_bound(service)
+    if service and bound and (binding := Bindings(view).find(service, task.slot, siblings)):
+        return waiting_text(binding, "down")
+    text = f"waits for its node {node}, which is down"
+    if service is not None and service.spec.is_job and task.slot:
+        return f"{text} and may still run it; `swarmlet node rm {node}` starts it elsewhere"
+    return text
 
 
 def _replaced_at(view: View, task: Task, node: Node) -> float | None:
     """When *task* is started elsewhere; None: it stays with its node."""
     service = view.state.services.get(task.service)
-    if (
-        service is None
-        or service.spec.offline is not OfflinePolicy.KEEP
-        or not isinstance(service.spec.mode, Replicated | ReplicatedJob)
-    ):
+    if service is None or not is_replaced_when_lost(service):
         return None
     return node.state_since + service.spec.replace_after
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarmlet.api.calls.call import Route
 from swarmlet.api.cluster import (
     backup,
+    bindings,
     endpoints,
     imagetags,
     logs,
@@ -23,6 +24,7 @@ ROUTES: tuple[Route, ...] = (
     *backup.ROUTES,
     *nodes.ROUTES,
     *services.ROUTES,
+    *bindings.ROUTES,
     *tasks.ROUTES,
     *payloads.ROUTES,
     *endpoints.ROUTES,

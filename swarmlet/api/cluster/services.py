@@ -25,6 +25,7 @@ from swarmlet.api.calls.filters import (
 )
 from swarmlet.api.calls.once import Once
 from swarmlet.api.calls.rights import Right
+from swarmlet.api.cluster.bindings import write_bindings
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
 from swarmlet.api.cluster.scheduled import (
@@ -41,12 +42,14 @@ from swarmlet.api.convert.task import state_of
 from swarmlet.api.convert.wording import with_wording, write_as_written
 from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.reader import Fields
+from swarmlet.manager.bindings import Bindings
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
-from swarmlet.manager.hosts import port_faults
+from swarmlet.manager.homes import has_home
+from swarmlet.manager.hosts import name_of, port_faults
 from swarmlet.manager.logins import login_of
 from swarmlet.manager.placement import may_start
 from swarmlet.manager.places import tried_again_at
-from swarmlet.manager.view import View
+from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Desired,
     Global,
@@ -59,6 +62,7 @@ from swarmlet.model import (
     Task,
     TaskState,
 )
+from swarmlet.model.localvolumes import is_replaced_when_lost
 from swarmlet.state import by_service
 
 FILTERS = ("id", "label", "mode", "name", "runtime")
@@ -78,14 +82,17 @@ async def list_services(call: Call) -> Answer:
     services = [s for s in view.state.services.values() if _matches(s, filters)]
     services.sort(key=lambda service: service.spec.name)
     with_status = call.request.query.flag("status")
-    needs_tasks = with_status or any(map(waits_for_schedule, services))
+    needs_tasks = with_status or any(waits_for_schedule(one) or has_home(one) for one in services)
+    bindings = Bindings(view)
     tasks = by_service(view.state.tasks.values()) if needs_tasks else {}
 
     def write(service: Service) -> dict[str, Any]:
         own = tasks.get(service.id, ())
-        document = _write(service, own, view, masked=call.masked)
+        document = _write(service, own, view, bindings, masked=call.masked)
         if with_status:
             document["ServiceStatus"] = service_status(service, own, view)
+            if service.spec.is_job:
+                document["ServiceStatus"] |= job_status(service, own, view)
         return document
 
     return await json_list_response(map(write, services))
@@ -141,7 +148,9 @@ async def inspect_service(call: Call) -> Answer:
     # Docker fills in defaults only when asked to. Our clients of every release count on them
     # without asking, and those built on Docker's always say what they want.
     as_written = not call.request.query.flag("insertDefaults", default=True)
-    document = _write(service, tasks, view, warnings, masked=call.masked, as_written=as_written)
+    document = _write(
+        service, tasks, view, Bindings(view), warnings, masked=call.masked, as_written=as_written
+    )
     if call.request.is_of_docker_cli and began_no_run(service):
         document["UpdateStatus"] = completed_update(service)
     return json_response(firstrelease.filled_for(call.request, document, firstrelease.SERVICE))
@@ -268,6 +277,36 @@ def service_status(service: Service, tasks: Iterable[Task], view: View) -> dict[
     }
 
 
+def job_status(service: Service, tasks: Sequence[Task], view: View) -> dict[str, Any]:
+    """Tell a run that has failed from one that is not due, or that waits for a node."""
+    run = [task for task in tasks if task.spec_version == service.due_version]
+    states = [(task, state_of(task, view.status_of(task))) for task in run]
+    failing = {
+        task.place
+        for task, state in states
+        if state in (TaskState.FAILED, TaskState.REJECTED) or _fails_on_its_node(view, task)
+    }
+    failed = failing - {task.place for task, state in states if state is TaskState.COMPLETE}
+    wanted = list(filter(is_wanted, tasks))
+    nodes = (view.state.nodes.get(task.node) for task in wanted if task.slot)
+    down = next((node for node in nodes if node and not view.is_up(node.id)), None)
+    message = ""
+    if down is not None and not is_replaced_when_lost(service):
+        message = f"waits for node {name_of(down)}, which is down and may still run its task"
+    elif failed:
+        is_retried = any(task.place in failed for task in wanted)
+        message = "the run has failed and is retried" if is_retried else "the last run failed"
+    elif service.spec.schedule is not None and not service.run_version:
+        message = "the first run is not due yet"
+    return {"FailedTasks": len(failed), "Message": message}
+
+
+def _fails_on_its_node(view: View, task: Task) -> bool:
+    """A node restarts a container that fails, and the task goes on."""
+    seen = view.observations.get(task.id)
+    return is_wanted(task) and seen is not None and any(end.error for end in seen.ends)
+
+
 def _tried_again_on(view: View, service: Service, tasks: Sequence[Task]) -> set[NodeId]:
     """The nodes that have rejected a global task, and have no other until its next try."""
     rejected = [t for t in tasks if t.outcome and t.outcome.state is TaskState.REJECTED]
@@ -296,6 +335,7 @@ def _write(
     service: Service,
     tasks: Iterable[Task],
     view: View,
+    bindings: Bindings,
     warnings: Sequence[str] = (),
     *,
     masked: bool,
@@ -309,6 +349,8 @@ def _write(
     )
     if waits_for_schedule(service):
         document["JobStatus"]["LastExecution"] = last_execution(service, tasks)
+    if has_home(service) and (bound := write_bindings(view, bindings, service, tasks)):
+        document["Bindings"] = bound
     return document | error_of(service, view)
 
 

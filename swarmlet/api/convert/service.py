@@ -2,7 +2,8 @@
 
 Pure. What Docker's vocabulary has no word for travels in one more object, Spec.Swarmlet:
 
-    "Swarmlet": {"Offline": "keep" | "pin", "ReplaceAfter": nanoseconds, "PullPolicy": "...",
+    "Swarmlet": {"Offline": "keep" | "pin" | "move", "ReplaceAfter": nanoseconds,
+                 "PullPolicy": "...",
                  "DrainConnections": nanoseconds,
                  "Schedule": {"Cron", "TimeZone", "Overlap": "allow" | "forbid" | "replace",
                               "Suspended", "Deadline": nanoseconds, "History"},
