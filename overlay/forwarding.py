@@ -1,4 +1,4 @@
-"""The rules by which a host that forwards only for us is no router. Pure.
+"""The rules that keep a host which forwards only for us from routing. Pure.
 
 They name what may pass, so they also hold for interfaces that appear later.
 """

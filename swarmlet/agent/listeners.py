@@ -38,7 +38,7 @@ class Holders:
 
 
 class Precedence:
-    """Who was first at a published port. Mutable; one owner steps it.
+    """Which program was first at a published port. Mutable; one owner steps it.
 
     It goes by the user and not by the socket, so that a program keeps its port through a restart.
     """

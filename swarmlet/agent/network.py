@@ -608,7 +608,7 @@ class HostNetwork:
             await self._resolver.wait_looked()
 
     def _fail(self, failures: dict[str, str]) -> None:
-        # Each host's first task on an encrypted network waits for the tunnel: that is no fault.
+        # Each host's first task on an encrypted network waits for the tunnel, which is normal.
         now, before = (
             {k: v for k, v in f.items() if v != BEGINS} for f in (failures, self._failures)
         )
