@@ -399,6 +399,7 @@ class Twin:
     age: float  # seconds since that start
     has_moved: bool  # from the address that its disk remembers
     index: int  # of the assignment that it has started with
+    has_peers: bool = False  # it has a session with another node
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

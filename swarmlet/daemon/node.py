@@ -207,6 +207,7 @@ class Node:
             suspected=self.gossip.copied,
             dial=self.calls.open_twin,
             withdraw=withdraw,
+            has_peers=self._has_peers,
         )
         self._superseded = Superseded.load(settings.state_dir)
         #: Whether it is to begin again without the log that it kept after a recovery elsewhere.

@@ -46,7 +46,12 @@ def stays(own: Twin, other: Twin) -> bool:
     The one that has run longer has the newer data. Of two that were switched on together, the one
     at the node's old address is the original, with the devices that its tasks need. If each has
     the address that it remembers, one has replaced the other, and has heard more since.
+
+    If one of them was restored or recovered, the other nodes follow only one history: the copy
+    that has none of them stays out.
     """
+    if own.epoch != other.epoch and own.has_peers != other.has_peers:
+        return own.has_peers
     if max(own.age, other.age) >= BOOT_SECONDS:
         return own.age >= other.age
     return (other.has_moved, own.index, own.age) >= (own.has_moved, other.index, other.age)
@@ -57,7 +62,8 @@ class Twins:
 
     Args:
         epoch: That of the swarm; 0 if it has no other node. Copies of a swarm of one do each
-            other no harm, and between a swarm and its restored backup only an operator can choose.
+            other no harm.
+        has_peers: Whether this node has a session with another one.
         suspects: Where gossip has seen this node's identity, if it runs twice.
         suspected: Rings when that is news.
         withdraw: Is told, once, the address of the host that goes on as this node.
@@ -74,10 +80,12 @@ class Twins:
         suspected: Bell,
         dial: Callable[[Address], Awaitable[FrameStream]],
         withdraw: Callable[[str], None],
+        has_peers: Callable[[], bool] = bool,
     ) -> None:
         self._node = node
         self._former, self._index = address, index
         self._epoch = epoch
+        self._has_peers = has_peers
         self._suspects = suspects
         self._suspected = suspected
         self._dial = dial
@@ -139,12 +147,13 @@ class Twins:
             age=self._age,
             has_moved=is_lost(self._former[0]),
             index=self._index,
+            has_peers=self._has_peers(),
         )
         await stream.send(own)
         said = other or await stream.receive()
         if not isinstance(said, Twin):
             raise BadMessage(f"{type(said).__name__} in place of a Twin")
-        if said.life == own.life or not own.epoch or said.epoch != own.epoch:
+        if said.life == own.life or not own.epoch or not said.epoch:
             return
         if own.life < said.life:
             goes_on = self._verdicts.setdefault(said.life, stays(own, said))

@@ -17,8 +17,8 @@ from swarmlet.transport import EndOfStream, FrameStream, Protocol
 from swarmlet.waiting import Bell
 
 
-def twin(age, has_moved=False, index=9):
-    return Twin(life=1, epoch=7, age=age, has_moved=has_moved, index=index)
+def twin(age, has_moved=False, index=9, epoch=7, has_peers=False):
+    return Twin(life=1, epoch=epoch, age=age, has_moved=has_moved, index=index, has_peers=has_peers)
 
 
 @pytest.mark.parametrize(
@@ -30,6 +30,8 @@ def twin(age, has_moved=False, index=9):
         (twin(20, has_moved=True), twin(1, has_moved=True)),
         (twin(1, index=900), twin(20)),  # a power cut brings back the box that it has replaced
         (twin(86_400), twin(1, index=900)),  # a running machine was copied
+        (twin(86_400), twin(1, epoch=8, index=10**9)),  # restored out of the swarm's reach
+        (twin(1, epoch=8, has_peers=True), twin(86_400)),  # the nodes follow the restored one
     ],
 )
 def test_who_stays(winner, loser):
@@ -105,13 +107,13 @@ async def test_one_withdraws_though_both_call_at_once(
 
 
 @pytest.mark.parametrize("epochs", [(7, 8), (0, 0), (7, 0)])
-async def test_a_restored_swarm_and_a_swarm_of_one_are_left_alone(autojump_clock, epochs):
+async def test_a_restored_copy_counts_and_a_swarm_of_one_is_left_alone(autojump_clock, epochs):
     async with site() as s:
         s.start("a", epoch=epochs[0])
         s.start("b", epoch=epochs[1])
         s.gossip("a", "b")
         await trio.sleep(3 * PAUSE_LATER)
-        assert not s.withdrawn
+        assert len(s.withdrawn) == all(epochs)
 
 
 async def test_a_lost_address_is_asked_only_after_the_start_or_a_move(autojump_clock, monkeypatch):
