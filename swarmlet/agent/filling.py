@@ -16,6 +16,7 @@ from swarmlet.agent.standalone.errors import LocalError
 from swarmlet.agent.standalone.latedisks import wait_for_disks
 from swarmlet.agent.standalone.mounting import (
     mount_volumes,
+    paths_behind,
     remove_volume,
     sharing_refused,
 )
@@ -36,7 +37,7 @@ from swarmlet.agent.standalone.volumefill import (
 )
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import read_options
-from swarmlet.model import ACCESS, ALL, Mount, MountType
+from swarmlet.model import ACCESS, ALL, Mount, MountType, TaskTemplate
 from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.host import Host
@@ -49,10 +50,19 @@ from swarmlet.waiting import run_stoppable
 VIEW_FOLDER = ".view"
 
 
-async def wait_for_binds(asked: Iterable[Mount], tell: Callable[[str], None]) -> None:
-    """Return once the host's folders among *asked* have their disks, and their servers answer."""
-    sources = [mount.source for mount in asked if mount.type is MountType.BIND]
-    await wait_for_disks(sources, tell)
+async def wait_for_mounts(
+    template: TaskTemplate, volumes: Volumes, tell: Callable[[str], None]
+) -> None:
+    """Return once all that a task mounts has its disk, and the servers of its own binds answer."""
+    asked = [mount for container in template.containers for mount in container.mounts]
+    paths = [mount.source for mount in asked if mount.type is MountType.BIND]
+    if named := [mount for mount in asked if mount.type is MountType.VOLUME]:
+        # A volume is made with the task's options, unless the node has it already.
+        devices = (mount.driver_options.get("device", "") for mount in named)
+        paths += [device for device in devices if device.startswith("/")]
+        paths += await trio.to_thread.run_sync(paths_behind, volumes, [m.source for m in named])
+    await wait_for_disks(paths, tell)
+    sources = [mount.source for mount in template.container.mounts if mount.type is MountType.BIND]
     await wait_for_servers(sources, tell)
 
 
@@ -195,7 +205,7 @@ async def users_refused_by(
     """
     sources = await trio.to_thread.run_sync(_sources, asked, mounts, volumes)
     paths = [source for source, fstype in sources if not fstype]
-    binds = {mount.source for mount in mounts}  # wait_for_binds() has asked for those
+    binds = {mount.source for mount in mounts}  # wait_for_mounts() has asked for those
     await wait_for_servers([path for path in paths if path not in binds])
     # A server may be mounted only when its path is followed: then the table is read after that.
     mountinfo = await shared_mountinfo() if paths and not await servers_of(paths) else ""

@@ -64,7 +64,7 @@ from swarmlet.model import (
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
-from swarmlet.session import Kind, ServiceView, TaskAssignment
+from swarmlet.session import ItemKey, Kind, ServiceView, TaskAssignment
 from swarmlet.waiting import Bell, leaf_of
 
 logger = logging.getLogger(__name__)
@@ -123,6 +123,7 @@ class Worker:
         )
         self._entries: dict[TaskId, Entry] = {}
         self._cleared = Bell()
+        self._assigned = Bell()
         self._ended = Bell()
         self._endings = Endings(network)
         self._stopping = Stopping(
@@ -185,6 +186,7 @@ class Worker:
     def assign(self, assignment: Assignment) -> None:
         """Converge to *assignment*."""
         self._assignment = assignment
+        self._assigned.ring()
         if self._nursery is None or self._is_leaving:
             return
         # By slot: neighbouring addresses come together, and change few groups of backends.
@@ -363,11 +365,21 @@ class Worker:
         self._reach(entry, TaskState.PREPARING, "preparing")
         tell = partial(self._reach, entry, TaskState.PREPARING)
         entry.image = await self._making.image_of(task, tell)
-        await filling.wait_for_binds(task.template.container.mounts, tell)
+        await self._wait_for_secrets(task, tell)
+        await filling.wait_for_mounts(task.template, self._volumes, tell)
         host = await self._making.host_of(task, "private")
         await self._making.announce(task, entry.image)
         entry.netns = await self._making.attach(task, host)
         entry.progress = replace(entry.progress, phase=Phase.PREPARED)
+
+    async def _wait_for_secrets(self, task: TaskAssignment, tell: Callable[[str], None]) -> None:
+        """Those on this disk do not open on another machine; only a manager has them then."""
+        wanted = {one.id for container in task.template.containers for one in container.secrets}
+        while self._assignment.remembered and any(
+            ItemKey(Kind.SECRET, id_) not in self._assignment.items for id_ in wanted
+        ):
+            tell("waiting for a manager: the stored secrets were sealed to another machine")
+            await self._assigned.wait()
 
     async def _create(self, entry: Entry, task: TaskAssignment) -> None:
         is_ready = entry.image is not None and entry.netns
@@ -383,7 +395,7 @@ class Worker:
         async def make() -> None:
             if entry.progress.attempt:  # a server may have gone since it was prepared
                 tell = partial(self._reach, entry, TaskState.PREPARING)
-                await filling.wait_for_binds(task.template.container.mounts, tell)
+                await filling.wait_for_mounts(task.template, self._volumes, tell)
             host = await self._making.host_of(task, entry.netns)
             entry.config = await self._making.make(container, task, image, host)
             entry.container = container
