@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.docker.sizes import parse_size
@@ -16,6 +17,9 @@ from swarmlet.runtime import syscalls as linux
 
 DRIVER = "local"
 OPTIONS = ("type", "device", "o", "size")
+#: The options of CIFS that hold a password.
+PASSWORDS = ("password", "password2", "pass")
+_MASKED = re.compile(r"\w+=<hidden:[0-9a-f]{5}>")
 #: Those of mount(8) that are flags of mount(2): (flag, whether the word sets it).
 _FLAGS = {
     "ro": (linux.MS_RDONLY, True),
@@ -107,6 +111,35 @@ def _split(words: str, type_: str) -> list[str]:
     if type_ not in ("cifs", "smb3"):
         return [word for word in words.split(",") if word]
     return [word.replace("\0", ",,") for word in words.replace(",,", "\0").split(",") if word]
+
+
+def masked(options: Mapping[str, str]) -> dict[str, str]:
+    """Return *options* as the API shows them: without the password of a CIFS share."""
+    if "o" not in options:
+        return dict(options)
+    words = _split(options["o"], "cifs")
+    shown = [_mask(word, options.get("device", "")) for word in words]
+    return {**options, "o": ",".join(shown)} if shown != words else dict(options)
+
+
+def is_masked(options: Mapping[str, str]) -> bool:
+    return any(map(_MASKED.fullmatch, _split(options.get("o", ""), "cifs")))
+
+
+def _mask(word: str, device: str) -> str:
+    key, _, password = word.partition("=")
+    if key not in PASSWORDS or not password or _MASKED.fullmatch(word):
+        return word
+    return f"{key}=<hidden:{_fingerprint(password, device)}>"
+
+
+@lru_cache(maxsize=256)
+def _fingerprint(password: str, device: str) -> str:
+    """Lets a deployment see that a password has changed. Slow and short, to give little away."""
+    import hashlib  # few hosts have such a volume
+
+    secret, salt = (text.encode(errors="replace") for text in (password, device))
+    return hashlib.pbkdf2_hmac("sha256", secret, salt, 10_000).hex()[:5]
 
 
 def read_size(options: Mapping[str, str]) -> int:

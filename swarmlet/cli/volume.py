@@ -154,9 +154,12 @@ def rm(app: App, names: tuple[str, ...], force: bool) -> None:
     is_flag=True,
     help="If the node has no room for a copy, keep the writers paused for the whole backup.",
 )
+@option(
+    "--allow-stale", is_flag=True, help="Save this node's copy even if its service uses another."
+)
 @argument("name", metavar="VOLUME")
 @pass_app
-def backup(app: App, name: str, output: str, pause: bool) -> None:
+def backup(app: App, name: str, output: str, pause: bool, allow_stale: bool) -> None:
     """Save the files of a volume to a tar archive.
 
     The archive has all files as they were at one moment. They are copied while their containers
@@ -167,7 +170,8 @@ def backup(app: App, name: str, output: str, pause: bool) -> None:
     from swarmlet.cli.archives import write_archive
 
     path = f"/swarmlet/volumes/{name}/archive"
-    write_archive(output, lambda: app.client.stream("GET", path, query={"pause": pause or None}))
+    query = {"pause": pause or None, "stale": allow_stale or None}
+    write_archive(output, lambda: app.client.stream("GET", path, query=query))
 
 
 @command()

@@ -19,8 +19,11 @@ from swarmlet.agent.standalone.mounting import mount_volumes, remove_volume
 from swarmlet.agent.standalone.servers import wait_for_servers
 from swarmlet.agent.standalone.store import read_record
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
+from swarmlet.agent.volumeoptions import FileSystem, masked, read_options, read_size
+from swarmlet.api.convert.service import read_service_spec, write_service_spec
+from swarmlet.model import ServiceSpec
 from swarmlet.runtime import syscalls as linux
+from swarmlet.stack.remainder import completed
 
 TMPFS = {"type": "tmpfs", "device": "tmpfs"}
 
@@ -398,3 +401,24 @@ async def test_starts_share_a_reading_of_the_mounts_until_those_change(
         assert str(tmp_path) in await servers.shared_mountinfo()
     finally:
         linux.umount(str(tmp_path), linux.MNT_DETACH)
+
+
+def test_a_password_is_not_shown_and_survives_being_sent_back(tmp_path: Path) -> None:
+    def spec_with(password: str) -> ServiceSpec:
+        options = {"type": "cifs", "device": "//nas/x", "o": f"username=u,password={password},ro"}
+        mount = {"Type": "volume", "Source": "share", "Target": "/d"}
+        mount["VolumeOptions"] = {"DriverConfig": {"Options": options}}
+        container = {"Image": "busybox", "Mounts": [mount]}
+        return read_service_spec({"Name": "web", "TaskTemplate": {"ContainerSpec": container}})
+
+    spec = spec_with("se,,cret")
+    shown = completed(write_service_spec(spec))
+    assert "cret" not in str(shown)
+    assert read_service_spec(write_service_spec(spec), spec).task == spec.task
+    assert shown != completed(write_service_spec(spec_with("another"))), "a deployment sees that"
+
+    options, volumes = spec.task.container.mounts[0].driver_options, Volumes(tmp_path)
+    volumes.create("share", labels={}, options=options)
+    assert volumes.create("share", labels={}, options=masked(options)).options == options
+    with pytest.raises(BadVolume, match="masked password"):
+        volumes.create("new", labels={}, options=masked(options))

@@ -23,7 +23,7 @@ async def test_backup_prune_and_another_board() -> None:
         manager, worker = s.hosts
         await manager.run("swarmlet", "secret", "create", "key", "-", stdin="precious")
         options = "--constraint", "node.role==worker", "--secret", "key", *WAITS_FOR_NODE
-        mount = "--mount", "src=ledger-{{.Task.Slot}},dst=/d"
+        mount = "--mount", "src=ledger-{{.Task.Slot}},dst=/d", "--mount", "dst=/unnamed"
         await s.create("db", *options, *mount, command=("sh", "-c", COUNT))
         counter = worker.state_dir / "volumes/ledger-1/_data/z"
         await eventually(counter.exists)
@@ -37,6 +37,15 @@ async def test_backup_prune_and_another_board() -> None:
             first, last = (int(archive.extractfile(name).read()) for name in "az")
         assert first - last in (0, 1)
         assert not list(worker.state_dir.glob("volumes/.backup*"))
+
+        elsewhere = "swarmlet", "volume", "backup", "ledger-1", "-o", "/dev/null"
+        await eventually(
+            lambda: manager.run(*elsewhere, check=False),
+            until=lambda done: "service db has it on h2" in done.stderr,
+        )
+        await manager.run("swarmlet", "volume", "create", "ledger-1")
+        assert "is not the one in use" in (await manager.run(*elsewhere, check=False)).stderr
+        await manager.run(*elsewhere, "--allow-stale")
 
         read = "sh", "-c", "swarmlet exec $(swarmlet ps -q) cat /run/secrets/key"
         await manager.stop_daemon()
@@ -61,7 +70,14 @@ async def test_backup_prune_and_another_board() -> None:
         unused = "swarmlet", "volume", "ls", "-q", "--filter", "dangling=true"
         await eventually(lambda: worker.run(*unused), until=lambda r: "ledger-1" in r.stdout)
         await worker.run("docker", "volume", "prune", "-af")
-        assert (await worker.run("swarmlet", "volume", "ls", "-q")).stdout == "ledger-1\n"
+        unnamed, named = (await worker.run("swarmlet", "volume", "ls", "-q")).stdout.split()
+        assert (unnamed.startswith("db.1-unnamed"), named) == (True, "ledger-1")
+
+        await manager.run("swarmlet", "node", "update", "--availability", "drain", "h2")
+        await manager.run("swarmlet", "service", "scale", "--detach", "db=1")
+        abandon = "swarmlet", "service", "update", "--detach", "--abandon-data", "db"
+        await eventually(lambda: manager.run(*abandon))
+        assert "was abandoned" in (await worker.run(*elsewhere, check=False)).stderr
         await manager.run("swarmlet", "service", "rm", "db")
         await worker.run("swarmlet", "volume", "prune", "-af")
         assert not (await worker.run("swarmlet", "volume", "ls", "-q")).stdout

@@ -29,7 +29,7 @@ from swarmlet.agent.standalone.store import (
     read_record,
     write_record,
 )
-from swarmlet.agent.volumeoptions import FileSystem, read_options, read_size
+from swarmlet.agent.volumeoptions import FileSystem, is_masked, masked, read_options, read_size
 from swarmlet.files.durable import sync_folder
 from swarmlet.files.trees import remove_all, size_of
 from swarmlet.runtime import quota
@@ -128,8 +128,12 @@ class Volumes:
         self, name: str, labels: Mapping[str, str], options: Mapping[str, str], *, anonymous: bool
     ) -> VolumeRecord:
         known = self.find(name) if self._is_whole(name) else None
-        if known is not None and (not options or dict(options) == known.options):
+        if known is not None and dict(options) in ({}, known.options, masked(known.options)):
             return known
+        if is_masked(options):
+            raise BadVolume(
+                f"volume {name} has a masked password from `inspect`: give the real one"
+            )
         if known is not None and known.options:
             text = f"volume {name} is on this node already, with other options"
             raise BadVolume(f"{text}: use another name, or remove it with `volume rm`")

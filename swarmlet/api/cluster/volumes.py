@@ -35,9 +35,13 @@ def volume_patterns(service: Service) -> Iterator[str]:
 
 async def list_needed(call: Call) -> Answer:
     # Not call.view, which shows a worker only the services that it runs now.
-    services = (call.known or call.control.view).state.services.values()
+    state = (call.known or call.control.view).state
+    services = state.services.values()
+    names = {service.spec.name for service in services}
     patterns = {pattern for service in services for pattern in volume_patterns(service)}
-    return json_response({"Patterns": sorted(patterns)})
+    patterns.update(*(row.volumes for row in state.bindings.values() if row.service in names))
+    # A node knows the anonymous volumes of replicas by their service's name.
+    return json_response({"Patterns": sorted(patterns), "Services": sorted(names)})
 
 
 ROUTES = (Route("GET", "/swarmlet/volumes", list_needed, Right.READ),)

@@ -19,7 +19,7 @@ from swarmlet.agent.standalone.records import (
     MountKind,
     MountPoint,
 )
-from swarmlet.agent.volumeoptions import check_driver, read_options
+from swarmlet.agent.volumeoptions import check_driver, masked, read_options
 from swarmlet.docker.sizes import parse_size
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.paths import plain_path
@@ -353,7 +353,7 @@ def write_mounts(mounts: Iterable[MountPoint]) -> list[dict[str, Any]] | None:
 
 def write_mount(point: MountPoint) -> dict[str, Any]:
     """The opposite of read_point."""
-    driver = without_empty({"Name": point.driver, "Options": dict(point.volume_options)})
+    driver = without_empty({"Name": point.driver, "Options": masked(point.volume_options)})
     bind = {
         "Propagation": point.propagation,
         "NonRecursive": not point.recursive,

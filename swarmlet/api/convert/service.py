@@ -27,6 +27,7 @@ from ipaddress import ip_interface
 from typing import Any
 
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK
+from swarmlet.agent.volumeoptions import is_masked, masked
 from swarmlet.api.convert.companions import (
     keep_more,
     read_companions,
@@ -67,6 +68,7 @@ from swarmlet.model import (
     GlobalJob,
     InnerPort,
     LogDriver,
+    Mount,
     Network,
     NetworkAttachment,
     NetworkId,
@@ -102,6 +104,8 @@ def read_service_spec(body: Any, current: ServiceSpec | None = None) -> ServiceS
     if template is None:
         raise SpecError("TaskTemplate", "is missing: it says what to run")
     task = _read_task(template)
+    if current is not None:
+        task = _with_passwords_of(current.task, task)
     mode = _read_mode(fields.child("Mode"))
     if isinstance(mode, ReplicatedJob | GlobalJob):
         task = _as_part_of_job(task)
@@ -140,6 +144,23 @@ def _as_part_of_job(task: TaskTemplate) -> TaskTemplate:
         return task
     restart = dataclasses.replace(task.restart, condition=RestartCondition.ON_FAILURE)
     return dataclasses.replace(task, restart=restart)
+
+
+def _with_passwords_of(before: TaskTemplate, task: TaskTemplate) -> TaskTemplate:
+    """Clients send back what they were shown, in which the passwords of volumes are masked."""
+    known = [mount.driver_options for one in before.containers for mount in one.mounts]
+
+    def unmasked(mount: Mount) -> Mount:
+        if not is_masked(options := mount.driver_options):
+            return mount
+        found = (one["o"] for one in known if masked(one).get("o") == options["o"])
+        return dataclasses.replace(
+            mount, driver_options={**options, "o": next(found, options["o"])}
+        )
+
+    return task.changed_containers(
+        lambda one: dataclasses.replace(one, mounts=tuple(map(unmasked, one.mounts)))
+    )
 
 
 def _read_task(fields: Fields) -> TaskTemplate:

@@ -11,12 +11,13 @@ from typing import Any
 import trio
 
 from swarmlet.agent.errors import BadVolume
+from swarmlet.agent.replicavolumes import belongs_to
 from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.mounting import volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
 from swarmlet.agent.standalone.servers import touch
 from swarmlet.agent.standalone.volumefill import is_empty, settle
-from swarmlet.agent.volumeoptions import DRIVER, check_driver
+from swarmlet.agent.volumeoptions import DRIVER, check_driver, masked
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -50,6 +51,8 @@ FILTERS = ("dangling", "driver", "label", "name")
 ANONYMOUS = "com.docker.volume.anonymous"
 #: For the leader's answer about the volumes that services need.
 LEADER_SECONDS, NEEDED_BYTES_MAX = 10.0, 16 << 20
+#: Seconds for which a backup waits to hear which node has the data.
+BINDINGS_SECONDS = 3.0
 
 #: A crowd of clients that list thousands of volumes must leave threads for all other work.
 _listing = trio.CapacityLimiter(1)
@@ -90,7 +93,7 @@ def write_volume(node: LocalNode, record: VolumeRecord) -> dict[str, Any]:
         "Labels": _labels(record) or None,
         "Mountpoint": str(node.standalone.volumes.data(record.name)),
         "Name": record.name,
-        "Options": dict(record.options) or None,
+        "Options": masked(record.options) or None,
         "Scope": "local",
     }
 
@@ -143,6 +146,8 @@ async def send_volume(call: Call) -> Answer:
     """Its files as a tar, as they were at one moment. `pause` allows a long pause for that."""
     from swarmlet.agent.standalone.backups import send_backup  # loaded only for a copy
 
+    if not call.request.query.flag("stale"):
+        await _refuse_stale_copy(call.node, call.params["name"])
     name, engine = (await _find(call)).name, call.node.standalone
 
     async def produce(send: Send) -> None:
@@ -160,6 +165,37 @@ async def send_volume(call: Call) -> Answer:
                 raise ApiError(500, f"volume {name} cannot be saved: {exc}") from exc
 
     return Streamed(200, produce, (("Content-Type", "application/x-tar"),))
+
+
+async def _refuse_stale_copy(node: LocalNode, name: str) -> None:
+    """Raise ApiError if a service has the volume *name* elsewhere, or has given up the one here.
+
+    Without a leader nothing is refused: a site that is cut off needs its backups most.
+    """
+    engine = node.standalone
+    by_hand = (user for user in engine.volume_users.of(name) if user in engine.containers)
+    if not node.status.in_swarm or any(by_hand):  # for those it is the real one
+        return
+    from swarmlet.api.calls.proxy import look_at_leader  # with a swarm
+
+    status, bindings = await look_at_leader(
+        node, "/swarmlet/bindings", seconds=BINDINGS_SECONDS, bytes_max=NEEDED_BYTES_MAX
+    )
+    rows = [row for row in bindings if name in row["Volumes"]] if status == 200 else []
+    own = node.status.node_id
+    holders = sorted({row["Hostname"] or row["NodeID"] for row in rows if row["NodeID"]})
+    is_abandoned = any(own in row["Abandoned"] for row in rows)
+    if any(row["NodeID"] == own for row in rows) or not (holders or is_abandoned):
+        return
+    where = f"service {rows[0]['Service']} has not started with a new one yet"
+    if holders:
+        where = f"service {rows[0]['Service']} has it on {', '.join(holders)}: back it up there"
+    if await trio.to_thread.run_sync(engine.volumes.find, name) is None:
+        raise ApiError(404, f"no such volume on this node: {name}; {where}")
+    what = "was abandoned" if is_abandoned else "is not the one in use"
+    raise ApiError(
+        409, f"this node's copy of volume {name} {what}; {where}. --allow-stale saves this copy"
+    )
 
 
 async def receive_volume(call: Call) -> Answer:
@@ -215,13 +251,21 @@ async def _needed_by_services(node: LocalNode, volumes: Mapping[str, VolumeRecor
     )
     if status != 200:
         if all(record.anonymous for record in volumes.values()):
-            return set()
+            return {name for name in volumes if _possible_owners(name)}
         raise ApiError(
             503,
             "nothing was pruned: no leader of this release tells which volumes the swarm's "
             "services need. Try again later, or remove volumes by name with `swarmlet volume rm`",
         )
-    return {name for pattern in document["Patterns"] for name in fnmatch.filter(volumes, pattern)}
+    named = {name for pattern in document["Patterns"] for name in fnmatch.filter(volumes, pattern)}
+    services = set(document["Services"])
+    return named | {name for name in volumes if services & _possible_owners(name)}
+
+
+def _possible_owners(volume: str) -> set[str]:
+    """Return the names of the services whose replicas would have an anonymous *volume* so named."""
+    prefixes = (volume[:at] for at, letter in enumerate(volume) if letter == ".")
+    return {prefix for prefix in prefixes if belongs_to(volume, prefix)}
 
 
 async def prune_volumes(call: Call) -> Answer:
