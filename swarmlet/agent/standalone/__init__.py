@@ -21,7 +21,8 @@ The life of one container:
 5. Files go in and out as tar streams (archives.py, tarin.py, tarout.py), below the container's root
    whatever it does meanwhile; changes.py says what differs from the image, commits.py makes a new
    one of it. Archives carry the container's owners (owners.py). Reading changes nothing, and
-   reads the same of a container that runs and of one that does not.
+   reads the same of a container that runs and of one that does not. A volume is saved from a
+   snapshot (backups.py, snapshot.py).
 6. `remove` takes the record away last, so that a removal that was cut off is found and finished.
 
 Where things are, below the state folder:
