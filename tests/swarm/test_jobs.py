@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.lab import Host, eventually
-from tests.swarm.cluster import STOPS_SOON, swarm
+from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
 
@@ -78,7 +78,7 @@ async def test_a_job_survives_its_leader_and_the_node_that_ran_a_part_of_it() ->
         await s.create("fetch", "--mode", "global-job", command=("true",))  # the image, everywhere
         await h1.run("swarmlet", "service", "rm", "fetch")
         mode = ("--detach", "--mode", "replicated-job", "--replicas", "6", "--max-concurrent", "3")
-        await s.create("work", *mode, *STOPS_SOON, command=("sleep", "3"))
+        await s.create("work", *mode, "--offline", "move", command=("sleep", "3"))
         own = (await s.nodes())["h1"]["ID"]
         await eventually(
             lambda: s.tasks("work"),

@@ -222,12 +222,12 @@ async def test_a_read_only_task_writes_to_the_volumes_of_its_image() -> None:
         script = "touch /data/new /lib/db/new; ls /data"
         assert (await h1.run("swarmlet", "exec", "db", "sh", "-c", script)).stdout == "new\nold\n"
         await h1.run("swarmlet", "service", "rm", "db")
-        names = "swarmlet", "volume", "ls", "--quiet"
-        await eventually(lambda: h1.run(*names), until=lambda done: done.stdout == "kept\n")
+        prune = "sh", "-c", "swarmlet volume prune --force >/dev/null; swarmlet volume ls --quiet"
+        await eventually(lambda: h1.run(*prune), until=lambda done: done.stdout == "kept\n")
         await h1.run("swarmlet", "run", "--rm", "-v", "kept:/k", "busybox", "ls", "/k/db/new")
 
 
-async def test_each_container_of_a_task_has_new_volumes_where_its_image_says() -> None:
+async def test_each_container_of_a_cache_has_new_volumes_where_its_image_says() -> None:
     async with swarm(1, 0) as s:
         h1 = s.first
 
@@ -249,7 +249,7 @@ async def test_each_container_of_a_task_has_new_volumes_where_its_image_says() -
         await said("commit", "-c", "VOLUME /data /etc /run /lib/db /file", "maker", "busybox")
         await said("rm", "maker")
         await h1.run("sh", "-c", "echo hush | swarmlet secret create key -")
-        mount = "--mount", "source=kept,target=/link"
+        mount = "--mount", "source=kept,target=/link", "--offline", "move"
         await s.create("db", "--detach", *mount, "--secret", "key", "--restart-delay", "10ms")
         first = await volumes()
         assert list(first) == ["/data", "/etc", "/link", "/run"]
