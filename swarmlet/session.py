@@ -119,6 +119,7 @@ class HeldImage:
     references: tuple[str, ...] = ()
     tagged_at: float = 0.0  # 0.0 if unknown
     lacks: tuple[str, ...] = ()  # architectures whose parts of it the node does not have
+    is_pushed: bool = False  # its registry keeps it, with all that its manifest names
 
     @property
     def bytes_max(self) -> int:
@@ -573,6 +574,9 @@ class ImageView:
     name: str = ""  # "busybox:1", of a copy
     is_copy: bool = False  # no task needs it here: the node keeps it for others
     reader: NodeId = NodeId("")  # while no node has it: the one that reads it from its registry
+    is_pushed: bool = False  # the node's registry is to keep a copy of the tag *name*, "shop:2"
+    media_type: str = ""  # of that tag's manifest
+    pushed_at: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -62,7 +62,8 @@ class HeldImages:
             if (row := known.get(key)) and row.source is entry:
                 rows[key] = row
             else:
-                image = HeldImage(entry.target.digest, store.shelf.names(*key), entry.at)
+                names = store.shelf.names(*key)
+                image = HeldImage(entry.target.digest, names, entry.at, is_pushed=True)
                 rows[key] = _Row(entry, image, image.bytes_max)
         return rows
 

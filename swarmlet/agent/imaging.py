@@ -36,6 +36,7 @@ from swarmlet.images.transfer import (
     Take,
     wait_for_file,
 )
+from swarmlet.images.whole import fetch_named
 from swarmlet.model import NodeId
 from swarmlet.quickclass import dataclass
 from swarmlet.session import BlobAnswer, BlobRequest, ImageView, Kind, NodeView
@@ -364,7 +365,26 @@ class Images:
         nodes = (self._assignment.find(Kind.NODE, node, NodeView) for node in view.nodes)
         sources = self.sources_of([node for node in nodes if node is not None])
         async with self._fetching.take(view.digest), _keeping(sources):
-            await self.store.fetch(Digest(view.digest), *sources, reference=view.name)
+            if view.is_pushed:
+                manifest = await self.store.read_document(Digest(view.digest), sources)
+                await fetch_named(
+                    self.store, manifest, list(sources)
+                )  # put() names what is missing
+                # Under its digest: what the tag means is the swarm's to say.
+                repository = view.name.rpartition(":")[0]
+                await self.store.shelf.put(repository, view.digest, manifest, view.media_type)
+            else:
+                await self.store.fetch(Digest(view.digest), *sources, reference=view.name)
+
+    def has_copy(self, view: ImageView) -> bool:
+        if view.is_pushed:
+            entries = self.store.shelf.entries().values()
+            return any(entry.target.digest == view.digest for entry in entries)
+        return self.has(view.digest)
+
+    async def wait_assigned(self) -> None:
+        """Return when the next assignment has come."""
+        await self._assigned.wait()
 
     def has(self, digest: str) -> bool:
         """Whether this node has the image whole, and can run it."""

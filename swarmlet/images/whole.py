@@ -7,9 +7,19 @@ from contextlib import suppress
 from dataclasses import replace
 
 from swarmlet.images.catalog import ImageRecord
+from swarmlet.images.document import read_document
 from swarmlet.images.errors import BlobNotFound, ImageNotFound, NoPlatform
-from swarmlet.images.manifest import Index, decode_manifest_untrusted, is_attestation, parts_of
+from swarmlet.images.manifest import (
+    DEPTH_MAX,
+    INDEXES,
+    MANIFESTS,
+    Index,
+    decode_manifest_untrusted,
+    is_attestation,
+    parts_of,
+)
 from swarmlet.images.reference import Digest
+from swarmlet.images.shelf import is_foreign, named_in
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import BlobSource
 
@@ -47,6 +57,28 @@ async def complete_image(store: ImageStore, text: str) -> None:
                 f"{text} is not whole on this node, and no other node gives its layers; "
                 "`swarmlet pull` or `swarmlet image load` it again"
             )
+
+
+async def fetch_named(store: ImageStore, manifest: bytes, sources: list[BlobSource]) -> bool:
+    """Fetch what is missing below *manifest*, of any kind; return whether all of it is here now."""
+    seen: set[Digest] = set()
+
+    async def fetch_below(document: bytes, depth: int) -> bool:
+        is_index = read_document(document, what="a manifest")["manifests"].is_given
+        is_whole = True
+        for blob in named_in(document):
+            if blob.digest in seen:
+                continue
+            seen.add(blob.digest)
+            try:
+                await store.fetch_blob(blob, sources)
+                if is_index and blob.media_type in MANIFESTS | INDEXES and depth < DEPTH_MAX:
+                    is_whole &= await fetch_below(await store.read_document(blob.digest), depth + 1)
+            except BlobNotFound:
+                is_whole &= is_foreign(blob)
+        return is_whole
+
+    return await fetch_below(manifest, 0)
 
 
 async def fetch_parts(

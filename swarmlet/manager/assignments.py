@@ -18,7 +18,16 @@ from typing import TypeAlias
 
 from swarmlet.codec import pack
 from swarmlet.lineage import differing
-from swarmlet.manager.copies import Lacks, cluster_items, find_keepers, has_part, images_of, kind_of
+from swarmlet.manager.copies import (
+    Lacks,
+    Pushed,
+    cluster_items,
+    find_keepers,
+    find_tag_keepers,
+    has_part,
+    images_of,
+    kind_of,
+)
 from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
 from swarmlet.manager.editions import Editions
 from swarmlet.manager.encrypting import can_encrypt
@@ -148,6 +157,7 @@ class Assignments:
         leaving: Mapping[TaskId, bool] = MappingProxyType({}),
         roster: Roster | None = None,
         lacks: Lacks = MappingProxyType({}),
+        pushed: Pushed = MappingProxyType({}),
     ) -> None:
         """*leaving*: tasks that are to stop; False: its node is not told yet (draining.py).
 
@@ -159,6 +169,7 @@ class Assignments:
         self._state = view.state
         self._holders = holders
         self._lacks = lacks
+        self._pushed = pushed
         self._rings: dict[tuple[str, str], list[NodeId]] = {}  # by digest and architecture
         self._readers: Readers = Readers(view, before._readers if before is not None else None)
         self._packer: Packer = Packer(view.state, before._packer if before else None)
@@ -234,6 +245,9 @@ class Assignments:
         if copies := self._keepers.get(node):
             name = f"copies of {node}"
             shared[name] = self._part(name, partial(self._copy_items, copies, node))
+        if tags := self._tag_keepers.get(node):
+            name = f"tags of {node}"
+            shared[name] = self._part(name, partial(self._tag_items, tags))
         return Plan(shared, own)
 
     @cached_property
@@ -262,6 +276,20 @@ class Assignments:
             source,
             lambda: (find_keepers(self._state, self._images, self._holders, self._lacks), True),
         )
+
+    @cached_property
+    def _tag_keepers(self) -> Mapping[NodeId, list[ImageView]]:
+        """The tags of the swarm's registry that nodes shall have for others."""
+        state, holders = self._state, self._holders
+        tables = map(state.tables.get, (Table.CLUSTER, Table.NODE, Table.IMAGE_TAG))
+        return self._made.find(
+            "tag keepers",
+            (holders, self._pushed, *tables),
+            lambda: (find_tag_keepers(state, holders, self._pushed), True),
+        )
+
+    def _tag_items(self, views: list[ImageView]) -> Items:
+        return {ItemKey(Kind.IMAGE, f"tag of {view.digest}"): pack(view) for view in views}
 
     def _copy_items(self, digests: list[str], node: NodeId) -> Items:
         return {

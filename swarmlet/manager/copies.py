@@ -2,7 +2,7 @@
 
 Pure. An image that a service needs, or needed before its last update, is on as many nodes as the
 cluster's settings say. Mostly its tasks see to that; a node that is asked for a copy has none of
-them, and may be any that can run it.
+them, and may be any that can run it. So is every tag of the swarm's registry, on nodes of any kind.
 """
 
 from __future__ import annotations
@@ -17,8 +17,9 @@ from typing import TypeAlias
 
 from swarmlet.codec import pack
 from swarmlet.manager.fitting import VersionId
-from swarmlet.model import Availability, NodeId, NodeState
-from swarmlet.session import ClusterView, ItemKey, Kind
+from swarmlet.manager.levels import SAFE_DEFAULTS
+from swarmlet.model import Availability, NodeId, NodeState, Table
+from swarmlet.session import ClusterView, ImageView, ItemKey, Kind
 from swarmlet.state import ClusterState
 
 #: The lot is drawn among so many. A ring's gaps differ: the very next would get uneven shares.
@@ -30,6 +31,8 @@ DIGEST_BYTES_MAX = len("sha256:") + 64
 
 #: By node and digest: the architectures whose parts of an image its holder does not have.
 Lacks: TypeAlias = Mapping[NodeId, Mapping[str, tuple[str, ...]]]
+#: By node: the digests of the manifests that its registry keeps.
+Pushed: TypeAlias = Mapping[NodeId, frozenset[str]]
 
 
 def has_part(lacks: Lacks, holder: NodeId, digest: str, kind: str) -> bool:
@@ -70,6 +73,50 @@ def find_keepers(
         near = sorted((_position(digest + id_), id_) for id_ in islice(others, wanted + NEAR))
         for _, id_ in near[: wanted - len(having)]:
             found.setdefault(id_, []).append(digest)
+    return found
+
+
+def find_tag_keepers(
+    state: ClusterState, holders: Mapping[str, frozenset[NodeId]], pushed: Pushed
+) -> dict[NodeId, list[ImageView]]:
+    """Say which tags of the swarm's registry a node shall fetch into its own, and from where.
+
+    Only what a registry keeps counts as a copy. Other *holders* may have just one platform of the
+    image, and prune it at any time; but they are asked first, since they need to fetch least.
+    """
+    wanted = state.cluster.spec.image_copies if state.cluster is not None else 1
+    tags = {tag.digest: tag for _, tag in sorted(state.rows(Table.IMAGE_TAG).items())}
+    ring = sorted(
+        (_position(node.id), node.id)
+        for node in (state.nodes.values() if tags else ())
+        if node.state is NodeState.READY and node.facts.schema >= SAFE_DEFAULTS
+    )
+    able = {id_ for _, id_ in ring}
+    drained = {id_ for id_ in able if state.nodes[id_].spec.availability is Availability.DRAIN}
+    found: dict[NodeId, list[ImageView]] = {}
+    for digest, tag in tags.items():
+        holding = holders.get(digest, frozenset())
+        having = {id_ for id_ in holding if digest in pushed.get(id_, ())}
+        if not holding or len(having) >= wanted:
+            continue
+        start = bisect(ring, (_position(digest),))
+        around = (ring[at][1] for at in range(start - len(ring), start))
+        near = {*islice(around, wanted + NEAR + len(drained)), *(holding & able)} - having
+        # A drained node is better than no copy: a swarm may have only a drained manager to spare.
+        ranks = sorted(
+            (id_ in drained, id_ not in holding, _position(digest + id_), id_) for id_ in near
+        )
+        sources = (*sorted(having), *sorted(holding - having))[:NEAR]
+        view = ImageView(
+            digest=digest,
+            nodes=sources,
+            name=tag.id,
+            is_pushed=True,
+            media_type=tag.media_type,
+            pushed_at=tag.updated_at,
+        )
+        for *_, id_ in ranks[: wanted - len(having)]:
+            found.setdefault(id_, []).append(view)
     return found
 
 

@@ -406,13 +406,13 @@ class Dispatcher:
             followed, draining = self._followed.rung, self._draining
             try:
                 before, holders = self._assignments, leadership.observations.holders
-                lacks = leadership.observations.lacks
+                lacks, pushed = leadership.observations.lacks, leadership.observations.pushed
                 roster = await in_turns(roster_of(view, before.roster if before else None))
                 reported = {node: session.position for node, session in self._sessions.items()}
                 positions = draining.positions(view, reported)
                 draining.step(view, roster.stopping.values(), positions, trio.current_time())
                 assignments = Assignments(
-                    view, holders, attempts, before, draining.leaving, roster, lacks
+                    view, holders, attempts, before, draining.leaving, roster, lacks, pushed
                 )
                 await in_turns(assignments.prepare())
                 self._assignments = assignments

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from swarmlet.codec import BadMessage
 from swarmlet.lineage import Successor
-from swarmlet.manager.copies import Lacks
+from swarmlet.manager.copies import Lacks, Pushed
 from swarmlet.manager.crews import drop
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
@@ -42,6 +42,8 @@ class Observations:
         self._holders: dict[str, frozenset[NodeId]] | None = None  # None: to be worked out
         #: The parts that holders do not have: the same object until that changes.
         self.lacks: Lacks = {}
+        #: What the registry of each node with a session keeps: the same object until that changes.
+        self.pushed: Pushed = {}
         self.runs_on: Mapping[str, frozenset[str]] | None = None  #: as in View
         self._hosts: dict[NodeId, HostView] = {}
         self._replicas: dict[NodeId, tuple[Replica, ...]] = {}
@@ -136,6 +138,7 @@ class Observations:
         self._images_away.pop(node, None)
         self._correct_holders(node, {one.digest for one in gone}, {one.digest for one in came})
         self._correct_lacks(node)
+        self._correct_pushed(node)
         self._change()
 
     def _correct_lacks(self, node: NodeId) -> None:
@@ -144,6 +147,11 @@ class Observations:
         own = {one.digest: one.lacks for one in images if one.digest not in whole}
         if own != self.lacks.get(node, {}):
             self.lacks = {id_: some for id_, some in {**self.lacks, node: own}.items() if some}
+
+    def _correct_pushed(self, node: NodeId) -> None:
+        own = frozenset(one.digest for one in self._images.get(node, ()) if one.is_pushed)
+        if own != self.pushed.get(node, frozenset()):
+            self.pushed = {id_: some for id_, some in {**self.pushed, node: own}.items() if some}
 
     def _correct_holders(self, node: NodeId, had: set[str], has: set[str]) -> None:
         if self._holders is None or had == has:
@@ -174,6 +182,7 @@ class Observations:
         self._acknowledged.pop(node, None)
         self._images_away[node] = self._images.pop(node, ())
         self._images_bytes.pop(node, None)
+        self._correct_pushed(node)
         self._holders = None
         self._change()
 
@@ -212,6 +221,7 @@ class Observations:
             self._images_away.pop(node, None)
             self._replicas.pop(node, None)
             self._correct_lacks(node)
+            self._correct_pushed(node)
             self._holders = None
         for node in self._hosts.keys() - state.nodes.keys():
             del self._hosts[node]

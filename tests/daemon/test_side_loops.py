@@ -148,6 +148,7 @@ async def test_storing_the_assignment(
 ) -> None:
     agent = Mock(_boundary=boundary, _tell_of_images=idle, _work=idle, link=Mock(run=idle))
     agent._storing = Mock(run=broken)
+    agent.assignment.all.return_value, agent.images.wait_assigned = (), trio.sleep_forever
     await for_a_while(Agent.run, agent)
     assert broken.call_count == 3
 
@@ -155,9 +156,10 @@ async def test_storing_the_assignment(
 async def test_one_image_keeps_no_other_from_being_copied(
     autojump_clock: MockClock, broken: AsyncMock, boundary: Boundary
 ) -> None:
-    views = [Mock(digest="a"), Mock(digest="b")]
-    with trio.move_on_after(3.5 * copies.LOOK_EVERY):
-        await copies.keep_copies(Mock(has=lambda _: False, copy=broken), lambda: views, boundary)
+    views = [Mock(digest=digest, is_pushed=False) for digest in "ab"]
+    images = Mock(has_copy=lambda _: False, copy=broken, wait_assigned=trio.sleep_forever)
+    with trio.move_on_after(2.5 * copies.PATIENCE):
+        await copies.keep_copies(images, lambda: views, boundary)
     assert broken.call_count == 4
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 
-from swarmlet.manager.copies import find_keepers
+from swarmlet.manager.copies import find_keepers, find_tag_keepers
 from swarmlet.model import (
     Availability,
     Cluster,
     ClusterId,
     ClusterSpec,
+    ImageTag,
     Node,
     NodeFacts,
     NodeId,
@@ -18,7 +19,7 @@ from swarmlet.model import (
     Role,
     Table,
 )
-from swarmlet.state import ClusterState, Rows
+from swarmlet.state import SCHEMA, ClusterState, Rows
 
 IMAGES = {"sha256:a": "shop:1"}
 
@@ -27,13 +28,14 @@ def state_of(*nodes: Node, copies: int = 2) -> ClusterState:
     cluster = Cluster(id=ClusterId("c"), spec=ClusterSpec(image_copies=copies))
     tables: dict[Table, Rows] = {
         Table.CLUSTER: {"c": cluster},
+        Table.IMAGE_TAG: {"shop:1": ImageTag(id="shop:1", digest="sha256:a")},
         Table.NODE: {node.id: node for node in nodes},
     }
     return ClusterState(tables=tables)
 
 
 def node(id_: str, architecture: str = "x86_64") -> Node:
-    facts = NodeFacts(hostname=id_, architecture=architecture)
+    facts = NodeFacts(hostname=id_, architecture=architecture, schema=SCHEMA)
     spec = NodeSpec(role=Role.WORKER)
     return Node(id=NodeId(id_), spec=spec, facts=facts, state=NodeState.READY)
 
@@ -57,6 +59,24 @@ def test_nothing_is_asked_for_that_is_there_or_nowhere() -> None:
     assert find_keepers(state_of(*nodes), IMAGES, {}) == {}
     one = {"sha256:a": frozenset({NodeId("h1")})}
     assert find_keepers(state_of(*nodes, copies=1), IMAGES, one) == {}
+
+
+def test_a_pushed_tag_is_kept_by_two_registries() -> None:
+    spec = NodeSpec(role=Role.WORKER, availability=Availability.DRAIN)
+    drained = dataclasses.replace(node("drained"), spec=spec)
+    old = dataclasses.replace(node("old"), facts=NodeFacts(hostname="old", schema=24))
+    h1, arm, runs = node("h1"), node("arm", "aarch64"), node("runs")
+
+    def keepers(*nodes: Node, holding: str = "h1", having: str = "h1") -> set[NodeId]:
+        holders = {"sha256:a": frozenset(map(NodeId, holding.split()))}
+        pushed = {NodeId(id_): frozenset({"sha256:a"}) for id_ in having.split()}
+        return set(find_tag_keepers(state_of(*nodes), holders, pushed))
+
+    assert keepers(h1, old, drained, arm) == {"arm"}
+    assert keepers(h1, old, drained) == {"drained"}
+    assert keepers(h1, arm, runs, holding="h1 runs") == {"runs"}, "it could prune what it runs"
+    assert keepers(h1, arm, runs, holding="h1 arm", having="h1 arm") == set()
+    assert keepers(h1, arm, holding="", having="") == set()
 
 
 def test_a_few_nodes_get_even_shares() -> None:

@@ -142,6 +142,16 @@ async def test_what_is_pushed_to_one_node_runs_on_each() -> None:
 
         await eventually(is_gone)
 
+        # What no service needs outlives the node that it was pushed to, too.
+        spare = "localhost:5000/spare:1"
+        dockerfile = "FROM localhost:5000/early:1\nRUN echo kept > /word\n"
+        await h2.run("swarmlet", "build", "--push", "-t", spare, "-", stdin=dockerfile)
+        tables = [str(host.state_dir / "images/registry.json") for host in (h1, h3)]
+        await eventually(lambda: h1.run("grep", "-qs", '"spare"', *tables))
+        await h2.kill()
+        said = await eventually(lambda: h1.run("swarmlet", "run", "--rm", spare, "cat", "/word"))
+        assert said.stdout == "kept\n"
+
 
 async def test_daemon_does_without_a_port_that_another_program_has() -> None:
     async with Lab(1) as lab:

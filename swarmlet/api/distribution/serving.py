@@ -29,12 +29,13 @@ from swarmlet.images.errors import (
     DigestMismatch,
     ImageError,
 )
-from swarmlet.images.manifest import DEPTH_MAX, INDEXES, MANIFESTS, OCI_INDEX, OCI_MANIFEST
+from swarmlet.images.manifest import INDEXES, OCI_INDEX, OCI_MANIFEST
 from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest, parse_reference
-from swarmlet.images.shelf import is_foreign, named_in
+from swarmlet.images.shelf import named_in
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import SOURCE_FAULTS, BlobSource, BlobStream
 from swarmlet.images.uploads import OutOfOrder, Upload, UploadNotFound
+from swarmlet.images.whole import fetch_named
 from swarmlet.quickclass import dataclass
 
 logger = logging.getLogger(__name__)
@@ -216,7 +217,7 @@ class Registry:
         A client sends nothing below a manifest that it finds here, though this node may only have
         passed that on, and for another repository than *name*.
         """
-        if await self._complete(manifest, [], set()):
+        if await fetch_named(self.store, manifest, []):
             return
         others = set(await self.repositories.names()) - {name}
         asked: list[BlobSource] = []  # a node answers the same for all its repositories
@@ -224,27 +225,8 @@ class Registry:
             repository = await self.repositories.find(home)
             sources = [one for one in repository.sources if one not in asked]
             asked += sources
-            if sources and await self._complete(manifest, sources, set()):
+            if sources and await fetch_named(self.store, manifest, sources):
                 return
-
-    async def _complete(
-        self, manifest: bytes, sources: list[BlobSource], seen: set[Digest], depth: int = 0
-    ) -> bool:
-        """Fetch what is missing below *manifest*; return whether all of it is here now."""
-        is_index = read_document(manifest, what="a manifest")["manifests"].is_given
-        is_whole = True
-        for blob in named_in(manifest):
-            if blob.digest in seen:
-                continue
-            seen.add(blob.digest)
-            try:
-                await self.store.fetch_blob(blob, sources)
-                if is_index and blob.media_type in MANIFESTS | INDEXES and depth < DEPTH_MAX:
-                    inner = await self.store.read_document(blob.digest)
-                    is_whole &= await self._complete(inner, sources, seen, depth + 1)
-            except BlobNotFound:
-                is_whole &= is_foreign(blob)
-        return is_whole
 
     async def delete_manifest(self, request: Request, name: str, reference: str) -> Answer:
         """A tag alone, or with a digest all tags that mean it."""
