@@ -35,6 +35,8 @@ SERIALS = (
     "/sys/firmware/devicetree/base/serial-number",
     "/sys/devices/soc0/serial_number",
 )
+#: Names one more such file, for a board that has its number elsewhere, such as in an EEPROM.
+SERIAL_VARIABLE = "SWARMLET_BOARD_SERIAL_FILE"
 TPM_DEVICE = Path("/dev/tpmrm0")
 TPM_SECONDS = 30.0
 SALT_BYTES = 16
@@ -93,7 +95,7 @@ def has_tpm() -> bool:
 def board_identity() -> bytes:
     """Return the board's serial numbers; empty if it shows none."""
     found = []
-    for path in SERIALS:
+    for path in filter(None, (*SERIALS, os.environ.get(SERIAL_VARIABLE))):
         with suppress(OSError):
             found.append(Path(path).read_bytes().strip(b"\0 \n"))
     return b"\n".join(filter(None, found))

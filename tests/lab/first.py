@@ -29,16 +29,6 @@ def cover(path: Path, source: Path) -> None:
         mount("--bind", str(source), str(target))
 
 
-def give_board(serial: Path) -> None:
-    """Show a serial number of this host's own. Removing the file *serial* replaces its board."""
-    if not serial.exists():
-        serial.write_text(os.urandom(8).hex())
-    mount("-t", "tmpfs", "-o", "mode=755,nosuid,nodev", "tmpfs", "/sys/firmware")
-    tree = Path("/sys/firmware/devicetree/base")
-    tree.mkdir(parents=True)
-    (tree / "serial-number").write_text(serial.read_text())
-
-
 def main(name: str, folder: Path, mode: str) -> None:
     # Read before /proc is ours: the outer procfs names processes as the owner sees them.
     print("pid", os.readlink("/proc/self"), flush=True)
@@ -51,7 +41,6 @@ def main(name: str, folder: Path, mode: str) -> None:
     mount("-t", "sysfs", "-o", "nosuid,nodev,noexec", "sysfs", "/sys")
     mount("--move", "/run/cgroup", "/sys/fs/cgroup")
     Path("/run/cgroup").rmdir()
-    give_board(folder / "board")
     Path("/run/lock").mkdir(mode=0o1777)
     for file in ("hosts", "resolv.conf", "hostname"):
         cover(Path("/etc") / file, folder / "etc" / file)

@@ -164,6 +164,9 @@ class Host:
         assert not self._pid, f"{self.name} runs already"
         self.state_dir.mkdir(parents=True, exist_ok=True)
         (self.folder / "home").mkdir(exist_ok=True)
+        # Not in /sys: a mount over a part of it would keep user namespaces from mounting a sysfs.
+        if not (board := self.folder / "board").exists():  # removing the file replaces the board
+            board.write_text(os.urandom(8).hex())
         namespaces = ["--mount", "--net", "--uts", "--ipc", "--pid", "--fork"]
         mode = "kept" if self.kept else "lifeline"
         first = [sys.executable, "-I", "-S", str(FIRST), self.name, str(self.folder), mode]
@@ -262,6 +265,7 @@ class Host:
             "LANG": "C.UTF-8",
             "SWARMLET_HOST": socket,
             "DOCKER_HOST": socket,
+            "SWARMLET_BOARD_SERIAL_FILE": str(self.folder / "board"),
             MARK: str(self.lab),
             **self.environment,
             **extra,
