@@ -40,65 +40,9 @@ Where to go on
     style.
 """
 
-import sys
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from importlib.machinery import ModuleSpec
-    from types import ModuleType
-else:
-    ModuleType = type(sys)
-
 #: The version of this build, which is written down when it is built. Asking the installed
 #: package for it (importlib.metadata) would cost each process a megabyte.
 try:
     from swarmlet._version import VERSION as VERSION
 except ImportError:  # a source tree that was never installed
     VERSION = "0+unknown"
-
-# The rest leads an import that would fail to oldnames.py, which knows what has moved since the
-# first release. It is here because a file of its own would be one more import for each process.
-
-
-class _OldModules:
-    """The last finder: it is asked only for modules that have no file."""
-
-    def find_spec(self, name: str, path: object, target: object = None) -> ModuleSpec | None:
-        # An upgrade may take the files from under a process, and the table with them.
-        if not name.startswith("swarmlet.") or name == "swarmlet.oldnames":
-            return None
-        from swarmlet.oldnames import find_spec
-
-        return find_spec(name)
-
-
-class _Package(ModuleType):
-    """Python sets each module that it has loaded on its package, which gives it `__getattr__`."""
-
-    def __setattr__(self, name: str, value: object) -> None:
-        super().__setattr__(name, value)
-        _equip(self, name, value)
-
-
-def _equip(package: ModuleType, name: str, module: object) -> None:
-    if type(module) is not ModuleType or module.__name__ != f"{package.__name__}.{name}":
-        return
-    if "__path__" in vars(module):
-        module.__class__ = _Package
-        for item in vars(module).copy().items():  # with the modules that it has loaded itself
-            _equip(module, *item)
-    else:
-        vars(module).setdefault("__getattr__", _old_name.__get__(module.__name__))
-
-
-def _old_name(module: str, name: str) -> object:
-    if not name.startswith("_"):  # each `from module import` asks for __path__
-        from swarmlet.oldnames import locate
-
-        if place := locate(module, name):
-            return getattr(*place)
-    raise AttributeError(f"module {module!r} has no attribute {name!r}")
-
-
-sys.meta_path.append(_OldModules())
-sys.modules[__name__].__class__ = _Package

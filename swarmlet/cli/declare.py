@@ -155,33 +155,6 @@ class Command:
         self.options: list[Option] = [param for param in params if isinstance(param, Option)]
         self.arguments: list[Argument] = [p for p in params if isinstance(p, Argument)]
 
-    def __call__(
-        self, args: list[str] | None = None, prog_name: str = "swarmlet", **more: Any
-    ) -> Any:
-        """Be a program of its own, with these words or those of the process; exit as it does.
-
-        With *more* of click's settings it does what those say.
-        """
-        from swarmlet.cli.main import run_alone
-
-        if more:
-            return self._clicks().main(args, prog_name, **more)
-        raise SystemExit(run_alone(self, args, prog_name))
-
-    def _clicks(self) -> Any:
-        from swarmlet.cli.firstrelease import as_click
-
-        return as_click(self)
-
-    if not TYPE_CHECKING:
-        # In the first release these were click's commands, and they still pass for those.
-        __class__ = property(lambda self: type(self._clicks()))
-
-        def __getattr__(self, name: str) -> Any:
-            if name.startswith("__"):
-                raise AttributeError(name)
-            return getattr(self._clicks(), name)
-
 
 def command(**settings: Any) -> Callable[[Callable[..., Any]], Command]:
     """Make a Command of a function and of what `option` and `argument` say above it."""

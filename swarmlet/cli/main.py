@@ -291,11 +291,6 @@ def run(arguments: list[str] | None = None) -> int:
     return guard(lambda: _run(cli, arguments, "swarmlet"))
 
 
-def run_alone(command: declare.Command, arguments: list[str] | None, name: str) -> int:
-    """Run one command as a program of its own; return the exit code."""
-    return guard(lambda: _run(Command(name, command), arguments, name))
-
-
 def _words(exc: click.UsageError) -> str:
     if not isinstance(exc, click.NoSuchOption):
         return exc.format_message()

@@ -61,7 +61,6 @@ from swarmlet.identity.admission import (
 from swarmlet.identity.authority import CertificateAuthority, new_cluster_id
 from swarmlet.identity.certificates import BadCertificate, NodeCertificate, Role, lesser
 from swarmlet.identity.credentials import Credentials, joining_context
-from swarmlet.identity.firstrelease import CertificateGate, StoreGate, admit_unlisted
 from swarmlet.identity.gate import ClusterClock, Gate
 from swarmlet.identity.keys import BadKey, BadRequest, KeyPair, check_request_untrusted, node_id_of
 from swarmlet.identity.messages import (
@@ -111,7 +110,6 @@ __all__ = [
     "BadRequest",
     "BadSeal",
     "CertificateAuthority",
-    "CertificateGate",
     "ClusterClock",
     "Credentials",
     "DamagedIdentity",
@@ -139,7 +137,6 @@ __all__ = [
     "Rights",
     "Role",
     "Seal",
-    "StoreGate",
     "Token",
     "TokenFault",
     "TrustAnswer",
@@ -150,7 +147,6 @@ __all__ = [
     "accept",
     "admit",
     "admit_unheard_of",
-    "admit_unlisted",
     "check_request_untrusted",
     "derive_key",
     "ended",

@@ -36,7 +36,6 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor, cgroups, idranges, secrettexts
 from swarmlet.runtime.dockersocket import with_own_socket
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost
-from swarmlet.runtime.firstrelease import LogLine, TableMembers, by_line
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
 from swarmlet.runtime.limiting import change_limits
@@ -72,7 +71,7 @@ CLEANUP_TIMEOUT = 30.0
 HANGS_AFTER = 30.0
 
 
-class Supervisor(TableMembers):
+class Supervisor:
     """Operations on the containers of one table, which knows what there is and has the zygote."""
 
     def __init__(
@@ -448,9 +447,6 @@ class Supervisor(TableMembers):
                 await self.table.execute(container_id, steps, first=record.state)
 
     # A look inside.
-
-    def logs(self, container_id: str, **chosen: Unpack[Choice]) -> AsyncGenerator[LogLine]:
-        return by_line(self.log_pieces(container_id, **chosen))
 
     def log_pieces(
         self, container_id: str, **chosen: Unpack[Choice]

@@ -14,14 +14,12 @@ import trio
 
 from swarmlet.identity import (
     CertificateAuthority,
-    CertificateGate,
     Credentials,
     KeyPair,
     KnownNode,
     NodeCertificate,
     Rights,
     Role,
-    StoreGate,
     TrustRequest,
     joining_context,
 )
@@ -37,7 +35,6 @@ from swarmlet.transport import (
     Raw,
     Stalled,
     StreamBroken,
-    Transport,
     Unreachable,
     WrongPeer,
     open_listeners,
@@ -82,19 +79,6 @@ async def test_managers_speak_every_protocol(cluster: Cluster, protocol: Protoco
         await talk(stream)
         await eventually(lambda: first.transport.statistics().connections == 0)
     assert first.transport.statistics().admitted == 1
-
-
-async def test_the_gates_of_the_first_release_still_work(cluster):
-    manager, worker = manager_of(cluster), worker_of(cluster)
-    by_list = StoreGate(lambda: manager.credentials, cluster.nodes.get, manager.gate.clock)
-    by_certificate = CertificateGate(lambda: worker.credentials, worker.gate.clock)
-    manager.transport = Transport(by_list.credentials, by_list)
-    worker.transport = Transport(by_certificate.credentials, by_certificate)
-    async with serving(manager) as address:
-        await talk(await worker.transport.connect(address, Protocol.SESSION))
-        assert by_certificate.admit(manager.credentials.certificate).rights is Rights.FULL
-        worker.gate.clock.floor = NOW + YEAR
-        assert isinstance(await refusal_of(worker, address, Protocol.SESSION), WrongPeer)
 
 
 async def test_handler_knows_its_peer(cluster: Cluster) -> None:
