@@ -51,6 +51,7 @@ from swarmlet.model import (
     NodeState,
     Observation,
     Replicated,
+    RestartCondition,
     Service,
     Task,
     TaskState,
@@ -456,11 +457,13 @@ def _failures(
     """The places where a task of this update failed, with the last reason.
 
     What failed before a paused update went on is forgotten. So is, as in Docker, what fails after
-    it was watched for *monitor* seconds, and what a rollback found here and kept.
+    it was watched for *monitor* seconds, and what a rollback found here and kept. A task that is
+    never restarted, such as a migration, has not failed if it ends with exit code 0.
     """
     assert service.update
     failed: dict[tuple[int, NodeId], Failure] = {}
     mine = [t for t in tasks if is_current(service, t) and t.created_at >= service.spec_version_at]
+    runs_once = service.spec.task.restart.condition is RestartCondition.NONE
     losses: dict[tuple[int, NodeId], int] = {}
     newest: dict[tuple[int, NodeId], float] = {}
     for task, pause in paced(mine):
@@ -469,6 +472,8 @@ def _failures(
     for task, pause in paced(mine):
         yield from pause
         if _held(view, task, is_last=task.created_at == newest[task.place]) > config.monitor:
+            continue
+        if runs_once and task.outcome is not None and task.outcome.state is TaskState.COMPLETE:
             continue
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:
