@@ -35,15 +35,28 @@ class Backend:
     ports: Mapping[str, int]  # by number and by name: the container's
 
 
-def certificate_in(spot: Spot, data: Mapping[str, bytes]) -> tuple[bytes, tuple[str, ...]] | None:
-    """The certificate with its key, and its hosts, if the Secret at *spot* has one."""
+def tls_secrets(spot: Spot) -> list[str]:
+    """The names of the Secrets that the Ingress at *spot* takes its certificates from."""
+    return [tls.at("secretName").text() for tls in spot.at("spec", "tls").each()]
+
+
+def certificate_in(
+    spot: Spot, data: Mapping[str, bytes], *, is_needed: bool
+) -> tuple[bytes, tuple[str, ...]] | None:
+    """The certificate with its key, and its hosts, if the Secret at *spot* has one.
+
+    One that HTTPS cannot use is refused if it *is_needed* there. Others may be a program's own.
+    """
     if not (data.get(CHAIN) and data.get(KEY)):
         return None
     pem = data[CHAIN].rstrip() + b"\n" + data[KEY]
     try:
         return pem, read_hosts(pem)
     except ValueError as exc:
-        spot.remark(f"{exc}; HTTPS does not use it")
+        if is_needed:
+            spot.refuse(f"{exc}, so HTTPS cannot use it")
+        else:
+            spot.remark(f"{exc}; HTTPS does not use it")
         return None
 
 

@@ -26,7 +26,7 @@ from swarmlet.numerals import is_number
 from swarmlet.stack.claims import bind, find_settled, has_data_on_node, writes_to_host_path
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
-from swarmlet.stack.ingresses import add_routes, certificate_in
+from swarmlet.stack.ingresses import add_routes, certificate_in, tls_secrets
 from swarmlet.stack.kubeobjects import Manifest, data_of, each_object
 from swarmlet.stack.kubeservices import Workload, add_services, gives_up_port, read_ports
 from swarmlet.stack.leftout import KINDS, MISSPELT, OWN_GROUPS, UNREAD_KINDS, tell_left_out
@@ -116,9 +116,13 @@ def read_manifests(
             pods.append(Workload(one, spec, labels, read_ports(template, spec)))
     backends = add_services(found, pods, services)
     certificates: dict[str, dict[str, tuple[str, ...]]] = {}
+    ingresses = (m for m in found if m.kind == "Ingress")
+    for_https = {(m.namespace, name) for m in ingresses for name in tls_secrets(m.spot)}
     for one in found:
         if one.kind == "Secret":
-            certificate = certificate_in(one.spot, known.data["Secret"][one.namespace, one.name])
+            key = one.namespace, one.name
+            is_needed = key in for_https or known.had_certificate(*key)
+            certificate = certificate_in(one.spot, known.data["Secret"][key], is_needed=is_needed)
             if certificate is not None:
                 known.keep_certificate(one.namespace, one.name, certificate[0])
                 certificates.setdefault(one.namespace, {})[one.name] = certificate[1]

@@ -19,7 +19,7 @@ from swarmlet.model import CERTIFICATE, CONTAINER_NAME, NAMESPACE
 from swarmlet.model.validation import NAME
 from swarmlet.quickclass import dataclass
 from swarmlet.stack.container import encode
-from swarmlet.stack.naming import labelled, scoped
+from swarmlet.stack.naming import first_name, labelled, scoped
 from swarmlet.stack.tree import Spot
 
 #: The label of a config that is a whole ConfigMap, and that of what is one key: NAME/KEY.
@@ -45,13 +45,15 @@ class Earlier:
     services: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     #: the names of the swarm's secrets that stand for empty values
     empty: Collection[str] = ()
+    #: the first names of the secrets that are certificates of the ingress
+    certificates: Collection[str] = ()
 
 
 def read_earlier(configs: Iterable[Any], secrets: Iterable[Any]) -> Earlier:
     """From the rows of the API, the newest last."""
     maps: dict[Key, dict[str, bytes]] = {}
     names: dict[Key, dict[str, str]] = {}
-    empty: set[str] = set()
+    empty, certificates = set[str](), set[str]()
     for row in configs:
         labels = row["Spec"].get("Labels") or {}
         if CONFIG_MAP in labels:
@@ -65,7 +67,9 @@ def read_earlier(configs: Iterable[Any], secrets: Iterable[Any]) -> Earlier:
             names.setdefault((labels.get(NAMESPACE, ""), name), {})[key] = row["Spec"]["Name"]
         if EMPTY in labels:
             empty.add(row["Spec"]["Name"])
-    return Earlier(maps, names, empty=empty)
+        if CERTIFICATE in labels:
+            certificates.add(first_name(row))
+    return Earlier(maps, names, empty=empty, certificates=certificates)
 
 
 @dataclass(frozen=True)
@@ -170,6 +174,10 @@ class Known:
             for (at, other), data in objects.items()
             if at == namespace and other != name
         )
+
+    def had_certificate(self, namespace: str, name: str) -> bool:
+        """Whether the ingress has a certificate from an earlier version of that Secret."""
+        return _full_name(namespace, name, "tls.pem") in self.earlier.certificates
 
     def keep_certificate(self, namespace: str, name: str, pem: bytes) -> None:
         """Have one in the swarm for `swarmlet ingress serve`."""
