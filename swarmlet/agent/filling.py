@@ -37,6 +37,7 @@ from swarmlet.agent.standalone.volumefill import (
 )
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import read_options
+from swarmlet.docker.sockets import is_docker_socket
 from swarmlet.model import ACCESS, ALL, Mount, MountType, TaskTemplate
 from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
@@ -111,6 +112,8 @@ async def fill_volumes(
 def _check_sources(asked: Iterable[Mount], mounts: Iterable[runtime.Mount]) -> None:
     """Have the sources of the binds among *mounts* there, if they may be made."""
     for wish, mount in zip(asked, mounts, strict=True):
+        if is_docker_socket(mount.source):
+            continue  # see runtime/dockersocket.py
         if mount.type == "bind" and not Path(mount.source).exists():
             if not wish.make_source:
                 raise UnusableTemplate(

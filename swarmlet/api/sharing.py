@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from swarmlet.images.reference import is_digest
 from swarmlet.model import NodeId
 from swarmlet.quickclass import dataclass
 from swarmlet.session import NodeView
+
+if TYPE_CHECKING:
+    from swarmlet.manager.pins import Pinned
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,14 @@ class Sharing(Protocol):
     async def find(self, name: str) -> Shared | None:
         """On the leader: None if no node has it, or if the nodes have different images by that
         name."""
+        ...
+
+    async def choose(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
+        """On the leader: the image that a service would get now. Raises ControlError."""
+        ...
+
+    def retagged(self, image: str, since: float) -> str:
+        """On the leader: *image*, with the digest that its tag was given here after *since*."""
         ...
 
     def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:

@@ -13,7 +13,6 @@ from swarmlet.cli.deploying import (
     deploy_options,
     earlier_of,
     look_around,
-    show_changes,
     survey,
 )
 from swarmlet.cli.payloads import read_content
@@ -83,6 +82,7 @@ def apply(
     stacks = read_manifests(documents, findings, namespace, earlier, prunes=prune)
     if findings.refusals:
         raise Failure("\n".join(map(str, findings.refusals)))
+    deployments = []
     for stack in stacks:
         rows = {} if prune else present.of_stack("service", stack.name)
         whole, said = with_kept(stack, {name: named(rows[name]["Spec"], present) for name in rows})
@@ -95,13 +95,17 @@ def apply(
             ]
         for line in said:
             progress(line)
+        deployments.append(Deployment(app, wanted, changes, {**options, "no_build": True}))
+    for deployment in deployments:  # all namespaces are checked before the first one changes
         if plan:
-            show_changes(changes)
+            deployment.plan()
         else:
-            deployment = Deployment(app, wanted, changes, {**options, "no_build": True})
-            deployment.run(is_last=stack is stacks[-1])
-            if changes and any(ROUTES in spec["Labels"] for spec in wanted.services.values()):
-                progress("The hosts of an Ingress answer while `swarmlet ingress serve` runs.")
+            deployment.prepare()
+    if not plan:
+        for deployment in deployments:
+            deployment.run(is_last=deployment is deployments[-1])
+        if any(ROUTES in spec["Labels"] for one in stacks for spec in one.services.values()):
+            progress("The hosts of an Ingress answer while `swarmlet ingress serve` runs.")
     _tell_left_out(findings.remarks)
 
 

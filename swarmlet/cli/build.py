@@ -230,10 +230,9 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
         raise Misuse("--push sends the image where its name says; give one with --tag")
     given["question"], as_json = _read_question(given["question"], given["check"])
     outputs = [parse_output(text) for text in given["outputs"]]
-    document = _read_options(given)
-    body = _find_context(app, context, dockerfile, document)
-    line = json.dumps({key: value for key, value in document.items() if value}).encode() + b"\n"
-    with closing(_events(app, _body(line, body), outputs=outputs, pushes=given["push"])) as events:
+    body = _request(app, context, dockerfile, given)
+    keeps, holds = is_for_store(outputs), bool(outputs or given["push"])
+    with closing(_events(app, body, keeps=keeps, holds=holds)) as events:
         built = _follow(events, given["quiet"], given["look"])
         if given["question"]:
             emit(json.dumps(built["answered"], indent=2) if as_json else built["text"].rstrip("\n"))
@@ -246,6 +245,20 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
 
             for name in given["names"]:
                 push(app, name, source=built["digest"], quiet=given["quiet"], out=progress)
+
+
+def trial_build(app: App, context: str, dockerfile: str, **given: Any) -> str:
+    """Return the digest that `build` would make. No image is tagged or kept. Raises Failure."""
+    body = _request(app, context, dockerfile, given | {"names": (), "targets": ()})
+    with closing(_events(app, body, keeps=False, holds=True)) as events:
+        return str(_follow(events, quiet=True, look="quiet")["digest"])
+
+
+def _request(app: App, context: str, dockerfile: str, given: dict[str, Any]) -> Iterable[bytes]:
+    document = _read_options(given)
+    body = _find_context(app, context, dockerfile, document)
+    line = json.dumps({key: value for key, value in document.items() if value}).encode() + b"\n"
+    return _body(line, body)
 
 
 def _read_options(given: dict[str, Any]) -> dict[str, Any]:
@@ -487,11 +500,11 @@ def _follow(events: Iterable[dict[str, Any]], quiet: bool, look: str) -> dict[st
 
 
 def _events(
-    app: App, body: Iterable[bytes], *, outputs: list[Output], pushes: bool
+    app: App, body: Iterable[bytes], *, keeps: bool, holds: bool
 ) -> Generator[dict[str, Any]]:
-    """The daemon holds the image for *outputs* and a push until this is closed."""
-    rest, query = b"", {} if is_for_store(outputs) else {"keep": "0"}
-    query |= {"hold": "1"} if outputs or pushes else {}
+    """*keeps*: the image stays in the store. *holds*: it is there at least until this is closed."""
+    rest, query = b"", {} if keeps else {"keep": "0"}
+    query |= {"hold": "1"} if holds else {}
     for piece in app.client.stream("POST", "/swarmlet/build", pieces=body, query=query):
         *lines, rest = (rest + piece).split(b"\n")
         yield from (json.loads(line) for line in lines)

@@ -14,6 +14,7 @@ from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, emit, progress
 from swarmlet.cli.base import for_each
 from swarmlet.cli.declare import Choice, Option, add_options
+from swarmlet.cli.dryrun import ask_leader, changed_network, faults_beside_services, shared_ports
 from swarmlet.cli.stackplan import (
     CREATE,
     KEEP,
@@ -24,15 +25,18 @@ from swarmlet.cli.stackplan import (
     Present,
     find_changes,
     image_update,
+    named,
     renamed,
     service_update,
     stack_of,
 )
+from swarmlet.cli.stackvolumes import with_existing_volumes
 from swarmlet.cli.watching import Watcher
+from swarmlet.docker.sockets import is_api_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.stack.companions import all_containers, mounts, references
 from swarmlet.stack.compose import Stack, in_order
-from swarmlet.stack.naming import first_name, latest, next_name, tagged
+from swarmlet.stack.naming import first_name, is_same_image, latest, next_name, tagged
 from swarmlet.stack.payloads import Earlier, read_earlier
 
 if TYPE_CHECKING:
@@ -49,9 +53,11 @@ PORT_TAKEN = "is already published by service"
 #: And of what another client has created since we looked.
 NAME_TAKEN = "already exists"
 TRIES_MAX = 5
+#: Characters of a digest that are shown: `sha256:` and twelve digits.
+SHORT_DIGEST = 19
 
 #: What a Deployment is told by flags.
-deploy_options = add_options(
+IMAGE_OPTIONS = (
     Option(
         "--resolve-image",
         type=Choice("always", "changed", "never"),
@@ -63,6 +69,9 @@ deploy_options = add_options(
         is_flag=True,
         help="Let the nodes use your `swarmlet login` to pull the images.",
     ),
+)
+deploy_options = add_options(
+    *IMAGE_OPTIONS,
     Option("-d", "--detach", is_flag=True, help="Do not wait until all tasks run."),
     Option("-q", "--quiet", is_flag=True, help="Show no progress."),
 )
@@ -93,8 +102,13 @@ def earlier_of(present: Present) -> Earlier:
     return read_earlier(*rows)
 
 
-def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
-    """The changes, and the stack with the names that secrets and configs have in the swarm."""
+def survey(
+    app: App, stack: Stack, prune: bool, *, asks_nodes: bool = False
+) -> tuple[Stack, list[Change]]:
+    """The changes, and the stack with the names that secrets and configs have in the swarm.
+
+    With *asks_nodes* its services also find the volumes that exist already.
+    """
     present = look_around(app, brief=True)
     if stack.bound:
         stack = _kept_here(app, stack)
@@ -113,13 +127,8 @@ def survey(app: App, stack: Stack, prune: bool) -> tuple[Stack, list[Change]]:
         if others := _other_names(app, stack, present, kind):
             stack = renamed(stack, kind, others)
     changes = _plan(stack, present, prune=prune)
-    for name in (one.name for one in changes if (one.kind, one.verb) == ("service", KEEP)):
-        # Its spec is what the file says, but its tasks may not be.
-        if (present.service[name].get("UpdateStatus") or {}).get("State") in PAUSED:
-            progress(
-                f"service {name}: its last update is paused; see `swarmlet service ps {name}`, "
-                f"and resume it with `swarmlet service update {name}`"
-            )
+    if asks_nodes and (placed := with_existing_volumes(app, stack, present)) != stack:
+        return placed, _plan(placed, present, prune=prune)
     return stack, changes
 
 
@@ -198,18 +207,6 @@ def show_changes(changes: Iterable[Change]) -> bool:
     return bool(found)
 
 
-def _shared_ports(wanted: Mapping[str, Any], row: Mapping[str, Any]) -> list[str]:
-    """The ports of the spec *wanted* that the service *row* keeps it from having."""
-    return [
-        f"{one['PublishedPort']}/{one['Protocol']}"
-        for one in (wanted.get("EndpointSpec") or {}).get("Ports") or ()
-        for other in (row.get("Endpoint") or {}).get("Ports") or ()
-        if one.get("PublishedPort")
-        and all(one[key] == other.get(key) for key in ("PublishedPort", "Protocol"))
-        and not one.get("PublishMode") == other.get("PublishMode") == "host"
-    ]
-
-
 class Deployment:
     def __init__(
         self, app: App, stack: Stack, changes: Iterable[Change], options: Mapping[str, Any]
@@ -218,12 +215,37 @@ class Deployment:
         self._stack = stack
         self._changes = {(change.kind, change.name): change for change in changes}
         self._options = options
-        self._watcher = Watcher(app.client, quiet=options["quiet"])
+        self._watcher = Watcher(app.client, quiet=options["quiet"], wants_all=True)
         self._has_changed = False
         self._warned: set[str] = set()
+        #: What the check has found for a plan: warnings, and by service the images that change.
+        self._foreseen: list[str] = []
+        self._new_images: dict[str, list[str]] = {}
+
+    def plan(self) -> bool:
+        """Show what would change, and return whether there is anything. Raises Failure."""
+        unbuilt = {} if self._options["no_build"] else self._try_builds()
+        faults, shown = self._check(unbuilt), list(self._changes.values())
+        for place, change in enumerate(shown):
+            if lines := self._new_images.get(change.name) if change.kind == "service" else None:
+                shown[place] = replace(change, verb=UPDATE, lines=[*change.lines, *lines])
+        has_changes = show_changes(shown)
+        self._warn([*self._foreseen, *self._grants()])
+        if faults:
+            raise Failure("\n".join(faults))
+        return has_changes
+
+    def prepare(self) -> None:
+        """Build the images, and check all that can be checked. Raises Failure."""
+        if not self._options["no_build"]:
+            for document in self._stack.builds.values():
+                self._build(document)
+        if faults := self._check({}):
+            raise Failure("\n".join([*faults, "Nothing was deployed."]))
 
     def run(self, *, is_last: bool = True) -> None:
-        """*is_last*: the command deploys no other stack after this one."""
+        """After prepare(). *is_last*: the command deploys no other stack after this one."""
+        self._warn(self._grants())
         for name, document in self._stack.networks.items():
             self._put("network", name, partial(self._create_network, name, document))
         for kind in ("secret", "config"):
@@ -232,10 +254,6 @@ class Deployment:
                     self._put(kind, name, partial(self._put_payload, kind, name, document))
                 except Refused as exc:  # it is empty, or too long
                     raise Failure(f"{kind} {name}: {exc}") from None
-        if not self._options["no_build"]:
-            for document in self._stack.builds.values():
-                self._build(document)
-        awaited = {other for name in self._stack.waits for other in self._awaited_by(name)}
         for name in in_order(self._stack.waits):
             try:
                 self._wait_for_others(name)
@@ -247,22 +265,97 @@ class Deployment:
             except Refused as exc:  # for what only the swarm knows, such as a port that is taken
                 later = "; what came before it is deployed" if self._has_changed else ""
                 raise Failure(f"service {name}: {exc}{later}") from None
-            if name in awaited and name not in self._watcher.names:
-                # It has not changed: all failures count, and a rollback has led to what is wanted.
-                id_ = self._app.client.get(f"/services/{name}")["ID"]
-                self._add_fresh(id_, name, wants_rollback=True)
+            if name not in self._watcher.names:
+                self._add_unchanged(name)
         gone = [change for change in self._changes.values() if change.verb == REMOVE]
         for change in gone:
             if change.kind == "service":
                 self._remove(change)
-        if not (self._has_changed or gone) and not self._options["quiet"]:
-            emit(f"Nothing has changed: stack {self._stack.name} is what the file says.")
         # Tasks that an update replaces have the old secrets and networks until it is through.
         rest = [change for change in gone if change.kind != "service"]
         if not self._options["detach"]:
             self._watch_all(is_last=is_last and not rest)
         for change in rest:
             self._remove(change)
+        if not (self._has_changed or gone) and not self._options["quiet"]:
+            emit(f"Nothing has changed: stack {self._stack.name} is what the file says.")
+
+    def _check(self, unbuilt: Mapping[str, str]) -> list[str]:
+        """Return the faults. *unbuilt* has the digest that each image would be built with."""
+        faults: list[str] = []
+        for change in self._changes.values():
+            if change.kind != "service":
+                faults += faults_beside_services(self._app, self._stack, change)
+        present = look_around(self._app, brief=True)
+        earlier: dict[str, Any] = {}
+        for name, spec in self._stack.services.items():
+            try:
+                self._check_service(name, present, unbuilt)
+            except Refused as exc:
+                faults.append(f"service {name}: {exc}")
+            for other, endpoint in earlier.items():
+                for port in shared_ports(spec, endpoint)[:1]:
+                    faults.append(f"service {name}: {port} {PORT_TAKEN} {other} of the same file")
+            earlier[name] = spec.get("EndpointSpec")
+        return faults
+
+    def _check_service(self, name: str, present: Present, unbuilt: Mapping[str, str]) -> None:
+        """Raises Refused."""
+        spec, current = copy.deepcopy(self._stack.services[name]), present.service.get(name)
+        resolves, query, headers = self._resolution(spec, pins=not unbuilt)
+        if current is not None:
+            spec = service_update(spec, current, resolves=resolves)
+        changes = [one for one in self._changes.values() if one.kind == "service"]
+        had = [one["Image"] for one in all_containers(current["Spec"])] if current else []
+        asked = [one["Image"] for one in all_containers(spec)]
+        body = {
+            "Spec": named(spec, present),
+            "Changing": [one.name for one in changes if one.verb in (UPDATE, REMOVE)],
+            # An image that the service waits for already does not hinder another change.
+            "Unbuilt": [*unbuilt, *(image for image in had if "@" not in image)],
+            "SameTasks": self._changes["service", name].verb == KEEP,
+        }
+        answer = ask_leader(self._app, "service", body, query=query, headers=headers) or {}
+        self._foreseen += answer.get("Warnings") or ()
+        for old, new in zip(had, asked, strict=False):
+            tag, _, digest = old.partition("@")
+            pinned = answer.get("Images", {}).get(new, old)
+            wanted = unbuilt.get(tagged(tag), pinned.partition("@")[2])
+            if is_same_image(new.partition("@")[0], old) and wanted != digest:
+                how = "a new build" if tagged(tag) in unbuilt else "the tag has moved"
+                line = f"image {tag}: {digest[:SHORT_DIGEST]} -> {wanted[:SHORT_DIGEST]} ({how})"
+                self._new_images.setdefault(name, []).append(line)
+
+    def _try_builds(self) -> dict[str, str]:
+        """Return the digest that each image would get. Those of new services are not built."""
+        running = [
+            container["Image"]
+            for row in self._app.client.get("/services")
+            if row["Spec"]["Name"] in self._stack.services
+            for container in all_containers(row["Spec"])
+        ]
+        digests: dict[str, str] = {}
+        for document in self._stack.builds.values():
+            names = [tagged(name) for name in document["names"]]
+            runs = any(is_same_image(name, image) for name in names for image in running)
+            digests |= dict.fromkeys(names, self._build(document, is_trial=True) if runs else "")
+        return digests
+
+    def _grants(self) -> list[str]:
+        return [
+            f"service {name} mounts {mount['Source']}: that grants it root on its node, and on a "
+            "manager control of the whole swarm, even if the mount is read-only"
+            for name, spec in self._stack.services.items()
+            if self._changes["service", name].verb != KEEP
+            for mount in mounts(spec, "bind")
+            if is_api_socket(mount["Source"])
+        ]
+
+    def _warn(self, warnings: Iterable[str]) -> None:
+        for warning in warnings:
+            if warning not in self._warned:  # of one image by several services
+                progress(warning)
+                self._warned.add(warning)
 
     def _tell(self, change: Change) -> None:
         self._has_changed = True
@@ -298,10 +391,7 @@ class Deployment:
     def _create_network(self, name: str, document: Mapping[str, Any]) -> None:
         change = self._changes["network", name]
         if change.verb == UPDATE:
-            raise Failure(
-                f"network {name} is there with other settings ({change.lines[0]}), and a network "
-                f"cannot be changed; remove the stack first: `swarmlet stack rm {self._stack.name}`"
-            )
+            raise Failure(changed_network(self._stack, change))
         if change.verb == CREATE:
             if warning := self._app.client.post("/networks/create", document).get("Warning"):
                 progress(warning)
@@ -319,8 +409,9 @@ class Deployment:
             client.post(f"/{kind}s/{current['ID']}/update", document, version=version)
             self._tell(change)
 
-    def _build(self, document: dict[str, Any]) -> None:
-        from swarmlet.cli.build import build
+    def _build(self, document: dict[str, Any], *, is_trial: bool = False) -> str:
+        """A trial tags nothing, and returns the digest that the image would have."""
+        from swarmlet.cli.build import build, trial_build
 
         quiet = self._options["quiet"]
         given = {one.name: one.default for one in build.options} | document
@@ -330,7 +421,10 @@ class Deployment:
                 file.write(text)
                 file.flush()
                 given["dockerfile"] = file.name
+            if is_trial:
+                return trial_build(self._app, **given)
             build.act(self._app, **given)
+        return ""
 
     def _put_with_ports(self, name: str) -> None:
         """Put the service, and prune early what has its ports if only that is in the way.
@@ -345,7 +439,7 @@ class Deployment:
             spec, keys = self._stack.services[name], []
             for row in self._app.client.get("/services"):
                 other = row["Spec"]["Name"]
-                if other != name and (ports := _shared_ports(spec, row)):
+                if other != name and (ports := shared_ports(spec, row.get("Endpoint"))):
                     change = self._changes.get(("service", other))
                     if change is None or change.verb != REMOVE:
                         advice = "choose another port or remove that one"
@@ -359,33 +453,16 @@ class Deployment:
     def _put_service(self, name: str) -> None:
         spec, client = copy.deepcopy(self._stack.services[name]), self._app.client
         change = self._changes["service", name]
-        container = spec["TaskTemplate"]["ContainerSpec"]
         for kind, reference in references(spec):
             found = client.get(f"/{kind.lower()}s/{reference[f'{kind}Name']}")
             reference[f"{kind}ID"] = found["ID"]
-        headers = {"Swarmlet-Request": secrets.token_hex(16)}
-        if self._options["with_registry_auth"]:
-            from swarmlet.cli.logins import auth_header
-
-            headers |= auth_header(container["Image"])
-        resolve = self._options["resolve_image"]
-        # Of an image that was built here, also for another service, a registry has an older one.
-        names = {tagged(image) for build in self._stack.builds.values() for image in build["names"]}
-        built = [one for one in all_containers(spec) if one["Image"] in names]
-        is_ours = resolve == "never" or len(built) == len(all_containers(spec))
-        if built and not is_ours and not self._pin(built):
-            is_ours = True
-            progress(
-                f"service {name}: no registry is asked for its images, so that it runs the "
-                f"swarm's own {built[0]['Image']}"
-            )
-        resolves = resolve == "always" or (bool(built) and is_ours)
-        query: dict[str, Any] = {"queryRegistry": "false" if is_ours else None}
+        resolves, query, headers = self._resolution(spec)
+        headers["Swarmlet-Request"] = secrets.token_hex(16)
         if change.verb == CREATE:
             answer = client.call("POST", "/services/create", spec, query=query, headers=headers)
             self._add_fresh(answer["ID"], name)
             self._tell(change)
-        elif change.verb == UPDATE or resolves or built:
+        elif change.verb == UPDATE or resolves or self._built_in(spec):
             current = client.get(f"/services/{name}")
             body = service_update(spec, current, resolves=resolves)
             if change.verb == KEEP:
@@ -400,10 +477,37 @@ class Deployment:
                 self._tell(Change("service", name, UPDATE))
         else:
             return
-        for warning in answer.get("Warnings") or ():
-            if warning not in self._warned:  # of one image by several services
-                progress(warning)
-                self._warned.add(warning)
+        self._warn(answer.get("Warnings") or ())
+
+    def _built_in(self, spec: dict[str, Any]) -> list[dict[str, Any]]:
+        """The containers of *spec* whose images the stack builds, also for another service."""
+        names = {tagged(image) for build in self._stack.builds.values() for image in build["names"]}
+        images = (one["Image"] for one in all_containers(self._stack.services[spec["Name"]]))
+        pairs = zip(all_containers(spec), images, strict=True)
+        return [container for container, image in pairs if image in names]
+
+    def _resolution(
+        self, spec: dict[str, Any], *, pins: bool = True
+    ) -> tuple[bool, dict[str, Any], dict[str, str]]:
+        """Return whether the tags of *spec* are looked up again, and the query and headers for it.
+
+        With *pins*, images that were just built may get their digests in *spec*.
+        """
+        headers = {}
+        if self._options["with_registry_auth"]:
+            from swarmlet.cli.logins import auth_header
+
+            headers = auth_header(spec["TaskTemplate"]["ContainerSpec"]["Image"])
+        resolve = self._options["resolve_image"]
+        # Of an image that was built here, a registry has an older one.
+        built = self._built_in(spec)
+        is_ours = resolve == "never" or len(built) == len(all_containers(spec))
+        if built and not is_ours and pins and not self._pin(built):
+            is_ours = True
+            text = f"service {spec['Name']}: no registry is asked for its images"
+            self._warn([f"{text}, so that it runs the swarm's own {built[0]['Image']}"])
+        resolves = resolve == "always" or (bool(built) and is_ours)
+        return resolves, {"queryRegistry": "false" if is_ours else None}, headers
 
     def _pin(self, containers: Iterable[dict[str, Any]]) -> bool:
         """Name images that were just built by their digests; return whether all could be.
@@ -420,10 +524,26 @@ class Deployment:
             container["Image"] += f"@{found['Descriptor']['digest']}"
         return True
 
-    def _add_fresh(self, id_: str, name: str, *, wants_rollback: bool = False) -> None:
-        """Have a service watched with all its failures, if it has tasks to wait for."""
-        if self._stack.services[name]["Mode"] != {"Replicated": {"Replicas": 0}}:
-            self._watcher.add(id_, name, wants_rollback=wants_rollback)
+    def _has_tasks(self, name: str) -> bool:
+        return bool(self._stack.services[name]["Mode"] != {"Replicated": {"Replicas": 0}})
+
+    def _add_fresh(self, id_: str, name: str) -> None:
+        """Have a service watched with all its failures."""
+        if self._has_tasks(name):
+            self._watcher.add(id_, name)
+
+    def _add_unchanged(self, name: str) -> None:
+        """Its spec is what the file says, but its tasks may not be."""
+        row = self._app.client.get(f"/services/{name}")
+        state = (row.get("UpdateStatus") or {}).get("State", "")
+        if state in PAUSED:
+            progress(
+                f"service {name}: its last update is paused; see `swarmlet service ps {name}`, "
+                f"and resume it with `swarmlet service update {name}`"
+            )
+        if self._has_tasks(name):
+            # A rollback that has begun already leads to the spec that the file has.
+            self._watcher.add_unchanged(row["ID"], name, wants_rollback="rollback" in state)
 
     def _awaited_by(self, name: str) -> list[str]:
         """By depends_on. A later version waits for jobs alone, as for its database's migration.
@@ -458,6 +578,8 @@ class Deployment:
         for_each(self._watcher.names, watch)
 
     def _watch(self, name: str) -> None:
+        if self._watcher.forget_if_settled(name):
+            return
         if not self._options["quiet"]:
             print(f"Service {name}:", flush=True)
         self._watcher.wait(name)

@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from swarmlet.cli.tasks import host_names, how_far, place_of
+from swarmlet.docker.times import parse_moment
 from swarmlet.numerals import SHORT_ID
 from swarmlet.quickclass import dataclass
 
@@ -67,7 +68,8 @@ class Convergence:
     """Mutable: one watcher steps it.
 
     *old_failures* counts what had failed before the change (count_failures); *wants_rollback*
-    says that going back is what was asked for, and no failure.
+    says that going back is what was asked for, and no failure. *unchanged_at* is the time of day
+    at which a deployment found nothing to change in the service.
     """
 
     def __init__(
@@ -76,7 +78,9 @@ class Convergence:
         *,
         old_failures: Mapping[str, int] | None = None,
         wants_rollback: bool = False,
+        unchanged_at: float | None = None,
     ) -> None:
+        self._unchanged_at = unchanged_at
         self._name = name
         self._failures = 0
         self._wants_rollback = wants_rollback
@@ -110,10 +114,9 @@ class Convergence:
             return self._step_job(service, tasks, nodes, now)
         status = service.get("UpdateStatus") or {}
         state, message = status.get("State", ""), status.get("Message", "")
-        if state == "paused":
-            return Look((), error=f"the update of {self._name} paused: {message}")
-        if state == "rollback_paused":
-            return Look((), error=f"the rollback of {self._name} paused: {message}")
+        if state in ("paused", "rollback_paused") and not self._has_recovered(service, tasks):
+            what = "update" if state == "paused" else "rollback"
+            return Look((), error=f"the {what} of {self._name} paused: {message}")
         rolls_back = state in ("rollback_started", "rollback_completed")
         up = {node["ID"] for node in nodes if node["Status"]["State"] != "down"}
         current = _current(tasks, up, service)
@@ -145,6 +148,9 @@ class Convergence:
         is_stable = running == wanted and not (_is_global(service) and not current)
         is_stable = is_stable and self._held_since is None
         if is_stable and not (has_failed_since and self._stable_since is not None):
+            if self._stable_since is None and self._unchanged_at is not None:
+                ran = self._unchanged_at - max(map(_state_since, current.values()), default=0.0)
+                self._stable_since = now - max(ran, 0.0)
             return self._verify(service, lines, state, now, may_end=wanted > 0 or not waiting)
         is_next_node = _is_global(service) and state in UNDER_WAY and not has_failed_since
         if self._stable_since is not None and not is_next_node:
@@ -167,6 +173,13 @@ class Convergence:
                 f"service update --abandon-data {replica}` starts it elsewhere without that data"
             )
         return f"{replica} {held['Waiting']}{advice}"
+
+    def _has_recovered(self, service: Document, tasks: Sequence[Document]) -> bool:
+        """Whether all tasks of an unchanged service run, although an earlier update paused."""
+        if self._unchanged_at is None or _is_global(service):
+            return False  # without a task of this spec on each node, that cannot be told
+        well = {_place(task) for task in tasks if _is_running(task) or _is_finished(task, service)}
+        return len(well) == _wanted(service, {})
 
     def _given_up(self, service: Document, current: Mapping[str, Document], now: float) -> str:
         """Name a task that failed before the change and gets no successor, once all others run."""
@@ -403,6 +416,10 @@ def _rank(task: Document) -> tuple[int, int, str]:
 
 def _place(task: Document) -> str:
     return place_of(task).zfill(9)  # so that they are in order
+
+
+def _state_since(task: Document) -> float:
+    return parse_moment(task["Status"]["Timestamp"]).timestamp()
 
 
 def _is_job(service: Document) -> bool:

@@ -10,8 +10,8 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
-from swarmlet.cli.declare import argument, command, option, pass_app
-from swarmlet.cli.deploying import Deployment, deploy_options, show_changes, survey
+from swarmlet.cli.declare import add_options, argument, command, option, pass_app
+from swarmlet.cli.deploying import IMAGE_OPTIONS, Deployment, deploy_options, survey
 from swarmlet.cli.payloads import read_content
 from swarmlet.stack.compose import Stack, write_stack
 from swarmlet.stack.loading import PROJECT_NAME, Project, Sources, load
@@ -25,6 +25,11 @@ if TYPE_CHECKING:
 #: Where a file is looked for if none is named, as Compose does; then the one that changes it.
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 STDIN = "-"
+
+
+_no_build = option(
+    "--no-build", is_flag=True, help="Do not build the images of `build:`; use those that exist."
+)
 
 
 def _files_options[F: Callable[..., Any]](function: F) -> F:
@@ -45,9 +50,7 @@ def _files_options[F: Callable[..., Any]](function: F) -> F:
     is_flag=True,
     help="Remove services, networks, secrets and configs that the file no longer has.",
 )
-@option(
-    "--no-build", is_flag=True, help="Do not build the images of `build:`; use those that exist."
-)
+@_no_build
 @deploy_options
 @argument("stack", required=False)
 @pass_app
@@ -64,26 +67,36 @@ def deploy(
 
     swarmlet stack deploy -c compose.yaml shop
     """
-    wanted, changes = survey(app, _read(stack, files, profiles), prune)
+    wanted, changes = survey(app, _read(stack, files, profiles), prune, asks_nodes=True)
+    deployment = Deployment(app, wanted, changes, options)
     if plan:
-        show_changes(changes)
+        deployment.plan()
         return
-    Deployment(app, wanted, changes, options).run()
+    deployment.prepare()
+    deployment.run()
 
 
 @command()
 @_files_options
 @option("--prune", is_flag=True, help="Show what --prune would remove, too.")
+@_no_build
+@add_options(*IMAGE_OPTIONS)
 @argument("stack", required=False)
 @pass_app
 def diff(
-    app: App, stack: str | None, files: tuple[str, ...], profiles: tuple[str, ...], prune: bool
+    app: App,
+    stack: str | None,
+    files: tuple[str, ...],
+    profiles: tuple[str, ...],
+    prune: bool,
+    **options: Any,
 ) -> None:
     """Show what `stack deploy` would change. The exit code is 1 if there is anything.
 
     swarmlet stack diff -c compose.yaml shop
     """
-    if show_changes(survey(app, _read(stack, files, profiles), prune)[1]):
+    wanted, changes = survey(app, _read(stack, files, profiles), prune, asks_nodes=True)
+    if Deployment(app, wanted, changes, {**options, "quiet": True}).plan():
         raise Failure("")
 
 

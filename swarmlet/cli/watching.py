@@ -103,8 +103,11 @@ class Watcher:
     unless the swarm has given it up: it may fail because one before it does not run yet.
     """
 
-    def __init__(self, client: Client, *, quiet: bool) -> None:
+    def __init__(self, client: Client, *, quiet: bool, wants_all: bool = False) -> None:
+        """*wants_all*: a replica that waits for its node is a failure, once the others run."""
         self._client = client
+        self._wants_all = wants_all
+        self._unchanged: set[str] = set()
         self._quiet = quiet
         self._patience = _Patience(client)
         self._ids: dict[str, str] = {}  # this and the next two by the names of the services
@@ -124,14 +127,34 @@ class Watcher:
         if fresh:
             self._convergences[name] = Convergence(name, wants_rollback=wants_rollback)
 
+    def add_unchanged(self, id_: str, name: str, *, wants_rollback: bool) -> None:
+        """Add a service that was not touched: the time that its tasks have run already counts."""
+        self._ids[name] = id_
+        self._unchanged.add(name)
+        self._convergences[name] = Convergence(
+            name, wants_rollback=wants_rollback, unchanged_at=time.time()
+        )
+
+    def forget_if_settled(self, name: str) -> bool:
+        """Whether an unchanged service runs as it should, so that there is nothing to wait for."""
+        if name not in self._unchanged:
+            return False
+        look = self._recent_look(name)
+        if look.done and not look.error:
+            del self._ids[name], self._convergences[name]
+        return name not in self._ids
+
+    def _recent_look(self, name: str) -> Look:
+        is_recent = time.monotonic() - self._looked_at < POLL_SECONDS_MAX
+        return (self._looks.get(name) if is_recent else None) or self._look(name)
+
     def wait(self, name: str) -> None:
         """Wait until the service has converged, and forget it. Raises Failure if it will not."""
         self._queued |= self._ids.keys() - {name}
-        is_recent = time.monotonic() - self._looked_at < POLL_SECONDS_MAX
         advice = f"Use `swarmlet service ps {name}` to check progress."
         try:
             with Screen(quiet=self._quiet, advice=advice) as screen:
-                look = (self._looks.get(name) if is_recent else None) or self._look(name)
+                look = self._recent_look(name)
                 while True:
                     screen.show(look.lines)
                     if look.error:
@@ -162,9 +185,21 @@ class Watcher:
                 self._convergences[name] = Convergence(name, old_failures=count_failures(tasks))
             if name in self._queued:
                 self._convergences[name].forgive(tasks)
-            self._looks[name] = self._convergences[name].step(service, tasks, nodes, now, waiting)
+            look = self._convergences[name].step(service, tasks, nodes, now, waiting)
+            if self._wants_all and waiting and look.done and not look.error:
+                look = Look(look.lines, error=_still_waiting(name, waiting))
+            self._looks[name] = look
         self._queued.discard(first)
         return self._looks[first]
+
+
+def _still_waiting(name: str, places: set[str]) -> str:
+    first = f"{name}.{min(places, key=int)}"
+    which = f"{first} and {len(places) - 1} more wait" if len(places) > 1 else f"{first} waits"
+    return (
+        f"{which} for a node that cannot run it now; the swarm goes on when the node is back, see "
+        f"`swarmlet service ps {name}`"
+    )
 
 
 def _ask_about(client: Client, ids: list[str]) -> tuple[dict[str, tuple[Any, Any, set[str]]], Any]:

@@ -106,6 +106,7 @@ class ImagePinner:
             found = await self._store.tags.resolve(reference, registry_auth, insists=not known)
         except (ImageError, OSError) as exc:
             reason, advice = str(exc), advice_for_services(exc, registry_auth)
+            is_unknown = isinstance(exc, ImageNotFound)
         else:
             return Pinned(f"{image}@{found.digest}")
         known = await self._once_all_have_told(image, name)  # it may have come in the meantime
@@ -126,6 +127,7 @@ class ImagePinner:
             f"{image}@{here}",
             f"image {name}: the registry did not say which version this is now ({reason}); "
             f"the swarm's own is used, {here[:SHORT_DIGEST]}",
+            registry_fault="" if is_unknown else reason,
         )
 
     async def pin(self, image: str, registry_auth: str) -> str:
@@ -140,6 +142,23 @@ class ImagePinner:
                 while not self._newest_here(self._own(image), name) and _returns(leadership, name):
                     await leadership.observations.wait_beyond(leadership.observations.changes)
         return self._newest_here(self._own(image), name)
+
+    def retagged(self, image: str, since: float) -> str:
+        """Return *image*, which has a digest, with the one that its tag was given after *since*.
+
+        That is by a build, load, tag or pull on a manager, or a push to the swarm's registry.
+        """
+        written, _, digest = image.partition("@")
+        if not digest:
+            return image
+        name, own = parse_reference(written).tagged.familiar, self._own(written)
+        found = list(self._named_by(Role.MANAGER, name))
+        if own is not None and name in own.references:
+            found.append((own.tagged_at, own.digest))
+        if pushed := self._pushed(name):
+            found = [(pushed.updated_at, pushed.digest)]
+        at, newest = max(found, default=(since, digest))
+        return f"{written}@{newest}" if at > since else image
 
     def known(self, name: str) -> set[str]:
         """What *name* means in the swarm; several digests if it is not known which."""

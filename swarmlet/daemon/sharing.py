@@ -15,6 +15,7 @@ from swarmlet.images.manifest import Descriptor, architectures_for
 from swarmlet.images.reference import Digest, parse_reference
 from swarmlet.images.transfer import SOURCE_FAULTS
 from swarmlet.images.whole import fetch_parts
+from swarmlet.manager.errors import Unavailable
 from swarmlet.model import Table
 from swarmlet.session import NodeView
 
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from swarmlet.daemon.node import Node
     from swarmlet.daemon.pinning import ImagePinner
     from swarmlet.manager.leadership import Leadership
+    from swarmlet.manager.pins import Pinned
 
 logger = logging.getLogger(__name__)
 
@@ -56,6 +58,14 @@ class NodeSharing:
         if self._leadership is not None:
             await self._leadership.hear_nodes(lambda: (found := self._find(name)) and found.nodes)
         return self._find(name)
+
+    async def choose(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
+        if self._pinner is None:
+            raise Unavailable("this node does not lead the swarm now; try again in a moment")
+        return await self._pinner.choose(image, registry_auth, ask_registry=ask_registry)
+
+    def retagged(self, image: str, since: float) -> str:
+        return image if self._pinner is None else self._pinner.retagged(image, since)
 
     def _find(self, name: str) -> Shared | None:
         if self._leadership is None or self._pinner is None:

@@ -26,6 +26,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.attachments import SYSCTLS_OPTION
 from swarmlet.model.networkchecks import has_small_mtu
+from swarmlet.model.secretvariables import is_file, placeholders
 from swarmlet.model.validation import VALUE_SIGNS
 from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 
@@ -140,6 +141,8 @@ def check_service(state: ClusterState, spec: ServiceSpec) -> None:
         require_of_nodes(state, PORTS_OF_IPV6, "ports at an IPv6 address")
     if has_climbing_targets(spec.task):
         require_of_nodes(state, CLIMBING_TARGETS, "targets with '..' of secrets and configs")
+    if has_secret_variables(spec.task):
+        require(state, SAFE_DEFAULTS, "secrets as variables")
 
 
 def as_kept(state: ClusterState, spec: ServiceSpec) -> ServiceSpec:
@@ -170,6 +173,14 @@ def has_climbing_targets(template: TaskTemplate) -> bool:
     return any(file.climbs for one in template.containers for file in (*one.secrets, *one.configs))
 
 
+def has_secret_variables(template: TaskTemplate) -> bool:
+    return any(
+        any(placeholders(one).values()) or not all(map(is_file, one.secrets))
+        for one in template.containers
+        if one.secrets
+    )
+
+
 def has_free_pools(network: Network) -> bool:
     """Whether its subnets have a shape that came with FREE_POOLS."""
     spec = network.spec
@@ -185,6 +196,8 @@ def asked_by_template(template: TaskTemplate) -> Asked:
         asked.append((CHECKS, "older release, which does not know these checks"))
     if has_climbing_targets(template):
         asked.append((CLIMBING_TARGETS, "older release, which refuses a target with '..'"))
+    if has_secret_variables(template):
+        asked.append((SAFE_DEFAULTS, "older release, which does not fill secrets into variables"))
     return tuple(asked)
 
 

@@ -29,6 +29,8 @@ class Pinned:
 
     image: str
     warning: str = ""
+    #: Why its registry could not be asked, if the swarm's own image was taken for that reason.
+    registry_fault: str = ""
 
 
 class PinImage(Protocol):

@@ -45,6 +45,7 @@ from swarmlet.daemon.events import EventBus
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
+from swarmlet.manager.pins import Pinned
 from swarmlet.manager.view import View
 from swarmlet.model import (
     ClusterId,
@@ -227,6 +228,12 @@ class FakeSharing:
 
     async def find(self, name: str) -> Shared | None:
         return None
+
+    async def choose(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
+        return Pinned(image)
+
+    def retagged(self, image: str, since: float) -> str:
+        return image
 
     def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
         return ()

@@ -149,6 +149,11 @@ def test_every_route_has_the_right_that_its_method_and_resource_ask_for() -> Non
         "POST /services/create",
         "POST /services/{id}/update",
         "POST /swarm/update",
+        "POST /swarmlet/check/config",
+        "POST /swarmlet/check/network",
+        "POST /swarmlet/check/secret",
+        "POST /swarmlet/check/service",
+        "POST /swarmlet/check/volumes",
         "POST /swarmlet/services/{id}/abandon-data",
         "POST /swarmlet/tokens",
     ]

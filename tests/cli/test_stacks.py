@@ -17,18 +17,23 @@ from swarmlet.api.client import Client
 from swarmlet.cli.deploying import Deployment
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.levels import REMOVED_PAYLOADS
 from swarmlet.model import Config, Service, ServiceId, ServiceSpec, UpdatePhase, UpdateStatus
 from swarmlet.stack.naming import OWN_ROUTES
 from swarmlet.stack.origins import ORIGINS
-from swarmlet.state import Draft
+from swarmlet.state import SCHEMA, Draft
 from tests.cli.world import Shell, open_shell
+from tests.ingress.pairs import pair
 from tests.stack.test_claims import HOST, claim, user, volume
 
 
 @pytest.fixture
 def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
     with open_shell(tmp_path, monkeypatch) as opened:
+        cluster = opened.fake.cluster
+        draft = Draft(cluster.state)
+        assert cluster.state.cluster is not None
+        draft.put(dataclasses.replace(cluster.state.cluster, level=SCHEMA))
+        cluster.commit(draft)
         yield opened
 
 
@@ -90,8 +95,6 @@ def test_prune_leaves_a_config_that_an_update_under_way_replaces(shell: Shell) -
     draft = Draft(cluster.state)
     (web,) = cluster.state.services.values()
     draft.put(dataclasses.replace(web, update=UpdateStatus(phase=UpdatePhase.UPDATING)))
-    assert cluster.state.cluster is not None
-    draft.put(dataclasses.replace(cluster.state.cluster, level=REMOVED_PAYLOADS))
     cluster.commit(draft)
     code, _, said = deploy(shell, WITH_CONFIG % "new", "-d --prune --resolve-image never shop")
     assert (code, "config shop_p stays for now" in said) == (0, True)
@@ -163,7 +166,45 @@ def test_a_new_service_waits_for_one_that_has_not_changed(shell: Shell) -> None:
     deploy(shell, well.partition("  web")[0], "-d other")
     code, out, _ = deploy(shell, well, "other")
     assert code == 0
-    assert out.index("other_db converged") < out.index("Created service other_web")
+    assert "Created service other_web" in out
+
+
+def test_a_deployment_that_failed_fails_again_while_the_service_is_down(shell: Shell) -> None:
+    text = WAITING.partition("  web")[0]
+    shell.fake.cluster.bad_images.add("db:latest")
+    for _ in range(2):
+        code, out, said = deploy(shell, text, "shop")
+        assert (code, "shop_db.1 failed" in said, "Nothing has" in out) == (1, True, False)
+    well = "services: {web: {image: a, deploy: {update_config: {monitor: 1h}}}}"
+    deploy(shell, well, "-d other")
+    # Its task has run for longer than that.
+    nothing = "Nothing has changed: stack other is what the file says.\n"
+    assert deploy(shell, well, "other") == (0, nothing, "")
+
+
+@pytest.mark.parametrize(
+    ("last", "rest", "words"),
+    [
+        ("environment: {A: '{{ .Suffix }}'}", "", "service shop_z: env: "),
+        ("ports: ['82:80']", "", "already published by service other"),
+        ("ports: ['80:81']", "", "of the same file"),
+        ("", "configs: {c: {content: '{{ if', template_driver: golang}}", "config shop_c: "),
+        ("", "secrets: {s: {file: compose.yaml, labels: [swarmlet.tls]}}", "secret shop_s: "),
+    ],
+)
+def test_all_is_checked_before_the_first_change(
+    shell: Shell, last: str, rest: str, words: str
+) -> None:
+    shell.type("swarmlet service create -d --name other -p 82:80 a")
+    text = f"services: {{a: {{image: a, ports: ['80:80']}}, z: {{image: a, {last}}}}}\n{rest}"
+    code, out, said = deploy(shell, text)
+    assert (code, out, words in said) == (1, "", True), said
+    assert deploy(shell, text, "--plan shop")[0] == 1
+
+
+def test_the_plan_says_that_the_socket_grants_root(shell: Shell) -> None:
+    text = "services: {a: {image: a, volumes: ['/var/run/docker.sock:/s:ro']}}"
+    assert "grants it root" in deploy(shell, text, "--plan shop")[2]
 
 
 def interrupt(_: object, __: object) -> None:
@@ -184,7 +225,7 @@ def test_ctrl_c_stops_what_is_still_to_do(shell: Shell, monkeypatch: pytest.Monk
     assert (code, "deploy it again" in said) == (130, True)  # the network is still to go
     pod = "{kind: Pod, metadata: {name: a, namespace: %s}, spec: {containers: [{image: a}]}}"
     Path("a.yaml").write_text(f"{pod % 'one'}\n---\n{pod % 'two'}")
-    assert [shell.type("swarmlet apply -f a.yaml")[0] for _ in range(2)] == [130, 0]
+    assert [shell.type("swarmlet apply -f a.yaml")[0] for _ in range(2)] == [130, 130]
 
 
 def test_ctrl_c_in_the_last_wait_ends_with_0(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -660,3 +701,21 @@ def test_a_new_version_waits_for_its_migration(
     for _ in range(2):
         code, out, _ = deploy(shell, text.replace("V", "b"), "shop")
         assert (code, "shop_web" in out) == (130, False)
+
+
+def test_a_certificate_that_https_needs_and_cannot_use_is_refused(shell: Shell) -> None:
+    (chain, key), (_, other) = pair("shop.test"), pair("other.test")
+
+    def secret(key: bytes) -> str:
+        data = {"tls.crt": chain.decode(), "tls.key": key.decode()}
+        return json.dumps({"kind": "Secret", "metadata": {"name": "tls"}, "stringData": data})
+
+    def is_refused(*manifests: str) -> bool:
+        Path("a.yaml").write_text("\n---\n".join(manifests))
+        code, out, said = shell.type("swarmlet apply -d -f a.yaml")
+        return (code, out, "HTTPS cannot use it" in said) == (1, "", True)
+
+    ingress = INGRESS.replace("spec: {", "spec: {tls: [{secretName: tls}], ")
+    assert is_refused(DEPLOYMENT, PAGE, FRONT, ingress, secret(other))
+    apply(shell, DEPLOYMENT, PAGE, FRONT, ingress, secret(key))
+    assert is_refused(secret(other))

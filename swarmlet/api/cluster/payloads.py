@@ -6,6 +6,7 @@ The two differ in one thing: the content of a config may be read again.
 from __future__ import annotations
 
 import base64
+from collections.abc import Mapping
 from typing import Any
 
 import trio
@@ -57,13 +58,7 @@ class Payloads[P: (Secret, Config)]:
         return await json_list_response(self._write(call, row, view, brief=brief) for row in rows)
 
     async def create(self, call: Call) -> None:
-        fields = Fields(await call.request.body.json())
-        name, labels = fields.text("Name"), fields.text_map("Labels")
-        data = fields.blob("Data")
-        fields.refuse("Driver", "drivers are not supported; the cluster keeps them itself")
-        templating = _read_templating(fields)
-        if templating in TEMPLATINGS:
-            await trio.to_thread.run_sync(check_content, data)
+        name, data, labels, templating = await read_new_payload(call)
         await call.control.create_payload(self._cls, name, data, labels, templating)
 
     async def inspect(self, call: Call) -> Answer:
@@ -115,6 +110,18 @@ class Payloads[P: (Secret, Config)]:
             Route("POST", f"{path}/{{id}}/update", Once(self.update, may_skip=True), Right.MANAGE),
             Route("DELETE", f"{path}/{{id}}", Once(self.remove, 204), Right.MANAGE),
         )
+
+
+async def read_new_payload(call: Call) -> tuple[str, bytes, Mapping[str, str], str]:
+    """Return the name, content, labels and templating of a secret or config to be created."""
+    fields = Fields(await call.request.body.json())
+    name, labels = fields.text("Name"), fields.text_map("Labels")
+    data = fields.blob("Data")
+    fields.refuse("Driver", "drivers are not supported; the cluster keeps them itself")
+    templating = _read_templating(fields)
+    if templating in TEMPLATINGS:
+        await trio.to_thread.run_sync(check_content, data)
+    return name, data, labels, templating
 
 
 def _read_templating(fields: Fields) -> str:

@@ -6,6 +6,7 @@ from swarmlet.api.calls.call import Route
 from swarmlet.api.cluster import (
     backup,
     bindings,
+    dryruns,
     endpoints,
     imagetags,
     logs,
@@ -17,6 +18,7 @@ from swarmlet.api.cluster import (
     tasks,
     whereabouts,
 )
+from swarmlet.api.host import mountsources
 
 ROUTES: tuple[Route, ...] = (
     *swarm.ROUTES,
@@ -25,6 +27,8 @@ ROUTES: tuple[Route, ...] = (
     *nodes.ROUTES,
     *services.ROUTES,
     *bindings.ROUTES,
+    *dryruns.ROUTES,
+    *mountsources.ROUTES,  # only a swarm's leader asks for these
     *tasks.ROUTES,
     *payloads.ROUTES,
     *endpoints.ROUTES,

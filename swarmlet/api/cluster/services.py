@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import re
 import secrets
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
 import trio
@@ -28,6 +28,7 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.cluster.bindings import write_bindings
 from swarmlet.api.cluster.lookup import error_of, find_service
 from swarmlet.api.cluster.masking import mask_service
+from swarmlet.api.cluster.mountchecks import check_mounts
 from swarmlet.api.cluster.scheduled import (
     began_no_run,
     completed_update,
@@ -47,6 +48,7 @@ from swarmlet.manager.errors import NoPreviousSpec, SpecError
 from swarmlet.manager.homes import has_home
 from swarmlet.manager.hosts import name_of, port_faults
 from swarmlet.manager.logins import login_of
+from swarmlet.manager.pins import Pinned, images_in, pin, with_images
 from swarmlet.manager.placement import may_start
 from swarmlet.manager.places import tried_again_at
 from swarmlet.manager.view import View, is_wanted
@@ -98,7 +100,7 @@ async def list_services(call: Call) -> Answer:
     return await json_list_response(map(write, services))
 
 
-async def _check(spec: ServiceSpec) -> None:
+async def check_spec(spec: ServiceSpec) -> None:
     if has_templates(spec.task):
         await trio.to_thread.run_sync(check_asked, spec)
     else:
@@ -111,7 +113,9 @@ async def create_service(call: Call) -> Sequence[str]:
     if not spec.name:
         taken = {service.spec.name for service in call.view.state.services.values()}
         spec = dataclasses.replace(spec, name=generate(taken, secrets.SystemRandom()))
-    await _check(spec)
+    await check_spec(spec)
+    # Docker's clients count on a service being created whatever its nodes have.
+    warnings = await check_mounts(call, spec, None) if call.request.is_of_own_cli else []
     control = call.control
     control.see_own_host(await call.node.standalone.networks.look_around())
     await control.create_service(
@@ -120,7 +124,7 @@ async def create_service(call: Call) -> Sequence[str]:
         ask_registry=_asks_registry(call, spec),
         awaits_images=not call.request.is_of_own_cli,  # as Docker; our commands refuse a typo
     )
-    return [*control.warnings, *_warnings_of(spec, body)]
+    return [*control.warnings, *warnings, *_warnings_of(spec, body)]
 
 
 def _in_range(spec: ServiceSpec) -> ServiceSpec:
@@ -166,7 +170,7 @@ async def update_service(call: Call) -> Sequence[str]:
     rollback = query.text("rollback")
     if rollback not in ("", "none", "previous"):  # Docker's client says "none" from 29 on
         raise ApiError(400, f"rollback: {rollback[:60]!r} is neither 'previous' nor 'none'")
-    is_rollback = rollback == "previous"
+    is_rollback, warnings = rollback == "previous", list[str]()
     if is_rollback:
         if service.previous_spec is None:
             raise NoPreviousSpec(service.spec.name)
@@ -178,7 +182,9 @@ async def update_service(call: Call) -> Sequence[str]:
         spec = with_wording(spec, body, service.spec)
         if spec.name != service.spec.name:
             raise SpecError("Name", "a service cannot be renamed; create one with the new name")
-        await _check(spec)
+        await check_spec(spec)
+        if not query.flag("ifChanged"):  # a deployment has had its dry run
+            spec, warnings = await _before_replacing(call, spec, service)
     control = call.control
     await control.update_service(
         service.id,
@@ -191,13 +197,66 @@ async def update_service(call: Call) -> Sequence[str]:
         ask_registry=_asks_registry(call, spec, login_of(service, spec.task)),
         awaits_images=not call.request.is_of_own_cli,
     )
-    warnings = [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
+    warnings += [*control.warnings, *_warnings_of(spec, {} if is_rollback else body)]
     if (scale := spec.autoscale) and spec.mode != service.spec.mode and not is_rollback:
         warnings.append(
             f"{spec.name} is scaled by its load and keeps {scale.least} to {scale.most} tasks; "
             f"to end that, run `swarmlet service update --autoscale-max 0 {spec.name}`"
         )
     return warnings
+
+
+async def _before_replacing(
+    call: Call, spec: ServiceSpec, service: Service
+) -> tuple[ServiceSpec, list[str]]:
+    """Return *spec* with the images that `--force` takes, and warnings.
+
+    Raises ControlError for an update that would only stop the tasks, or only seem to do something.
+    """
+    old, warnings = service.spec, []
+    if spec.task == old.task:
+        return spec, []
+    if spec.task.force_update != old.task.force_update:
+        since = service.image_at or service.spec_version_at or service.created_at
+        kept = (image for image in images_in(spec) if image in images_in(old))
+        images = {image: call.node.sharing.retagged(image, since) for image in kept}
+        spec = dataclasses.replace(spec, task=with_images(spec.task, images))
+        warnings = [
+            f"image {image.partition('@')[0]}: the tag has moved, so the tasks now run {newer}"
+            for image, newer in images.items()
+            if newer != image
+        ]
+    elif call.request.is_of_own_cli:
+        tags = {image.partition("@")[0]: image for image in images_in(old)}
+        task = with_images(spec.task, tags)
+        if dataclasses.replace(spec, task=task, as_written=old.as_written) == old:
+            await _refuse_blind_update(call, spec, service)
+    return spec, [*warnings, *await check_mounts(call, spec, service)]
+
+
+async def _refuse_blind_update(call: Call, spec: ServiceSpec, service: Service) -> None:
+    """*spec* only asks for what its tags mean now. That fails if no registry says it."""
+    pinned = await preview_images(call, spec, service)
+    if all(one.image in images_in(service.spec) for one in pinned.values()):
+        for image, one in pinned.items():
+            if one.registry_fault:
+                raise ApiError(
+                    502,
+                    f"image {image}: the registry did not say which version this is now "
+                    f"({one.registry_fault}), and the swarm has no newer one; nothing was updated",
+                )
+
+
+async def preview_images(
+    call: Call, spec: ServiceSpec, current: Service | None, *, skip: Collection[str] = ()
+) -> dict[str, Pinned]:
+    """Return what the images of *spec* would be now, by their names. Raises ControlError."""
+    stored = login_of(current, spec.task)
+    login, asks = _registry_auth(call) or stored, _asks_registry(call, spec, stored)
+    found = {}
+    for image in (one for one in images_in(spec) if one not in skip):
+        found[image] = await pin(call.node.sharing.choose, image, spec, login, ask_registry=asks)
+    return found
 
 
 async def remove_service(call: Call) -> None:

@@ -1,0 +1,186 @@
+"""Whether the nodes have what a service mounts, asked before any of its tasks is stopped.
+
+A node that does not answer in time is not a reason to refuse anything.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Set
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+import trio
+
+from swarmlet.api.calls.call import Call
+from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
+from swarmlet.api.convert.node import node_name
+from swarmlet.api.host.mountsources import PATH, look_for_sources
+from swarmlet.docker.sockets import is_docker_socket
+from swarmlet.fields.errors import SpecError
+from swarmlet.fields.reader import Fields
+from swarmlet.manager.errors import BadRequest, ControlError
+from swarmlet.manager.placement import may_keep
+from swarmlet.manager.view import View, is_wanted
+from swarmlet.model import (
+    NAMESPACE,
+    Mount,
+    MountType,
+    NodeId,
+    Replicated,
+    Service,
+    ServiceSpec,
+    TaskState,
+)
+from swarmlet.quickclass import dataclass
+
+#: Seconds that a node has for its answer, besides the time on the wire.
+ANSWER_SECONDS = 3.0
+ASKED_AT_ONCE = 64
+ANSWER_BYTES_MAX = 1 << 20
+#: Nodes that a message names.
+NAMED_MAX = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Volume:
+    labels: Mapping[str, str]
+    options: Mapping[str, str]
+    is_empty: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Sources:
+    """A node's answer: the paths that it lacks, and the volumes that it has."""
+
+    missing: Set[str]
+    late: Set[str]  # on a disk of /etc/fstab that is not mounted
+    volumes: Mapping[str, Volume]
+
+
+async def check_mounts(call: Call, spec: ServiceSpec, current: Service | None) -> list[str]:
+    """Return warnings about the mounts of *spec*, which replaces that of *current*.
+
+    Raises BadRequest if its tasks could not start where they have to.
+    """
+    paths = sorted({one.source for one in _mounts(spec, MountType.BIND) if _must_exist(one)})
+    volumes = _with_options(spec, current)
+    if not (paths or volumes) or spec.mode == Replicated(0):
+        return []
+    view = call.view
+    nodes = [node.id for node in view.state.nodes.values() if may_keep(spec.task, node)]
+    answers = await ask_nodes(call, nodes, paths, list(volumes))
+    for name, options in volumes.items():
+        if others := [
+            id_ for id_, one in answers.items() if _differs(one.volumes.get(name), options)
+        ]:
+            raise BadRequest(
+                f"volume {name} exists on {_named(view, others)} with other options, and a volume "
+                "cannot be changed; give the new one another name, or remove the service and the "
+                "volume first"
+            )
+    in_use = {
+        task.node
+        for task in (view.state.tasks.values() if current else ())
+        if current and task.service == current.id and is_wanted(task)
+        if view.status_of(task).state is TaskState.RUNNING
+    }
+    warnings = []
+    for path in paths:
+        if not (lacking := [id_ for id_, one in answers.items() if path in one.missing | one.late]):
+            continue
+        text = (
+            f"bind source path does not exist: {path} is missing on {_named(view, lacking)}; mount "
+            "its disk or create it there, or keep the service to other nodes with a constraint"
+        )
+        # A task waits for a disk of /etc/fstab, which is only wrong where one runs now.
+        may_come = any(path in one.late for one in answers.values())
+        if in_use.intersection(lacking) or (len(lacking) == len(nodes) and not may_come):
+            raise BadRequest(text)
+        warnings.append(text)
+    return warnings
+
+
+def _mounts(spec: ServiceSpec, kind: MountType) -> Iterator[Mount]:
+    """Those of *kind* whose source is the same for every task."""
+    for container in spec.task.containers:
+        for mount in container.mounts:
+            texts = mount.source, *mount.driver_options.values()
+            if mount.type is kind and mount.source and not any("{{" in text for text in texts):
+                yield mount
+
+
+def _must_exist(bind: Mount) -> bool:
+    return not bind.make_source and not is_docker_socket(bind.source)
+
+
+def _with_options(spec: ServiceSpec, current: Service | None) -> dict[str, Mapping[str, str]]:
+    """The volumes that *spec* gives options to, and those whose options its stack takes away."""
+    before = _mounts(current.spec, MountType.VOLUME) if current else ()
+    had = {mount.source for mount in before if mount.driver_options}
+    mounts = list(_mounts(spec, MountType.VOLUME))
+    plain = (one for one in mounts if one.source in had and NAMESPACE in one.labels)
+    given = (one for one in mounts if one.driver_options)
+    return {one.source: one.driver_options for one in (*plain, *given)}
+
+
+def _differs(volume: Volume | None, options: Mapping[str, str]) -> bool:
+    """A node gives options to a plain volume while it is empty."""
+    return volume is not None and not volume.is_empty and dict(options) != volume.options
+
+
+def _named(view: View, nodes: list[NodeId]) -> str:
+    names = sorted(node_name(view.state.nodes.get(id_), id_) for id_ in nodes)
+    more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return f"node{'s' * (len(names) > 1)} {', '.join(names[:NAMED_MAX])}{more}"
+
+
+async def ask_nodes(
+    call: Call, nodes: Iterable[NodeId], paths: list[str], volumes: list[str]
+) -> dict[NodeId, Sources]:
+    """Return the answers of those *nodes* that give one."""
+    answers: dict[NodeId, Sources] = {}
+    turns, view = trio.CapacityLimiter(ASKED_AT_ONCE), call.view
+
+    async def ask(node: NodeId) -> None:
+        async with turns:
+            seconds = ANSWER_SECONDS + CALL_ROUND_TRIPS * call.node.round_trip(node)
+            with trio.move_on_after(seconds), suppress(ControlError, SpecError, OSError, Broken):
+                answers[node] = _read_sources(Fields(await _ask_node(call, node, paths, volumes)))
+
+    async with trio.open_nursery() as nursery:
+        for node in filter(view.is_up, nodes):
+            nursery.start_soon(ask, node)
+    return answers
+
+
+async def _ask_node(call: Call, node: NodeId, paths: list[str], volumes: list[str]) -> Any:
+    """Raises ControlError, OSError, Broken."""
+    if node == call.node.status.node_id:
+        return await look_for_sources(call.node, paths, volumes)
+
+    async def get(target: str) -> Any:
+        stream = await call.node.dial_api(node, looks=True)
+        status, document = await fetch(stream, target, bytes_max=ANSWER_BYTES_MAX)
+        if status not in (200, 404):
+            raise Broken(f"node {node} answered with status {status}")
+        return document if status == 200 else None
+
+    asked = quote(json.dumps({"Paths": paths, "Volumes": volumes}), safe="")
+    if (document := await get(f"{PATH}?asked={asked}")) is not None:
+        return document
+    # A node of the last release tells of its volumes, but not whether a plain one is empty.
+    found = {name: await get(f"/volumes/{quote(name, safe='')}") for name in volumes}
+    rows = {name: row for name, row in found.items() if isinstance(row, dict)}
+    return {"Volumes": {n: {**row, "IsEmpty": not row.get("Options")} for n, row in rows.items()}}
+
+
+def _read_sources(answer: Fields) -> Sources:
+    """Raises SpecError."""
+    volumes = {}
+    listed = answer.take("Volumes")
+    for name, row in listed.items() if isinstance(listed, dict) else ():
+        one = Fields(row)
+        volumes[name] = Volume(one.text_map("Labels"), one.text_map("Options"), one.flag("IsEmpty"))
+    return Sources(set(answer.texts("Missing")), set(answer.texts("Late")), volumes)

@@ -1,0 +1,58 @@
+"""/swarmlet/mounts: which of some paths and volumes this node has, for the leader to ask."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+import trio
+
+from swarmlet.agent.standalone.latedisks import missing_disk
+from swarmlet.agent.standalone.servers import touch
+from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.api.backend import LocalNode
+from swarmlet.api.calls.call import Call, Route
+from swarmlet.api.calls.exchange import Answer, ApiError, json_response
+from swarmlet.api.calls.rights import Right
+from swarmlet.fields.jsontext import parse_json
+from swarmlet.fields.reader import Fields
+
+PATH = "/swarmlet/mounts"
+
+
+async def look_for_sources(
+    node: LocalNode, paths: list[str], volumes: Iterable[str]
+) -> dict[str, Any]:
+    """Return which of *paths* are missing or wait for a disk, and which *volumes* are here."""
+    late = await touch(paths, lambda: [path for path in paths if missing_disk([path])])
+    missing = await touch(paths, lambda: [path for path in paths if not os.path.exists(path)])
+    found = await trio.to_thread.run_sync(partial(_describe, node.standalone.volumes, volumes))
+    return {"Missing": missing, "Late": late, "Volumes": found}
+
+
+def _describe(volumes: Volumes, names: Iterable[str]) -> dict[str, Any]:
+    found = {}
+    for name in names:
+        if (record := volumes.find(name)) is not None:
+            data = volumes.data(name)
+            found[name] = {
+                "Labels": dict(record.labels),
+                "Options": dict(record.options),
+                # One with options may be on a file server, which need not answer.
+                "IsEmpty": not record.options and not (data.is_dir() and any(data.iterdir())),
+            }
+    return found
+
+
+async def sources(call: Call) -> Answer:
+    try:
+        asked = Fields(parse_json(call.request.query.text("asked")))
+    except ValueError as exc:
+        raise ApiError(400, f"asked: {exc}") from None
+    paths, volumes = list(asked.texts("Paths")), asked.texts("Volumes")
+    return json_response(await look_for_sources(call.node, paths, volumes))
+
+
+ROUTES = (Route("GET", PATH, sources, Right.NODE),)

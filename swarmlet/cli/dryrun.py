@@ -1,0 +1,61 @@
+"""Has the leader check every object of a deployment before the first one is changed."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from swarmlet.api.client import Refused
+from swarmlet.cli.app import App
+from swarmlet.cli.stackplan import CREATE, UPDATE, Change
+from swarmlet.ingress.certificates import read_hosts
+from swarmlet.model import CERTIFICATE
+from swarmlet.stack.compose import Stack
+
+#: How a leader of the last release answers. The deployment then finds its faults as it goes.
+UNKNOWN_CALL = "page not found"
+
+
+def ask_leader(app: App, kind: str, body: Any, **options: Any) -> Any:
+    """Return the answer of the check for *kind*; None if the leader has none. Raises Refused."""
+    try:
+        return app.client.call("POST", f"/swarmlet/check/{kind}", body, **options)
+    except Refused as exc:
+        if exc.status == 404 and UNKNOWN_CALL in str(exc):
+            return None
+        raise
+
+
+def faults_beside_services(app: App, stack: Stack, change: Change) -> Iterator[str]:
+    """Why a network, secret or config cannot be what the file says."""
+    if (change.kind, change.verb) == ("network", UPDATE):
+        yield changed_network(stack, change)
+    if change.verb != CREATE:
+        return
+    document = getattr(stack, f"{change.kind}s")[change.name]
+    try:
+        ask_leader(app, change.kind, document)
+        if change.kind == "secret" and CERTIFICATE in document["Labels"]:
+            read_hosts(base64.b64decode(document["Data"]))
+    except (Refused, ValueError) as exc:
+        yield f"{change.kind} {change.name}: {exc}"
+
+
+def changed_network(stack: Stack, change: Change) -> str:
+    return (
+        f"network {change.name} is there with other settings ({change.lines[0]}), and a network "
+        f"cannot be changed; remove the stack first: `swarmlet stack rm {stack.name}`"
+    )
+
+
+def shared_ports(wanted: Mapping[str, Any], others: Any) -> list[str]:
+    """The ports of the spec *wanted* that another service's ports *others* keep it from having."""
+    return [
+        f"{one['PublishedPort']}/{one['Protocol']}"
+        for one in (wanted.get("EndpointSpec") or {}).get("Ports") or ()
+        for other in (others or {}).get("Ports") or ()
+        if one.get("PublishedPort")
+        and all(one[key] == other.get(key) for key in ("PublishedPort", "Protocol"))
+        and not one.get("PublishMode") == other.get("PublishMode") == "host"
+    ]
