@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab import Host, eventually
-from tests.swarm.cluster import SERVE_NAME, swarm
+from tests.swarm.cluster import SERVE_NAME, swarm, wait_listening
 
 pytestmark = pytest.mark.level5
 
@@ -164,3 +164,27 @@ async def test_a_reboot_leaves_each_port_with_whoever_had_it():
         await h1.run("swarmlet", "stop", "keeper")
         refused = await h1.run("swarmlet", "start", "keeper", check=False)
         assert "used by service web" in refused.stderr
+
+
+async def test_neither_a_local_user_nor_a_client_of_the_ingress_gets_more_than_others() -> None:
+    rules = "printf 'D:127.0.0.1\\n' > /tmp/rules"  # so an answer shows that it was not loopback
+    serve = (
+        f"{rules}; echo web > /tmp/index.html; exec httpd -f -p 0.0.0.0:80 -c /tmp/rules -h /tmp"
+    )
+    nobody = "setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"
+    async with swarm(1, 0) as s:
+        (h1,) = s.hosts
+        await h1.popen(*nobody, "busybox", "httpd", "-f", "-p", "8081", "-h", "/")
+        await wait_listening(h1, 8081)
+        options = "-p", "8080:80", "-p", "8081:80", "--label", "swarmlet.routes=/ 80"
+        await s.create("web", *options, command=("sh", "-c", serve))
+        await h1.popen(*nobody, "busybox", "httpd", "-f", "-p", "8080", "-h", "/")
+        await wait_listening(h1, 8080)
+        await h1.stop_daemon()
+        await h1.start_daemon()
+        await h1.wait_ready()
+        await s.create("other", "-p", "8082:80")  # the rules have followed a look at the ports
+        assert await s.ask(h1, 8080) == "web"
+        assert "404" in await s.ask(h1, 8081), "it was first there"
+        await h1.popen("swarmlet", "ingress", "serve")
+        await s.ask_until(h1, {"web"}, 80)
