@@ -168,7 +168,7 @@ async def story(s: Swarm) -> None:
 
     # There the forwarding was ours, and Docker has found it switched on.
     await h2.run("swarmlet", "leave")
-    await eventually(lambda: rules_of(h2), until=lambda rules: "swl" not in rules)
+    await eventually(lambda: rules_of(h2), until=has_only_the_guard)
     await theirs_work(late, h1)
     await a_few_at_once(uninstall, s.hosts)
     await theirs_work(early, h2)
@@ -224,6 +224,11 @@ async def rules_of(host: Host) -> str:
     return (await host.run("nft", "list", "ruleset")).stdout
 
 
+def has_only_the_guard(rules: str) -> bool:
+    """Forwarding stays on for Docker, and with it the table that keeps the host from routing."""
+    return all("swl-guard {" in table or "swl" not in table for table in rules.split("table "))
+
+
 async def uninstall(host: Host) -> None:
     await host.uninstall()
-    assert "swl" not in await rules_of(host)
+    assert has_only_the_guard(await rules_of(host))

@@ -50,7 +50,7 @@ async def test_hosts_with_ipv6_alone_are_a_swarm() -> None:
         assert "[fd77::1]:7947" in (await h1.run("swarmlet", "init")).stdout
         await h2.run("swarmlet", "join", "--token", await story.token("worker"), "[fd77::1]:7947")
         await story.load_busybox()
-        await h1.run("swarmlet", "network", "create", "--ipv6", "shop")
+        await h1.run("swarmlet", "network", "create", "--ipv6", "-o", "encrypted=false", "shop")
         options = ["--mode", "global", "--network", "shop", "--publish", "8080:80"]
         options += ["--publish", "[fd77::2]:8081:80"]
         await story.create("web", *options, "--update-monitor", "1s")

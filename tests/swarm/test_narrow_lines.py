@@ -59,7 +59,7 @@ async def test_a_node_behind_a_router_takes_part_by_the_least_line() -> None:
         for host in lab.hosts:
             await host.start_daemon()
             await host.wait_ready()
-        await h1.run("swarmlet", "init")
+        await h1.run("swarmlet", "init", "--encrypt-networks=false")
         await story.join(h2, "worker")
         await story.load_busybox()
         await h1.run("swarmlet", "network", "create", "shop")
