@@ -41,6 +41,7 @@ from swarmlet.model import (
     NetworkId,
     NetworkSpec,
     NodeId,
+    OfflinePolicy,
     PortConfig,
     PublishMode,
     Service,
@@ -197,22 +198,34 @@ class Allocator:
         if network.spec.is_lan and (address := self._take_over(network.id, version)):
             return address
         name, flag = network.spec.name, "--ip-range" if subnets[0].ip_range else "--subnet"
+        advice = f"remove tasks from it or make a network with a larger {flag}"
+        if network.spec.is_lan and any(self._away_on(network.id)):
+            advice = (
+                "a task of a node that is down may still have one: bring that node back, "
+                "`node rm` it, or give the task's service `--offline move`"
+            )
         raise Exhausted(
-            f"network {name} ({', '.join(map(str, pools))}) has no free address; "
-            f"remove tasks from it or make a network with a larger {flag}"
+            f"network {name} ({', '.join(map(str, pools))}) has no free address; {advice}"
         )
+
+    def _away_on(self, network: NetworkId) -> Iterator[tuple[Task, Endpoint]]:
+        """The endpoints there of tasks that may still run on a node that is down."""
+        for task in self._state.tasks.values():
+            if task.outcome is None and is_away(self._state, task.node):
+                yield from ((task, one) for one in task.endpoints if one.network == network)
 
     def _take_over(self, network: NetworkId, version: int) -> str:
         """Return an address that only tasks of nodes that are down have; "" if there is none.
 
-        A LAN's other machines know a service by its address, so that has to move with it.
+        Such a node may be only silent, and then two tasks have the address. So it is given away
+        only if its service is gone, or has asked to move at once.
         """
+        services = self._state.services
         away = (
             endpoint
-            for task in self._state.tasks.values()
-            if task.outcome is None and is_away(self._state, task.node)
-            for endpoint in task.endpoints
-            if endpoint.network == network
+            for task, endpoint in self._away_on(network)
+            if task.service not in services
+            or services[task.service].spec.offline is OfflinePolicy.MOVE
         )
         holders = Counter(self._holdings_on(network).taken.get(network, ()))
         holders.update(_stored(endpoint for _, endpoint in self._others.get(network, ())))

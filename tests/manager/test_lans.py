@@ -14,7 +14,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.rowviews import network_view
-from swarmlet.model import Network, NetworkId, NetworkSpec
+from swarmlet.model import Network, NetworkId, NetworkSpec, OfflinePolicy
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ipv6_beside
 from swarmlet.state import SCHEMA
@@ -128,13 +128,17 @@ def test_no_address_of_a_lan_is_spent_on_a_virtual_one() -> None:
         allocator.address(lan.id)
 
 
-def test_the_address_of_a_task_whose_node_is_down_goes_to_one_other_task() -> None:
+def test_the_address_of_a_task_whose_node_is_down_goes_to_one_other_task_if_asked() -> None:
     world = world_of(SCHEMA, SCHEMA, SCHEMA, level=SCHEMA)
     lan = create_network(replace(LAN, ip_range="192.168.1.53/32"), world)
     web = world.add_service(on_network(service_spec(replicas=3), lan))
     world.tick(5)
     (first,) = world.running(web)
     world.lose(first.node)
+    world.tick(30)
+    assert [task.id for task in world.tasks(web) if task.endpoints] == [first.id]
+    service = world.state.services[first.service]
+    world.write(replace(service, spec=replace(service.spec, offline=OfflinePolicy.MOVE)))
     world.tick(30)
     (second,) = (task for task in world.tasks(web) if task.endpoints and task.id != first.id)
     assert second.node != first.node

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import ip_network
 from typing import Any
 
@@ -22,7 +23,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import ControlError, Denied, Exhausted
-from swarmlet.model import Endpoint, Network, Task
+from swarmlet.model import Endpoint, Network, OfflinePolicy, Task
 from swarmlet.model.validation import MTU_OPTION
 from swarmlet.state import SCHEMA
 from tests.manager.test_containerendpoints import CACHE, DB, join
@@ -126,7 +127,8 @@ def test_what_an_older_release_stored_keeps_its_addresses(world: World) -> None:
 def test_both_addresses_on_a_lan_move_with_their_task(world: World) -> None:
     four, six = FOUR | {"IPRange": "10.5.0.53/32"}, SIX | {"IPRange": "fd00:1::53/128"}
     lan = create(world, four, six, **LAN)
-    web = world.add_service(on_network(service_spec(replicas=1), lan))
+    moving = replace(service_spec(replicas=1), offline=OfflinePolicy.MOVE)
+    web = world.add_service(on_network(moving, lan))
     world.tick(5)
     world.lose(world.nodes_of(web)[0])
     moved = Allocator(world.state, world.rng).endpoint(lan.id)

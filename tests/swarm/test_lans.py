@@ -66,7 +66,7 @@ async def test_a_task_takes_its_address_on_the_lan_along_to_another_node() -> No
         assert (shown["ConfigFrom"], shown["Options"]) == ({"Network": "here"}, {"parent": "eth0"})
         assert "Warnings" not in shown
         await h1.run("swarmlet", "node", "update", "--availability", "pause", "h2")
-        await s.create("dns", "--network", "lan")
+        await s.create("dns", "--network", "lan", "--offline", "move")
         (first,) = await s.running("dns")
         for address in (fixed, f"[{fixed_6}]"):
             await eventually(partial(ask, s, address), until=lambda said: said == first["ID"][:12])
