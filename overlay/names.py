@@ -5,13 +5,14 @@ A sandbox sees the names of the networks that it is on, and no others. `web` and
 network's, as Docker answers. Addresses on hosts that are thought dead are left out.
 
 A name on several networks may be another container's on each, so one network answers for it, in
-both versions of IP.
+both versions of IP. A name that the sandbox's own stack has on any of its networks means only that,
+also while it has no ready task: another stack's `db` on a shared network is no substitute.
 """
 
 from __future__ import annotations
 
 from collections import ChainMap
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from overlay.rulesets import RESOLVER_ADDRESS
@@ -19,6 +20,7 @@ from overlay.topology import (
     Attachment,
     IPAddress,
     IPNetwork,
+    Name,
     Network,
     NetworkId,
     Sandbox,
@@ -48,12 +50,14 @@ class NameView:
     """The names of one sandbox, by network in the order in which they are looked up.
 
     *servers* are to be asked for all others; without any the host's, unless the sandbox
-    *is_shut_in*: questions would carry its data out.
+    *is_shut_in*: questions would carry its data out. If *networks* leave out names of other stacks,
+    those are still found in *unfiltered*, with their network's name.
     """
 
     networks: tuple[NetworkNames, ...]
     servers: tuple[IPAddress, ...] = ()
     is_shut_in: bool = False
+    unfiltered: tuple[NetworkNames, ...] = ()
 
     def addresses(self, name: str) -> tuple[IPAddress, ...] | None:
         """Return the addresses of *name*, in lower case; None if there is no such name here.
@@ -78,16 +82,18 @@ class NameView:
 
     def _find[T](self, name: str, table_of: Callable[[NetworkNames], Mapping[str, T]]) -> list[T]:
         """What each network says of `web`, or the one that is named of `web.shop`."""
-        tables = [(names.network.lower(), table_of(names)) for names in self.networks]
-        return [table[name] for _, table in tables if name in table] or [
+        if found := [table[name] for table in map(table_of, self.networks) if name in table]:
+            return found
+        return [
             table[first]
-            for known_as, table in tables
-            if (first := name.removesuffix(f".{known_as}")) in table
+            for names in (*self.networks, *self.unfiltered)
+            if name.endswith(ending := f".{names.network.lower()}")
+            if (first := name.removesuffix(ending)) in (table := table_of(names))
         ]
 
     def reverse(self, address: IPAddress) -> str | None:
         """Return the name of *address*; None if it has none here."""
-        for names in self.networks:
+        for names in (*self.networks, *self.unfiltered):
             if address in names.reverse:
                 return f"{names.reverse[address]}.{names.network}"
         return None
@@ -99,25 +105,54 @@ class NameView:
 
 def views(topology: Topology) -> dict[SandboxId, NameView]:
     """Return what each sandbox of this host sees."""
-    networks = _networks(topology)
     known = {network.id: network for network in topology.networks}
     lans = {network.id for network in known.values() if network.parent and not network.internal}
-    at_start = _AtStart(topology, networks)
+    common = _Tables(topology, [entry for entry in topology.names if not entry.ceded], known)
+    of_stacks: dict[tuple[str, frozenset[NetworkId]], _Tables] = {}
+    by_network: dict[NetworkId, list[Name]] = {id_: [] for id_ in known}
+    for entry in topology.names:
+        by_network[entry.network].append(entry)
     shared: dict[object, NameView] = {}  # hundreds of sandboxes see the same
+
+    def tables_of(sandbox: Sandbox) -> _Tables:
+        if not sandbox.stack:
+            return common
+        on = frozenset(attachment.network for attachment in sandbox.attachments)
+        if (key := (sandbox.stack, on)) not in of_stacks:
+            own = _own_first([entry for id_ in on for entry in by_network[id_]], sandbox.stack)
+            of_stacks[key] = common if own is None else _Tables(topology, own, on)
+        return of_stacks[key]
 
     def view_of(sandbox: Sandbox) -> NameView:
         on = [(a.network, a.priority) for a in sandbox.attachments]
         is_shut_in = not (sandbox.gateway or any(network in lans for network, _ in on))
-        starts = at_start.names_of(sandbox)
-        key = *on, sandbox.aliases, sandbox.name_servers, is_shut_in, starts
+        tables = tables_of(sandbox)
+        starts = tables.names_of(sandbox)
+        key = *on, sandbox.aliases, sandbox.name_servers, is_shut_in, starts, tables
         if key not in shared:
             # Told to ask itself, the resolver asks the host's.
             servers = tuple(one for one in sandbox.name_servers if str(one) != RESOLVER_ADDRESS)
-            seen = _seen_by(sandbox, known, at_start.networks(starts) if starts else networks)
-            shared[key] = NameView(seen, servers, is_shut_in)
+            seen = _seen_by(sandbox, known, tables.networks(starts))
+            unfiltered = () if tables is common else (common.networks(())[id_] for id_, _ in on)
+            shared[key] = NameView(seen, servers, is_shut_in, tuple(unfiltered))
         return shared[key]
 
     return {sandbox.id: view_of(sandbox) for sandbox in topology.sandboxes}
+
+
+def _own_first(entries: Sequence[Name], stack: str) -> list[Name] | None:
+    """Return the *entries* that *stack* is told of; None if all others are told the same."""
+    own = {entry.name.lower() for entry in entries if entry.stack == stack}
+    served = {entry.name.lower() for entry in entries if entry.stack == stack and not entry.ceded}
+
+    def is_told(entry: Name) -> bool:
+        if entry.stack == stack:
+            return not (entry.ceded and entry.name.lower() in served)
+        return not (entry.ceded or entry.name.lower() in own)
+
+    if all(is_told(entry) != entry.ceded for entry in entries):
+        return None
+    return list(filter(is_told, entries))
 
 
 def _seen_by(
@@ -153,13 +188,15 @@ def _aliases(names: NetworkNames, network: NetworkId, sandbox: Sandbox) -> Netwo
     return replace(names, addresses=own) if own else None
 
 
-def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
+def _networks(
+    topology: Topology, entries: Sequence[Name], ids: Collection[NetworkId]
+) -> dict[NetworkId, NetworkNames]:
     forward: dict[NetworkId, dict[str, tuple[IPAddress, ...]]]
     reverse: dict[NetworkId, dict[IPAddress, str]]
-    forward = {network.id: {} for network in topology.networks}
-    reverse = {network.id: {} for network in topology.networks}
-    outside: dict[NetworkId, dict[str, str]] = {network.id: {} for network in topology.networks}
-    for entry in topology.names:
+    forward = {id_: {} for id_ in ids}
+    reverse = {id_: {} for id_ in ids}
+    outside: dict[NetworkId, dict[str, str]] = {id_: {} for id_ in ids}
+    for entry in entries:
         if entry.outside:
             outside[entry.network][entry.name.lower()] = entry.outside.lower()
             continue
@@ -181,20 +218,24 @@ def _networks(topology: Topology) -> dict[NetworkId, NetworkNames]:
             network.subnets[1:],
         )
         for network in topology.networks
+        if network.id in ids
     }
 
 
-class _AtStart:
-    """What a task finds that starts: its peers too, and any that start where none is ready.
+class _Tables:
+    """The names that *entries* make on the networks *ids*.
 
-    Of other services it is a client, and is not told of a task that refuses beside one that serves.
+    A task that starts finds its peers too, and any that start where none is ready. Of other
+    services it is a client, and is not told of a task that refuses beside one that serves.
     """
 
-    def __init__(self, topology: Topology, networks: Mapping[NetworkId, NetworkNames]) -> None:
-        self._networks = networks
+    def __init__(
+        self, topology: Topology, entries: Sequence[Name], ids: Collection[NetworkId]
+    ) -> None:
+        networks = self._networks = _networks(topology, entries, ids)
         self._own: dict[tuple[NetworkId, IPAddress], list[str]] = {}
         self._whole: dict[NetworkId, dict[str, tuple[IPAddress, ...]]] = {}
-        for entry in (entry for entry in topology.names if entry.starting):
+        for entry in (entry for entry in entries if entry.starting):
             table, name = self._whole.setdefault(entry.network, {}), entry.name.lower()
             known = table.get(name) or networks[entry.network].addresses[name]
             more = _to_name(topology, entry.network, entry.starting)
@@ -213,6 +254,8 @@ class _AtStart:
 
     def networks(self, own: tuple[tuple[NetworkId, str], ...]) -> dict[NetworkId, NetworkNames]:
         """As one sees them that starts under the names *own*."""
+        if not own:
+            return self._networks
         seen = dict(self._networks)
         for id_ in {id_ for id_, _ in own}:
             peers = {name: self._whole[id_][name] for on, name in own if on == id_}

@@ -264,7 +264,8 @@ class Sandbox:
     In one that *manages_itself* programs may change addresses and routes (leeway.py).
     One that *forwards* is a router between its networks (crossing.py).
     A *privileged* one may be a node of Kubernetes, which looks for the resolver at its gateway.
-    *service* is that of its task, if it has one (virtual.py).
+    *service* is that of its task, if it has one (virtual.py). The names of its *stack* come before
+    those of others (names.py).
     """
 
     id: SandboxId
@@ -278,6 +279,7 @@ class Sandbox:
     forwards: bool = False
     privileged: bool = False
     service: str = ""
+    stack: str = ""
 
     def __post_init__(self) -> None:
         check_id(self.id)
@@ -336,6 +338,9 @@ class Name:
 
     Those that are *starting* do not listen yet, and are told only to others that start. Members of
     a cluster look for each other before they listen; a client would be refused.
+
+    *stack* is the stack or the Compose project that it belongs to. A *ceded* one has no ready task
+    while others answer to the name: only its own stack is told of it.
     """
 
     network: NetworkId
@@ -344,6 +349,8 @@ class Name:
     canonical: bool = False
     outside: str = ""
     starting: tuple[IPAddress, ...] = ()
+    stack: str = ""
+    ceded: bool = False
 
     def __post_init__(self) -> None:
         most = NAME_LENGTH_MAX if self.canonical else ALIAS_LENGTH_MAX

@@ -506,6 +506,7 @@ class ServiceView:
     ports: tuple[PortConfig, ...] = ()
     inner: tuple[InnerPort, ...] = ()
     listens: int = 0  # on how many ports its tasks do, if it names none: a new one is waited for
+    stack: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

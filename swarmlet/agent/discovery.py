@@ -151,6 +151,7 @@ def names(
 ) -> Iterable[Name]:
     """*begun* are own tasks that start or run, of which the managers may not have told yet."""
     service_names = {service.id: service.name for service in services}
+    stacks = {service.id: service.stack for service in services}
     starting = _by_service(
         (e for e in endpoints if not e.ready and (e.opening or e.task in begun)), networks
     )
@@ -163,7 +164,7 @@ def names(
         if tasks:
             answering.update((network.id, name) for name in (service.name, *entry.aliases))
     for service, entry, network, tasks in entries:
-        key, basis = (service.id, network.id), (service.name, entry, network, tasks)
+        key, basis = (service.id, network.id), (service.name, service.stack, entry, network, tasks)
         ceded = [] if tasks else [a for a in entry.aliases if (network.id, a) in answering]
         others = starting.get(key, []), unready.get(key, []), ceded
         yield from drafts.each((key, "names"), _names_of_service, *basis, *others)
@@ -177,6 +178,7 @@ def names(
             endpoint,
             networks[endpoint.network],
             service_names.get(endpoint.service, ""),
+            stacks.get(endpoint.service, ""),
             of_tasks.get((endpoint.service, endpoint.network), []),
         )
 
@@ -188,6 +190,7 @@ def _names_unready(service: ServiceView, entry: ServiceNetwork) -> bool:
 
 def _names_of_service(
     service: str,
+    stack: str,
     entry: ServiceNetwork,
     view: NetworkView,
     ready: Sequence[IPAddress],
@@ -196,10 +199,10 @@ def _names_of_service(
     ceded: Collection[str],
 ) -> Iterator[Name]:
     """*ceded* are aliases at which others answer, while this one would refuse."""
-    network = NetworkId(view.id)
+    own = partial(Name, network=NetworkId(view.id), stack=stack)
     tasks = tuple(ready)
     virtual = tuple(_served(view, entry, tasks)) if entry.address else None
-    of_tasks = partial(Name, network=network, addresses=tasks, starting=tuple(starting))
+    of_tasks = partial(own, addresses=tasks, starting=tuple(starting))
     for name in (service, *entry.aliases):
         if ORDINAL in name:
             continue  # one for each task
@@ -208,24 +211,28 @@ def _names_of_service(
             if outside == tasks_name(service):
                 yield of_tasks(name=known_as)
             elif outside == tasks_name(service, with_unready=True):
-                yield Name(network=network, name=known_as, addresses=(*ready, *unready))
+                yield own(name=known_as, addresses=(*ready, *unready))
             else:
-                yield Name(network=network, name=known_as, addresses=(), outside=outside)
+                yield own(name=known_as, addresses=(), outside=outside)
             continue
         if virtual is None:
             yield of_tasks(name=name)
         elif name == service or name not in ceded:
-            yield Name(network=network, name=name, addresses=virtual, canonical=name == service)
+            yield own(name=name, addresses=virtual, canonical=name == service)
+        elif stack:
+            yield own(name=name, addresses=virtual, ceded=True)
         yield of_tasks(name=f"tasks.{name}")
 
 
 def _names_of_endpoint(
-    endpoint: EndpointView, network: NetworkView, service: str, aliases: Sequence[str]
+    endpoint: EndpointView, network: NetworkView, service: str, stack: str, aliases: Sequence[str]
 ) -> Iterator[Name]:
     for position, name in enumerate(endpoint.names):  # of a container run by hand
         yield name_of(endpoint, name, network, canonical=position == 0)
     for alias in aliases:
-        yield name_of(endpoint, alias.replace(ORDINAL, str(endpoint.slot - 1)), network)
+        yield name_of(
+            endpoint, alias.replace(ORDINAL, str(endpoint.slot - 1)), network, stack=stack
+        )
     if service and not network.ingress:
         name = f"{service}.{endpoint.slot or endpoint.node}.{endpoint.task}"
         yield name_of(endpoint, name, network, canonical=True)
@@ -234,8 +241,19 @@ def _names_of_endpoint(
 
 
 def name_of(
-    endpoint: EndpointView, name: str, network: NetworkView, *, canonical: bool = False
+    endpoint: EndpointView,
+    name: str,
+    network: NetworkView,
+    *,
+    canonical: bool = False,
+    stack: str = "",
 ) -> Name:
     addresses = _addresses_of(endpoint, network)
     canonical = canonical and len(name) <= NAME_LENGTH_MAX
-    return Name(network=NetworkId(network.id), name=name, addresses=addresses, canonical=canonical)
+    return Name(
+        network=NetworkId(network.id),
+        name=name,
+        addresses=addresses,
+        canonical=canonical,
+        stack=stack,
+    )

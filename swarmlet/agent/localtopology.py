@@ -47,6 +47,7 @@ class LocalSandbox:
     forwards: bool = False
     privileged: bool = False
     takes_ipv6: bool = True
+    project: str = ""  # of Compose
 
     def __post_init__(self) -> None:
         names = ["lo", self.interface, *(attachment.interface for attachment in self.attachments)]
@@ -134,6 +135,7 @@ def local_sandbox(
         manages_itself=sandbox.manages_itself,
         forwards=sandbox.forwards,
         privileged=sandbox.privileged,
+        stack=sandbox.project,
     )
 
 

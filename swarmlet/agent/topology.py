@@ -55,6 +55,7 @@ from swarmlet.agent.localtopology import (
 from swarmlet.agent.netadmin import is_router, manages_network
 from swarmlet.agent.tunnelkeys import tunnels
 from swarmlet.model import (
+    NAMESPACE,
     Desired,
     NodeId,
     PortConfig,
@@ -139,10 +140,13 @@ def build(
     if not assignment.remembered:
         local = _without_taken(local, endpoints, networks)
     made = tuple(_sandboxes(tasks, networks, local, gateway, gateways, drafts))
+    stacks = {service.id: service.stack for service in services}
     names = (
         *discovery.names(services, networks, endpoints, ready, begun, drafts),
         *(
-            discovery.name_of(endpoint, name, networks[endpoint.network])
+            discovery.name_of(
+                endpoint, name, networks[endpoint.network], stack=stacks.get(endpoint.service, "")
+            )
             for endpoint, name in host_names(endpoints, services, nodes, drafts)
         ),
         *local.names,
@@ -293,7 +297,7 @@ def _sandboxes(
     for task in tasks:
         # Not the whole task: it changes twice more when it is to stop, with hundreds of others.
         own = task.template, task.endpoints, [networks.get(e.network) for e in task.endpoints]
-        basis = own, gateway, gateways[task.id]
+        basis = own, gateway, gateways[task.id], task.service_labels.get(NAMESPACE)
         make = partial(_sandbox, task, networks, gateway, gateways[task.id])
         made = drafts.make(task.id, basis, make)
         if more := local.of_tasks.get(task.id):
@@ -354,6 +358,7 @@ def _sandbox(
         manages_itself=any(map(manages_network, task.template.containers)),
         forwards=any(map(is_router, task.template.containers)),
         service=task.service,
+        stack=task.service_labels.get(NAMESPACE, ""),
     )
 
 

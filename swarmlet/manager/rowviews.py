@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from swarmlet.model import (
+    NAMESPACE,
     ContainerEndpoint,
     Network,
     NetworkId,
@@ -132,6 +133,7 @@ def service_view(service: Service, listens: int = 0) -> ServiceView:
         ports=ports,
         inner=service.spec.endpoint.inner,
         listens=listens,
+        stack=service.spec.labels.get(NAMESPACE, ""),
     )
 
 

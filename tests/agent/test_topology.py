@@ -10,6 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from overlay import NameView, views
 from overlay.drafts import Drafts
 from overlay.publishing import port_ranges
 from overlay.topology import Attachment, HostPort, Network, Protocol, SandboxId, Topology
@@ -21,6 +22,7 @@ from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.topology import build
 from swarmlet.codec import pack
 from swarmlet.model import (
+    NAMESPACE,
     ContainerTemplate,
     Desired,
     Endpoint,
@@ -221,6 +223,47 @@ def test_a_shared_alias_passes_over_a_service_without_ready_tasks() -> None:
     db = replace(endpoint("d" * 64, "b", 9, ready=True), service=ServiceId(""), names=("store",))
     names = built(usual((Kind.SERVICE, "s2", idle), (Kind.ENDPOINT, f"{db.task}.{SHOP}", db))).names
     assert {n.name for n in names if "10.128.0.3" in map(str, n.addresses)} == {"idle", "next"}
+
+
+@pytest.mark.parametrize("is_ready", [True, False])
+@pytest.mark.parametrize("own_network", [SHOP, NetworkId("wiki1")])
+def test_a_name_means_the_service_of_the_own_stack_first(
+    own_network: NetworkId, is_ready: bool
+) -> None:
+    """The task is on both networks, and SHOP, which the stacks share, is asked first."""
+    prefix = "10.128.0" if own_network == SHOP else "10.128.2"
+    wiki = replace(
+        network(NetworkId("wiki1")), vni=5000, subnet="10.128.2.0/24", gateway="10.128.2.1"
+    )
+    entry = ServiceNetwork(network=own_network, address=f"{prefix}.3", aliases=("www",))
+    own = ServiceView(id=ServiceId("s2"), name="wiki_www", networks=(entry,), stack="wiki")
+    its = replace(
+        endpoint("t9", "b", 9, ready=is_ready, on=own_network),
+        service=own.id,
+        address=f"{prefix}.9",
+    )
+
+    def view_of(stack: str) -> NameView:
+        asking = task("t5", service_labels={NAMESPACE: stack})
+        second = Endpoint(network=wiki.id, address="10.128.2.5", mac="02:00:00:00:02:05")
+        told = usual(
+            (Kind.NETWORK, wiki.id, wiki),
+            (Kind.SERVICE, "s1", replace(SERVICE, stack="blog")),
+            (Kind.SERVICE, "s2", own),
+            (Kind.ENDPOINT, f"t9.{own_network}", its),
+            (Kind.TASK, "t5", replace(asking, endpoints=(*asking.endpoints, second))),
+        )
+        (view,) = views(built(told)).values()
+        return view
+
+    def found(stack: str, name: str) -> list[str]:
+        return [str(address) for address in view_of(stack).addresses(name) or ()]
+
+    assert found("wiki", "www") == [f"{prefix}.3"]
+    assert found("wiki", "tasks.www") == [f"{prefix}.9"] * is_ready
+    assert found("wiki", "web") == found("blog", "www") == ["10.128.0.2"]
+    if own_network != SHOP:
+        assert found("wiki", f"www.{SHOP}") == found("other", "www") == ["10.128.0.2"]
 
 
 def test_an_alias_may_be_that_of_one_task() -> None:

@@ -45,6 +45,7 @@ from swarmlet.agent.standalone.records import (
     NO_NETWORK,
     OF_CONTAINER,
     OF_PATH,
+    PROJECT,
     Attachment,
     ContainerRecord,
     LocalNetwork,
@@ -289,6 +290,7 @@ def _sandbox(
         forwards=is_managed or is_router(record.config),
         privileged=record.config.privileged,
         takes_ipv6=takes_ipv6([record.config.sysctls], {}),
+        project=record.config.labels.get(PROJECT, ""),
     )
 
 
@@ -311,13 +313,13 @@ def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:
 def _names(
     records: Iterable[ContainerRecord], networks: Mapping[str, LocalNetwork], drafts: Drafts
 ) -> Iterator[Name]:
-    """A name that several containers have is there once, with the addresses of all."""
-    found: dict[tuple[str, str], list[Name]] = {}
+    """A name that several containers of a project have is there once, with the addresses of all."""
+    found: dict[tuple[str, str, str], list[Name]] = {}
     for record in records:
         own = _networks_of(record, networks)
         basis, make = (record.name, record.config, own), partial(_own_names, record, own)
         for one in drafts.make((record.id, "names"), basis, make):
-            found.setdefault((one.network, one.name), []).append(one)
+            found.setdefault((one.network, one.name, one.stack), []).append(one)
     for first, *others in found.values():
         if others:
             addresses = {address for one in (first, *others) for address in one.addresses}
@@ -337,6 +339,7 @@ def _own_names(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) ->
             name=name,
             addresses=tuple(map(ipaddress.ip_address, filter(None, (a.address, a.address_ipv6)))),
             canonical=name == record.name and len(name) <= NAME_LENGTH_MAX,
+            stack=record.config.labels.get(PROJECT, ""),
         )
         for a in record.config.attachments
         if a.network in networks and a.address

@@ -26,6 +26,8 @@ from swarmlet.quickclass import dataclass
 
 #: Where LocalNetworks is, in the state folder.
 NETWORKS_FILE = "local/networks"
+#: The label that names the Compose project of a container.
+PROJECT = "com.docker.compose.project"
 DEFAULT_NETWORK = "bridge"
 #: Networks that are always there, and that no user made.
 BUILT_IN = (DEFAULT_NETWORK, HOST_NETWORK, NO_NETWORK)

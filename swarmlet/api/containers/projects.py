@@ -12,9 +12,10 @@ from contextlib import contextmanager
 
 import trio
 
+from swarmlet.agent.standalone.records import PROJECT
 from swarmlet.waiting import Bell
 
-PROJECT, ONE_OFF = "com.docker.compose.project", "com.docker.compose.oneoff"
+ONE_OFF = "com.docker.compose.oneoff"
 #: Longest that a start waits for a listener.
 LISTENER_SECONDS = 10.0
 
