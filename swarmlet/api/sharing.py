@@ -21,6 +21,7 @@ class Shared:
     digest: str
     nodes: tuple[NodeView, ...]
     lacks: tuple[str, ...] = ()  #: architectures whose parts of it none of them has
+    named: tuple[str, ...] = ()  #: the ids of those that have it under this name
 
 
 class Sharing(Protocol):
@@ -54,7 +55,12 @@ class Sharing(Protocol):
 
 
 def write_shared(found: Shared) -> dict[str, Any]:
-    return {"Digest": found.digest, "Nodes": write_nodes(found.nodes), "Lacks": list(found.lacks)}
+    return {
+        "Digest": found.digest,
+        "Nodes": write_nodes(found.nodes),
+        "Lacks": list(found.lacks),
+        "Named": list(found.named),
+    }
 
 
 def write_nodes(nodes: Iterable[NodeView]) -> list[dict[str, Any]]:
@@ -67,9 +73,10 @@ def read_shared_untrusted(document: Any) -> Shared | None:
         nodes = read_nodes_untrusted(document["Nodes"])
         digest = str(document["Digest"])
         lacks = tuple(map(str, document.get("Lacks", ())))
+        named = tuple(map(str, document.get("Named", ())))
     except KeyError, TypeError, ValueError:
         return None
-    return Shared(digest, nodes, lacks) if is_digest(digest) else None
+    return Shared(digest, nodes, lacks, named) if is_digest(digest) else None
 
 
 def read_nodes_untrusted(document: Any) -> tuple[NodeView, ...]:

@@ -13,7 +13,7 @@ from swarmlet.api.calls.exchange import ApiError
 from swarmlet.boundary import Boundary
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.images.errors import ImageError
-from swarmlet.images.pressure import is_nearly_full, relieve
+from swarmlet.images.pressure import IsElsewhere, is_nearly_full, relieve
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 
@@ -32,6 +32,7 @@ async def collect_images(
     is_alone: Callable[[], bool],
     registry: NodeRegistry,
     boundary: Boundary,
+    is_elsewhere: IsElsewhere,
     prune_builds: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
 ) -> None:
     """Remove images that no user asked for and that are not *needed*; None: not known now.
@@ -59,7 +60,7 @@ async def collect_images(
             if pins is not None and await is_nearly_full(root):
                 with _contained(boundary):
                     await prune_builds()
-                await relieve(store, root, pins)
+                await relieve(store, root, pins, is_elsewhere)
 
 
 async def _collect(

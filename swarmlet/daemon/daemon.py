@@ -166,6 +166,7 @@ class Daemon:
                 lambda: self.node is None and not was_in_cluster(self.settings.state_dir),
                 self.registry,
                 self.boundary,
+                lambda image: self.sharing.is_elsewhere(image),
                 self._prune_builds,
             )
             async with trio.open_nursery() as work:

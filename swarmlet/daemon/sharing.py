@@ -8,8 +8,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
+import trio
+
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.sharing import Shared, read_shared_untrusted
+from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BadReference, ImageNotFound
 from swarmlet.images.manifest import Descriptor, architectures_for
 from swarmlet.images.reference import Digest, parse_reference
@@ -77,7 +80,9 @@ class NodeSharing:
         (digest,) = known
         nodes, lacks = self.holders(known), self._leadership.observations.lacks
         each = [set(lacks.get(node.id, {}).get(digest, ())) for node in nodes]
-        return Shared(digest, nodes, tuple(sorted(set.intersection(*each))) if each else ())
+        held = self._leadership.observations.images_named(name)
+        named = tuple(node for node, image in held if image.digest == digest)
+        return Shared(digest, nodes, tuple(sorted(set.intersection(*each))) if each else (), named)
 
     def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
         if self._leadership is None:
@@ -151,6 +156,29 @@ class NodeSharing:
         if found := await self._ask_leader(asked):
             sources = images.sources_of(found.nodes)
             await fetch_parts(images.store, Digest(found.digest), sources, new_name, found.lacks)
+
+    async def is_elsewhere(self, image: ImageRecord) -> bool:
+        """Whether another node has *image* under all of its tags, and answers now.
+
+        Without a tag that node would collect it within the hour.
+        """
+        if self._node is None or not image.references:
+            return False
+        keepers: list[NodeView] | None = None
+        for name in image.references:
+            found = await self._ask_leader(name)
+            if found is None or found.digest != image.digest:
+                return False
+            before = found.nodes if keepers is None else keepers
+            keepers = [node for node in before if node.id in found.named]
+        manifests = {image.digest, image.manifest_digest, *(one.digest for one in image.variants)}
+        for peer in self._node.agent.images.sources_of(keepers or ()):
+            with suppress(*SOURCE_FAULTS), trio.move_on_after(LOOKUP_SECONDS):
+                for digest in manifests:
+                    async with peer.open_blob(digest):
+                        pass
+                return True
+        return False
 
     async def _ask_leader(self, name: str) -> Shared | None:
         if self._leadership is not None:

@@ -118,6 +118,8 @@ class ImageStore:
         self.ask_others: Callable[[str], Awaitable[bool]] = _ask_nobody
         #: The same for its parts for other platforms.
         self.ask_for_parts: Callable[[str], Awaitable[object]] = _ask_nobody
+        #: The image that is about to be removed for room; peers are not given its manifest.
+        self.leaving: Digest | None = None
         #: The images that containers have at this moment; none is removed. The daemon sets it.
         self.in_use: Callable[[], Collection[Digest]] = tuple
         self._ledger = Ledger(root, self._blobs, self.workers, self.changed, lambda: self.in_use())

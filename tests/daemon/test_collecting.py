@@ -68,7 +68,7 @@ async def test_only_images_go_that_no_user_asked_for_and_that_nothing_needs(
     monkeypatch.setattr(collecting, "is_nearly_full", is_nearly_full)
     around: Any = Around()
     async with trio.open_nursery() as nursery:
-        arguments = store, tmp_path, around.needed, lambda: False, around, around
+        arguments = store, tmp_path, around.needed, lambda: False, around, around, AsyncMock()
         nursery.start_soon(collecting.collect_images, *arguments)
         await eventually(lambda: disk_looks > 2, every=0.01)
         assert around.looks == 0
@@ -115,7 +115,7 @@ async def test_a_host_in_no_swarm_keeps_its_images_and_clears_its_registry(
     monkeypatch.setattr(collecting, "COLLECT_INTERVAL", 0.0)
     around: Any = Around()
     async with trio.open_nursery() as nursery:
-        arguments = store, tmp_path, around.needed, lambda: True, around, around
+        arguments = store, tmp_path, around.needed, lambda: True, around, around, AsyncMock()
         nursery.start_soon(collecting.collect_images, *arguments)
         await around.has_looked()
         nursery.cancel_scope.cancel()
@@ -147,7 +147,7 @@ async def test_on_a_full_disk_images_with_a_tag_go_last(
     monkeypatch.setattr("swarmlet.images.pressure.SPARED", -1.0)
     monkeypatch.setattr(collecting, "LOOK_INTERVAL", 0.005)
     monkeypatch.setattr(collecting, "COLLECT_INTERVAL", 0.0)
-    arguments = store, tmp_path, around.needed, lambda: False, around, around
+    arguments = store, tmp_path, around.needed, lambda: False, around, around, AsyncMock()
     nursery.start_soon(collecting.collect_images, *arguments, prune)
     await around.has_looked()
     assert store.has(pulled.digest) == (filler != "other files")
@@ -164,7 +164,7 @@ async def test_a_full_node_without_a_manager_loses_its_build_cache_and_no_image(
     monkeypatch.setattr("swarmlet.images.pressure._free", AsyncMock(return_value=0.0))
     monkeypatch.setattr(collecting, "LOOK_INTERVAL", 0.005)
     around: Any = Around()
-    arguments = store, tmp_path, around.needed, lambda: is_alone, around, around
+    arguments = store, tmp_path, around.needed, lambda: is_alone, around, around, AsyncMock()
     nursery.start_soon(collecting.collect_images, *arguments, prune := AsyncMock())
     await around.has_looked()
     assert prune.called != is_alone

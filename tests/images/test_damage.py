@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -221,7 +222,7 @@ async def test_images_can_be_removed_from_a_full_disk(
         assert (await store.collect([used.digest], tagged_too=True)).freed_bytes > 0
     else:
         monkeypatch.setattr(pressure, "FREE_ENOUGH", 2.0)
-        assert await pressure.relieve(store, tmp_path, ()) == 1
+        assert await pressure.relieve(store, tmp_path, (), AsyncMock()) == 1
     assert not any(map(store.has, image.blobs))
     assert (image.digest in (tmp_path / "images/index.json").read_text()) == stays_full
     again = ImageStore(tmp_path / "images")

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -91,7 +92,7 @@ async def test_what_a_user_brought_without_a_tag_waits_for_a_prune(
     again = await open_store(tmp_path)
     assert (await again.collect((), by_hand=False)).deleted == (NEW.id,)
     monkeypatch.setattr(pressure, "FREE_ENOUGH", 2.0)
-    assert await pressure.relieve(again, tmp_path, ()) == 0  # it has just come
+    assert await pressure.relieve(again, tmp_path, (), AsyncMock()) == 0  # it has just come
     assert (await again.collect(())).deleted == (OLD.id,)
 
 

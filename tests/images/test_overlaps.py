@@ -102,7 +102,7 @@ async def test_an_image_that_is_taken_while_room_is_made_keeps_its_tag(
     monkeypatch.setattr(pressure, "SPARED", -60)
     monkeypatch.setattr(pressure, "FREE_ENOUGH", 2)
     store.in_use = lambda: [IMAGE.digest]
-    assert await pressure.relieve(store, tmp_path, pins=()) == 0
+    assert await pressure.relieve(store, tmp_path, (), AsyncMock()) == 0
     assert store.find(IMAGE.digest).references == ("web:1",)
 
 
@@ -182,7 +182,7 @@ async def test_a_full_node_keeps_an_image_that_an_archive_named_by_digest(
     await store.tag(IMAGE.digest, "web:1")
     monkeypatch.setattr(pressure, "SPARED", -60)
     monkeypatch.setattr(pressure, "FREE_ENOUGH", 2)
-    assert await pressure.relieve(await open_store(tmp_path), tmp_path, pins=()) == 0
+    assert await pressure.relieve(await open_store(tmp_path), tmp_path, (), AsyncMock()) == 0
 
 
 async def test_the_first_blob_of_a_slow_push_waits_for_the_last(

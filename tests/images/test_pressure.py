@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -32,9 +33,14 @@ async def test_images_go_that_are_elsewhere_and_that_nothing_needs(
         return free.pop(0)
 
     monkeypatch.setattr(pressure, "_free", say)
-    assert await relieve(here, tmp_path, [images["b"].digest]) == 0  # they have just come
+    assert (
+        await relieve(here, tmp_path, [images["b"].digest], AsyncMock()) == 0
+    )  # they have just come
     monkeypatch.setattr(pressure, "SPARED", -1.0)
+    free[:] = [0.05, 0.05]
+    nowhere = AsyncMock(return_value=False)
+    assert await relieve(here, tmp_path, [images["b"].digest], nowhere) == 0
     # a was loaded and b is needed; after c there is room enough for d.
     free[:] = [0.05, 0.16]
-    assert await relieve(here, tmp_path, [images["b"].digest]) == 1
+    assert await relieve(here, tmp_path, [images["b"].digest], AsyncMock()) == 1
     assert [one.references[0] for one in here.images()] == ["b:1", "d:1", "a:1"]
