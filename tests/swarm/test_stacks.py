@@ -314,7 +314,7 @@ async def test_a_service_that_the_swarm_refuses_is_named(tmp_path: Path) -> None
         words = ("swarmlet", "stack", "deploy", "-c", str(file), "shop")
         said = (await s.first.run(*words, check=False)).stderr
         assert "swarmlet: service shop_door: " in said
-        assert "what came before it is deployed" in said
+        assert "Nothing was deployed" in said
         for name in ("door", "gate"):  # the port of one that is pruned is free in time
             file.write_text(f"services: {{{name}: {{image: busybox, scale: 0, ports: ['81:80']}}}}")
             await s.first.run(*words, "--prune")
