@@ -38,6 +38,24 @@ async def test_backup_prune_and_another_board() -> None:
         assert first - last in (0, 1)
         assert not list(worker.state_dir.glob("volumes/.backup*"))
 
+        # Without room for a snapshot, only --pause lets the writer stand still for the client.
+        volumes = manager.state_dir / "volumes"
+        await manager.run("mount", "-t", "tmpfs", "-o", "size=8m", "small", str(volumes))
+        fill = "dd if=/dev/urandom of=/d/f bs=1M count=5; touch /d/full; exec sleep 999"
+        await manager.run(
+            "swarmlet", "run", "-dv", "big:/d", "--name=big", "busybox", "sh", "-c", fill
+        )
+        await eventually(lambda: manager.run("swarmlet", "exec", "big", "ls", "/d/full"))
+        big = "swarmlet volume backup big -o -"
+        assert "give --pause" in (await manager.run("sh", "-c", big, check=False)).stderr
+        is_paused = "swarmlet inspect -f '{{.State.Paused}}' big"
+        during = await manager.run("sh", "-c", f"{big} --pause | {{ head -c1; {is_paused}; }}")
+        assert during.stdout.endswith("true\n")
+        await eventually(
+            lambda: manager.run("sh", "-c", is_paused), until=lambda r: r.stdout == "false\n"
+        )
+        await manager.run("swarmlet", "rm", "-f", "big")
+
         elsewhere = "swarmlet", "volume", "backup", "ledger-1", "-o", "/dev/null"
         await eventually(
             lambda: manager.run(*elsewhere, check=False),

@@ -61,7 +61,7 @@ async def send_backup(
         except snapshot.NoRoom as exc:
             if writers_of(supervisor, data) and not may_pause_throughout:
                 raise Conflict(
-                    f"volume {name} is in use, and {exc.strerror}: make room, or give --pause to "
+                    f"it is in use, and {exc.strerror}: make room, or give --pause to "
                     "keep its containers paused for the whole backup"
                 ) from None
     await _while_paused(supervisor, data, partial(archives.send_volume, data), send)

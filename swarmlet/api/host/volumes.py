@@ -12,7 +12,7 @@ import trio
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.replicavolumes import belongs_to
-from swarmlet.agent.standalone.errors import Conflict, NoSuch
+from swarmlet.agent.standalone.errors import Conflict, Invalid, NoSuch
 from swarmlet.agent.standalone.mounting import volume_in_place
 from swarmlet.agent.standalone.records import VolumeRecord
 from swarmlet.agent.standalone.servers import touch
@@ -151,8 +151,8 @@ async def send_volume(call: Call) -> Answer:
     name, engine = (await _find(call)).name, call.node.standalone
 
     async def produce(send: Send) -> None:
-        async with volume_in_place(engine.volumes, name, f"backup of {name}"):
-            try:
+        try:
+            async with volume_in_place(engine.volumes, name, f"backup of {name}"):
                 await send_backup(
                     engine.volumes,
                     call.node.supervisor,
@@ -161,10 +161,11 @@ async def send_volume(call: Call) -> Answer:
                     users=engine.volume_users.of(name),
                     may_pause_throughout=call.request.query.flag("pause"),
                 )
-            except OSError as exc:
-                raise ApiError(500, f"volume {name} cannot be saved: {exc}") from exc
+        except (Conflict, Invalid, BadVolume, OSError) as exc:
+            status = 409 if isinstance(exc, Conflict) else 500
+            raise ApiError(status, f"volume {name} cannot be saved: {exc}") from exc
 
-    return Streamed(200, produce, (("Content-Type", "application/x-tar"),))
+    return Streamed(200, produce, (("Content-Type", "application/x-tar"),), may_refuse=True)
 
 
 async def _refuse_stale_copy(node: LocalNode, name: str) -> None:
