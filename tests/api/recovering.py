@@ -17,6 +17,9 @@ class FakeRecovery:
     def state(self) -> RaftState:
         return HERE
 
+    def epoch(self) -> int:
+        return 1
+
     def peers(self) -> dict[int, RaftPeer]:
         return self.known
 
