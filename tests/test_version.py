@@ -27,7 +27,7 @@ def test_commits_changes_and_copies_have_their_own_versions(tmp_path: Path) -> N
         (root / "swarmlet/a.py").write_text(text)
         git("add", ".")
         git("commit", "-qm", text, date=date)
-        return stamp(root)
+        return str(stamp(root))
 
     git("init", "-q")
     first = commit("one", "2027-01-08T23:30:00+02:00")

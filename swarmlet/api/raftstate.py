@@ -63,6 +63,7 @@ class Recovery(Protocol):
 
     def epoch(self) -> int:
         """Return the epoch of the swarm that this node takes part in; 0 if that is uncertain."""
+        ...
 
     def peers(self) -> Mapping[int, RaftPeer]:
         """The other managers by their servers, while this node leads."""

@@ -18,14 +18,14 @@ from swarmlet.codec import pack
 from swarmlet.identity import machine
 from swarmlet.identity.machine import MachineSeal
 from swarmlet.identity.sealing import BadSeal, Seal
-from swarmlet.model import ContainerTemplate, Desired, TaskTemplate
+from swarmlet.model import ContainerTemplate, Desired, ServiceId, TaskId, TaskTemplate
 from swarmlet.session import ItemKey, Kind, PayloadView, TaskAssignment
 
 KEY = bytes(32)
 SECRET, CONFIG, TASK = (ItemKey(kind, "x") for kind in (Kind.SECRET, Kind.CONFIG, Kind.TASK))
 WITH_LOGIN = TaskAssignment(
-    id="x",
-    service="s",
+    id=TaskId("x"),
+    service=ServiceId("s"),
     service_name="db",
     slot=1,
     spec_version=1,

@@ -406,8 +406,8 @@ async def test_starts_share_a_reading_of_the_mounts_until_those_change(
 def test_a_password_is_not_shown_and_survives_being_sent_back(tmp_path: Path) -> None:
     def spec_with(password: str) -> ServiceSpec:
         options = {"type": "cifs", "device": "//nas/x", "o": f"username=u,password={password},ro"}
-        mount = {"Type": "volume", "Source": "share", "Target": "/d"}
-        mount["VolumeOptions"] = {"DriverConfig": {"Options": options}}
+        driver = {"DriverConfig": {"Options": options}}
+        mount = {"Type": "volume", "Source": "share", "Target": "/d", "VolumeOptions": driver}
         container = {"Image": "busybox", "Mounts": [mount]}
         return read_service_spec({"Name": "web", "TaskTemplate": {"ContainerSpec": container}})
 

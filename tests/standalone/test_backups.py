@@ -291,12 +291,13 @@ async def test_a_snapshot_is_of_the_pause_and_reads_only_what_changed(
         os.truncate(source / "shrinks", 300_000)
         (source / "second name").hardlink_to(source / "a")
         (source / "empty").touch()
-        read, update = set(), snapshot._Copier._copy_changed_blocks
-        monkeypatch.setattr(
-            snapshot._Copier,
-            "_copy_changed_blocks",
-            lambda self, file, *more: (read.add(os.fstat(file).st_ino), update(self, file, *more)),
-        )
+        read, update = set[int](), snapshot._Copier._copy_changed_blocks
+
+        def noting(copier: Any, file: int, copy: int, size: int) -> None:
+            read.add(os.fstat(file).st_ino)
+            update(copier, file, copy, size)
+
+        monkeypatch.setattr(snapshot._Copier, "_copy_changed_blocks", noting)
         snapshot.copy_paused(view, scratch, progress.fileno())
     assert (source / "moved/table").stat().st_ino not in read
     wanted = await backup(source)

@@ -34,7 +34,7 @@ async def test_backup_prune_and_another_board() -> None:
         backup = f"swarmlet volume backup ledger-1 -o - | {{ {stall}; cat; }} > {saved}"
         await worker.run("sh", "-c", backup)
         with tarfile.open(saved) as archive:
-            first, last = (int(archive.extractfile(name).read()) for name in "az")
+            first, last = (int(file.read()) for file in map(archive.extractfile, "az") if file)
         assert first - last in (0, 1)
         assert not list(worker.state_dir.glob("volumes/.backup*"))
 
