@@ -229,9 +229,9 @@ def command(*argv: str, program: Path | None = None, first: str = "") -> list[st
         f"import sys; sys.path.insert(0, {str(ROOT)!r})",
         "from swarmlet.setup import install",
         f"install.program = lambda: {str(program)!r}",
-        f"from swarmlet.cli.install import {argv[0]}",
+        "from swarmlet.cli.entry import run",
         first,
-        f"{argv[0]}({list(argv[1:])!r}, prog_name='swarmlet')",
+        f"sys.exit(run({list(argv)!r}))",
     ]
     return [sys.executable, "-c", "\n".join(lines)]
 
