@@ -6,7 +6,7 @@ network's, as Docker answers. Addresses on hosts that are thought dead are left 
 
 A name on several networks may be another container's on each, so one network answers for it, in
 both versions of IP. A name that the sandbox's own stack has on any of its networks means only that,
-also while it has no ready task: another stack's `db` on a shared network is no substitute.
+also while it has no ready task: another stack's `db` on a shared network must not stand in.
 """
 
 from __future__ import annotations

@@ -364,7 +364,8 @@ async def test_who_reaches_whom_on_a_host() -> None:
         binding = "com.docker.network.bridge.host_binding_ipv4=127.0.0.1"
         await b.docker("network", "create", "-o", binding, "own")
         ports = ("-p", "8080:80", "-v", "data:/data")
-        both = ("--network", "bridge", "--network", "own")  # the narrower binding counts
+        await b.docker("network", "create", "wide")
+        both = ("--network", "wide", "--network", "own")  # the narrower binding counts
         await b.docker("run", "-d", "--name", "seven", *both, *ports, "busybox", *SERVE)
         assert await b.out("port", "seven") == "80/tcp -> 127.0.0.1:8080"
         for network in ("own", await b.out("network", "ls", "-qf", "name=own")):
@@ -374,6 +375,7 @@ async def test_who_reaches_whom_on_a_host() -> None:
         assert "eight" in await b.names("--filter", f"network={bridge}")
         assert await b.names("--filter", "network=br") == []
         await b.docker("rm", "-f", "seven", "eight")
+        await b.docker("network", "rm", "wide")
         await b.docker("volume", "create", "data")  # it is there, so no event tells of it
         now = int(time.time())
         span = ("--since", "1", "--until", str(now + 1), "--format", "{{.Action}}")
