@@ -23,6 +23,7 @@ from swarmlet.cli.stackplan import (
     UPDATE,
     Change,
     Present,
+    binding_volumes,
     find_changes,
     image_update,
     named,
@@ -230,6 +231,7 @@ class Deployment:
             if lines := self._new_images.get(change.name) if change.kind == "service" else None:
                 shown[place] = replace(change, verb=UPDATE, lines=[*change.lines, *lines])
         has_changes = show_changes(shown)
+        self._tell_bindings()
         self._warn([*self._foreseen, *self._grants()])
         if faults:
             raise Failure("\n".join(faults))
@@ -275,6 +277,8 @@ class Deployment:
         rest = [change for change in gone if change.kind != "service"]
         if not self._options["detach"]:
             self._watch_all(is_last=is_last and not rest)
+        elif not self._options["quiet"]:  # a service that is watched names its nodes
+            self._tell_bindings()
         for change in rest:
             self._remove(change)
         if not (self._has_changed or gone) and not self._options["quiet"]:
@@ -340,6 +344,24 @@ class Deployment:
             runs = any(is_same_image(name, image) for name in names for image in running)
             digests |= dict.fromkeys(names, self._build(document, is_trial=True) if runs else "")
         return digests
+
+    def _tell_bindings(self) -> None:
+        """Say which of the new and changed services will stay on the nodes that have their data."""
+        for name, spec in self._stack.services.items():
+            if self._changes["service", name].verb != KEEP:
+                images = (container["Image"] for container in all_containers(spec))
+                declared = [path for image in images for path in self._volumes_of(image)]
+                if volumes := binding_volumes(spec, declared):
+                    progress(f"service {name}: each replica is bound to its node by {volumes}")
+
+    def _volumes_of(self, image: str) -> list[str]:
+        """The paths that *image* declares with VOLUME; none if this node does not have it yet."""
+        try:
+            return list(
+                self._app.client.get(f"/images/{image}/json")["Config"].get("Volumes") or ()
+            )
+        except Refused:
+            return []
 
     def _grants(self) -> list[str]:
         return [

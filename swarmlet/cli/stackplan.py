@@ -130,9 +130,9 @@ def _check(spec: Document, present: Present) -> None:
         raise SpecError(f"service {spec['Name']}: {exc.path}", exc.reason) from None
 
 
-def binding_notice(spec: Document, present: Present, image_volumes: Iterable[str]) -> str:
-    """Say which volumes will bind the replicas of a service to their nodes; "" if none will."""
-    read = read_service_spec(named(spec, present))
+def binding_volumes(spec: Document, image_volumes: Iterable[str]) -> str:
+    """Name the volumes that will bind the replicas of a service to their nodes; "" if none will."""
+    read = read_service_spec(named(spec, Present({}, {}, {}, {})))
     if not isinstance(read.mode, Replicated | ReplicatedJob):
         return ""
     volumes = [mount.source or mount.target for mount in data_volumes(read)]
@@ -140,8 +140,7 @@ def binding_notice(spec: Document, present: Present, image_volumes: Iterable[str
         targets = [mount.target for one in read.task.containers for mount in one.mounts]
         paths = map(PurePosixPath, image_volumes)
         volumes += (str(path) for path in paths if not any(map(path.is_relative_to, targets)))
-    names = ", ".join(dict.fromkeys(volumes))
-    return f"each replica is bound to its node by {names}" if names else ""
+    return ", ".join(dict.fromkeys(volumes))
 
 
 def service_update(wanted: Document, current: Document, *, resolves: bool) -> Document:

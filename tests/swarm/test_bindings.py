@@ -56,7 +56,8 @@ async def test_a_replica_keeps_all_its_volumes_until_they_are_abandoned():
 
         async def deploy(version, *options):
             words = "swarmlet", "stack", "deploy", *options, "-c", "-", "shop"
-            return (await h1.run(*words, stdin=COMPOSE % version)).stdout
+            done = await h1.run(*words, stdin=COMPOSE % version)
+            return done.stdout + done.stderr
 
         async def set_availability(host, availability):
             return await said(h1, "node", "update", "--availability", availability, host.name)
