@@ -6,7 +6,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.api.containers.projects import LISTENER_SECONDS, ONE_OFF, PROJECT, Projects
+from swarmlet.agent.standalone.records import PROJECT
+from swarmlet.api.containers.projects import LISTENER_SECONDS, ONE_OFF, Projects
 
 SERVICE = {PROJECT: "shop", ONE_OFF: "False"}
 

@@ -9,7 +9,8 @@ from urllib.parse import quote
 import pytest
 import trio
 
-from swarmlet.api.containers.projects import ONE_OFF, PROJECT
+from swarmlet.agent.standalone.records import PROJECT
+from swarmlet.api.containers.projects import ONE_OFF
 from swarmlet.api.containers.streams import WATCHER_SECONDS
 from swarmlet.docker.multiplexing import FrameReader
 from tests.lab import eventually

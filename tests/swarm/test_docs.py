@@ -36,7 +36,8 @@ async def test_the_examples_of_operating_run_and_the_disk_holds_what_it_says(
         await s.create("web", "--replicas", "2", "--mount", "type=volume,source=d,target=/d")
         await s.first.run("swarmlet", "run", "--rm", "busybox", "true")
         rows = OPERATING.read_text().partition("| below `state-dir` |")[2].partition("\n\n")[0]
-        told = {name for row in rows.splitlines() for name in re.findall(r"`([\w.]+)`", row[:40])}
+        cells = (row[1:].partition("|")[0] for row in rows.splitlines())
+        told = {name for cell in cells for name in re.findall(r"`([\w.-]+)`", cell)}
         told -= {"build", "machines", "modules", "detour", "port-holders"}  # made when needed
         await eventually(  # a file that is being replaced has another one beside it
             lambda: {path.name.removesuffix("-wal") for path in s.first.state_dir.iterdir()},
