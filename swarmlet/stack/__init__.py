@@ -9,12 +9,14 @@ The life of one file
     4. compose.py writes networks, secrets, configs and services from it (services.py,
        container.py), in the words of Docker's API and with Docker's labels (naming.py).
        ownname.py warns a service that takes its name for its own address.
-    5. cli/stack.py compares that with what the swarm has, and sends the difference.
+    5. cli/stack.py compares that with what the swarm has, has the leader check it, and sends the
+       difference.
 
 Manifests share yamltext.py and tree.py: manifests.py sorts the objects (kubeobjects.py) and writes
 services, whose tasks pods.py makes (podvariables.py, probes.py), and whose names and ports
-kubeservices.py adds. partial.py keeps what manifests that are not applied this time gave them, and
-claims.py finds their volumes. leftout.py and unreachable.py say what a pod does not get.
+kubeservices.py adds. partial.py keeps what manifests that are not applied this time gave them
+(origins.py), and claims.py finds their volumes. leftout.py and unreachable.py say what a pod does
+not get.
 
 The way back: exporting.py writes a Compose file of what runs, and kubeexporting.py manifests
 (kubeworkloads.py, kubenames.py), with an annotation for what they cannot say (remainder.py).

@@ -133,6 +133,21 @@ def test_a_target_that_climbs_keeps_tasks_off_an_older_node_that_joins_later() -
     assert {task.node for task in world.running(web)} == {"n1"}, "n2 is of the first release"
 
 
+def test_a_secret_variable_is_for_nodes_that_fill_it_in() -> None:
+    files = (FileReference(id="a", name="a", target="a"),)
+    container = ContainerTemplate(image="a", secrets=files, env=('A={{secret "a"}}',))
+    spec = with_task(service_spec(replicas=4), container=container)
+    before = levels.SAFE_DEFAULTS - 1
+    with pytest.raises(ControlError, match=r"secrets as variables .* upgrade n2 first"):
+        levels.check_service(world_of(SCHEMA, before, level=before).state, spec)
+    world = world_of(SCHEMA, level=SCHEMA)
+    give_worker(world, before)
+    levels.check_service(world.state, spec)
+    web = world.add_service(spec)
+    world.tick(5)
+    assert {task.node for task in world.running(web)} == {"n1"}
+
+
 def create_network(spec: NetworkSpec, world: World) -> Network:
     draft, allocator = Draft(world.state), Allocator(world.state, world.rng)
     made = networks.create(world.state, draft, spec, allocator, lead(world))

@@ -95,7 +95,9 @@ async def test_a_login_lets_every_node_of_a_service_pull(tmp_path: Path) -> None
         assert (await h1.run("swarmlet", *update, "web")).stderr == ""
         assert [t["ID"] for t in await s.running("web")] == [task["ID"]], "it is that version"
         await serving.kill()
-        updated = await h1.run("swarmlet", *update, "web")
+        updated = await h1.run("swarmlet", *update, "web", check=False)
+        assert (updated.code, "nothing was updated" in updated.stderr) == (1, True)
+        updated = await h1.run("swarmlet", *update, "--label-add", "a=b", "web")
         assert "the registry did not say which version this is now" in updated.stderr
         assert [t["ID"] for t in await s.running("web")] == [task["ID"]]
         await h1.run("swarmlet", "logout", registry)
