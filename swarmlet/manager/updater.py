@@ -473,8 +473,8 @@ def _failures(
         yield from pause
         if _held(view, task, is_last=task.created_at == newest[task.place]) > config.monitor:
             continue
-        if runs_once and task.outcome is not None and task.outcome.state is TaskState.COMPLETE:
-            continue
+        if runs_once and view.status_of(task).exit_code == 0:
+            continue  # its node reports that before the task's outcome is stored
         at = _failed_at(view, task)
         if at is not None and at >= service.update.started_at:
             failed[task.place] = Failure(f"task {task.id}: {_why_ended(view.status_of(task))}")

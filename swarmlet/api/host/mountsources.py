@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import trio
 
+from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone.latedisks import missing_disk
-from swarmlet.agent.standalone.servers import touch
+from swarmlet.agent.standalone.servers import touch, wait_for_servers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
@@ -20,14 +22,21 @@ from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 
 PATH = "/swarmlet/mounts"
+#: If a file server takes longer to answer, no path counts as missing.
+SERVER_SECONDS = 2.0
 
 
 async def look_for_sources(
     node: LocalNode, paths: list[str], volumes: Iterable[str]
 ) -> dict[str, Any]:
     """Return which of *paths* are missing or wait for a disk, and which *volumes* are here."""
-    late = await touch(paths, lambda: [path for path in paths if missing_disk([path])])
-    missing = await touch(paths, lambda: [path for path in paths if not os.path.exists(path)])
+    late: list[str] = []
+    missing: list[str] = []
+    with trio.move_on_after(SERVER_SECONDS), suppress(BadVolume):
+        # A thread that waits for a frozen file server would keep the daemon from ending.
+        await wait_for_servers(paths)
+        late = await touch(paths, lambda: [path for path in paths if missing_disk([path])])
+        missing = await touch(paths, lambda: [path for path in paths if not os.path.exists(path)])
     found = await trio.to_thread.run_sync(partial(_describe, node.standalone.volumes, volumes))
     return {"Missing": missing, "Late": late, "Volumes": found}
 
