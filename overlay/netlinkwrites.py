@@ -1,4 +1,4 @@
-"""Resources as the netlink messages that make, change and remove them. Pure."""
+"""Resources as the netlink messages that make, change and remove them."""
 
 from __future__ import annotations
 

@@ -11,11 +11,11 @@ raft: the clients keep registers and lists. At the end the whole history must be
 that was answered must be there, and all servers must have the same state.
 
 users: wrong services, taken ports, containers that end while somebody works on them, failed
-updates and power cuts (tests/swarm/baddays.py), beside a good service. It may lose no request but
+updates and power cuts (tests/e2e/baddays.py), beside a good service. It may lose no request but
 those of a host without power, no daemon may end, and all that was made must be removable.
 
 upkeep: roles, keys, secrets, networks and images change during crashes, power cuts and faults of
-the network (tests/swarm/upkeep.py). Afterwards the swarm must become what was asked for by itself.
+the network (tests/e2e/upkeep.py). Afterwards the swarm must become what was asked for by itself.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from collections.abc import Awaitable, Callable, Collection
 
 import trio
 
+from tests.e2e import upkeep
+from tests.e2e.baddays import ROWS, bad_days
 from tests.raft.chaos import FAULTS, cluster
 from tests.raft.nodes import PRESETS
-from tests.swarm import upkeep
-from tests.swarm.baddays import ROWS, bad_days
 
 SERVERS = (3, 5)
 MINUTES = 2.0

@@ -39,8 +39,13 @@ CHECKS = {
         str(LOWEST),
         # One worker, so that xdist is called too: each further one reads all the tests again.
         *("-q", "-p", "no:cacheprovider", "-n", "1", "-m", "not level4 and not level5"),
-        *("tests/cli", "tests/identity", "tests/images/test_registry.py", "tests/test_codec.py"),
-        *("tests/inventory", "tests/stack"),
+        *(
+            "tests/cli",
+            "tests/identity",
+            "tests/images/test_registry.py",
+            "tests/util/test_codec.py",
+        ),
+        *("tests/addons/scan", "tests/stack"),
     ],
 }
 #: level -> which tests, and after how many minutes a run of it counts as hung: several times

@@ -28,7 +28,7 @@ from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.logentries import Entries
 from swarmlet.runtime.spec import ContainerSpec, Process, Resources
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
-from swarmlet.waiting import FairTurns
+from swarmlet.util.waiting import FairTurns
 
 
 class Stream(trio.abc.ReceiveStream):

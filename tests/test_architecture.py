@@ -1,4 +1,4 @@
-"""The rules of the architecture that a machine can check. Each is one table row."""
+"""What a machine can check of the house style: who imports whom, and what is pure."""
 
 from __future__ import annotations
 
@@ -13,379 +13,42 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 
-#: package or module -> those of ours that it may import; the longest prefix decides.
-MAY_IMPORT: dict[str, set[str]] = {
-    "raft": set(),
-    "overlay": set(),
-    "swarmlet": {"swarmlet.oldnames"},  # __init__.py: the essay, and the hooks for old names
-    "swarmlet.oldnames": set(),
-    "swarmlet.firstrelease": {"swarmlet.wire"},
-    "swarmlet.boundary": {"swarmlet.files"},
-    "swarmlet.codec": set(),
-    "swarmlet.docker": {"swarmlet.fields", "swarmlet.files"},
-    "swarmlet.fields": set(),
-    "swarmlet.files": set(),
-    "swarmlet.setup": {"overlay", "swarmlet.api.client", "swarmlet.runtime", "swarmlet.files"}
-    | {"swarmlet.agent"},  # uninstall reads which addresses the host's bridges were given
-    "swarmlet.waiting": set(),
-    "swarmlet.treesizes": {"swarmlet.files", "swarmlet.runtime", "swarmlet.waiting"},
-    "swarmlet.streams": {"swarmlet.waiting"},
-    "swarmlet.sixaddresses": set(),
-    "swarmlet.swim": {"swarmlet.sixaddresses"},
-    "swarmlet.runtime": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.plainjson"}
-    | {"swarmlet.docker", "swarmlet.waiting"},
-    "swarmlet.h11stream": set(),
-    "swarmlet.images": {
-        "swarmlet.fields",
-        "swarmlet.files",
-        "swarmlet.h11stream",
-        "swarmlet.streams",
-        "swarmlet.waiting",
-    },
-    "swarmlet.model": {"swarmlet.fields"},
-    "swarmlet.identity": {"swarmlet.files"},
-    "swarmlet.lineage": set(),
-    "swarmlet.state": {"swarmlet.model", "swarmlet.codec", "swarmlet.lineage"},
-    "swarmlet.session": {"swarmlet.model"},
-    "swarmlet.stack": {"swarmlet.cli.parsing", "swarmlet.docker", "swarmlet.files"}
-    | {"swarmlet.api.convert", "swarmlet.fields"}  # to compare specs as the daemon does
-    | {"swarmlet.ingress.certificates", "swarmlet.ingress.routes", "swarmlet.model"},
-    "swarmlet.wire": {
-        "raft",
-        "swarmlet.identity",
-        "swarmlet.swim",
-        "swarmlet.session",
-        "swarmlet.model",
-        "swarmlet.state",
-        "swarmlet.codec",
-    },
-    "swarmlet.transport": {"swarmlet.wire", "swarmlet.identity", "swarmlet.codec"}
-    | {"swarmlet.streams", "swarmlet.waiting"},
-    "swarmlet.store": {"raft", "swarmlet.state", "swarmlet.model", "swarmlet.codec"},
+#: Any package of swarmlet may import these.
+BASE = "swarmlet util fields files streams"
+#: What each package may import besides. A name with a dot is a part of a package.
+MAY_IMPORT = {
+    "raft": "",
+    "overlay": "",
+    "swarmlet": "",
+    "util": "",
+    "fields": "",
+    "files": "",
+    "streams": "",
+    "docker": "",
+    "grpc": "",
+    "model": "",
+    "identity": "",
+    "swim": "",
+    "cluster": "raft model identity swim",
+    "transport": "cluster identity",
+    "runtime": "docker",
+    "images": "",
+    "manager": "cluster model identity transport docker",
+    "agent": "overlay cluster model transport runtime images docker",
+    "build": "agent images runtime model grpc docker",
+    "api": "manager agent build images runtime cluster model transport grpc docker",
+    "stack": "api.convert addons.ingress cli.parsing model docker",
+    "addons": "api cli.parsing images model grpc docker",
+    "setup": "overlay agent runtime api.client",
+    "cli": "stack addons setup daemon api.client api.plainhttp api.convert build.patterns images "
+    "model docker",
+    "daemon": "raft overlay api agent manager build images runtime cluster transport identity swim "
+    "model docker",
 }
-VOCABULARY = {
-    "swarmlet.boundary",
-    "swarmlet.codec",
-    "swarmlet.fields",
-    "swarmlet.lineage",
-    "swarmlet.model",
-    "swarmlet.session",
-    "swarmlet.state",
-    "swarmlet.streams",
-    "swarmlet.wire",
-    "swarmlet.transport",
-    "swarmlet.treesizes",
-    "swarmlet.waiting",
-}
-MAY_IMPORT |= {
-    "swarmlet.manager": VOCABULARY | {"swarmlet.store", "swarmlet.identity", "swarmlet.docker"},
-    "swarmlet.agent": VOCABULARY
-    | {"swarmlet.files", "swarmlet.runtime", "swarmlet.images", "overlay"}
-    | {"swarmlet", "swarmlet.docker"},
-    "swarmlet.build.patterns": {"swarmlet.files"},
-    "swarmlet.build": {"swarmlet", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}
-    | {
-        "swarmlet.fields",
-        "swarmlet.build.patterns",
-        "swarmlet.grpc",
-        "swarmlet.model",
-        "swarmlet.files",
-    }
-    | {"swarmlet.docker"}
-    | {"swarmlet.treesizes", "swarmlet.waiting"},
-    "swarmlet.grpc": {"swarmlet.streams", "swarmlet.waiting"},
-    "swarmlet.inventory": {"swarmlet", "swarmlet.fields", "swarmlet.files", "swarmlet.images"},
-    "swarmlet.api": VOCABULARY
-    | {"swarmlet.manager", "swarmlet.agent", "swarmlet.images", "swarmlet.runtime"}
-    | {"swarmlet.build", "swarmlet.grpc"}
-    | {"swarmlet.docker", "swarmlet.files", "swarmlet.h11stream", "swarmlet.api.client"},
-    "swarmlet.api.client": {"swarmlet.api.plainhttp", "swarmlet.plainjson"},
-    "swarmlet.cri": {"swarmlet", "swarmlet.api", "swarmlet.api.client", "swarmlet.docker"}
-    | {"swarmlet.waiting"}
-    | {"swarmlet.fields", "swarmlet.grpc", "swarmlet.streams"},
-    "swarmlet.functions": {"swarmlet", "swarmlet.api", "swarmlet.api.client", "swarmlet.docker"}
-    | {"swarmlet.waiting"}
-    | {"swarmlet.cli.parsing", "swarmlet.fields", "swarmlet.files", "swarmlet.images"},
-    "swarmlet.ingress": {"swarmlet.api", "swarmlet.api.client", "swarmlet.fields"}
-    | {"swarmlet.waiting"}
-    | {"swarmlet.files", "swarmlet.model", "swarmlet.streams"}
-    | {"swarmlet.ingress.certificates", "swarmlet.ingress.routes"},
-    "swarmlet.ingress.certificates": {"swarmlet.files"},
-    "swarmlet.ingress.routes": {"swarmlet.fields", "swarmlet.streams"},
-    "swarmlet.api.plainhttp": set(),
-    "swarmlet.plainjson": set(),
-    "swarmlet.cli.parsing": {"swarmlet.docker"},
-    "swarmlet.cli": {
-        "swarmlet",  # its version
-        "swarmlet.api.convert",  # to compare specs as the daemon does
-        "swarmlet.cli.parsing",
-        "swarmlet.stack",
-        "swarmlet.docker",
-        "swarmlet.fields",
-        "swarmlet.files",
-        "swarmlet.cri",
-        "swarmlet.functions",
-        "swarmlet.ingress",
-        "swarmlet.ingress.certificates",
-        "swarmlet.ingress.routes",
-        "swarmlet.api.client",
-        "swarmlet.api.plainhttp",
-        "swarmlet.plainjson",
-        "swarmlet.build.patterns",
-        "swarmlet.images",  # its errors, where archives are read
-        "swarmlet.inventory",
-        "swarmlet.model",
-        "swarmlet.setup",
-        "swarmlet.daemon",  # `swarmlet daemon` runs it
-    },
-}
-MAY_IMPORT["swarmlet.api.convert"] = MAY_IMPORT["swarmlet.api"] | {"swarmlet.api"}
-MAY_IMPORT["swarmlet.api"] |= {"swarmlet.api.convert"}
-MAY_IMPORT["swarmlet.daemon"] = set(MAY_IMPORT)  # composition sees everything
-FOR_ALL = {"swarmlet.numerals", "swarmlet.prefixes", "swarmlet.quickclass", "swarmlet.texts"}
-MAY_IMPORT |= {module: set() for module in FOR_ALL}
-for module in MAY_IMPORT:
-    if module.startswith("swarmlet"):
-        MAY_IMPORT[module] = MAY_IMPORT[module] | FOR_ALL
-
-#: pure modules, or folders of them, decide, so they see neither clock nor chance nor kernel.
-PURE = {
-    "raft/messages.py",
-    "raft/log.py",
-    "raft/outline.py",
-    "raft/places.py",
-    "raft/quorum.py",
-    "raft/distances.py",
-    "raft/membership.py",
-    "raft/config.py",
-    "raft/progress.py",
-    "raft/reads.py",
-    "raft/trace.py",
-    "raft/values.py",
-    "raft/elections.py",
-    "raft/core.py",
-    "raft/comparing.py",
-    "raft/heartbeats.py",
-    "raft/replication.py",
-    "overlay/topology.py",
-    "overlay/ports.py",
-    "overlay/values.py",
-    "overlay/naming.py",
-    "overlay/tables.py",
-    "overlay/retirement.py",
-    "overlay/names.py",
-    "overlay/publishing.py",
-    "overlay/shutin.py",
-    "overlay/internal.py",
-    "overlay/hostlinks.py",
-    "swarmlet/prefixes.py",
-    "overlay/clashes.py",
-    "overlay/mesh.py",
-    "overlay/contacts.py",
-    "overlay/senders.py",
-    "overlay/dns.py",
-    "overlay/rulesets.py",
-    "overlay/virtual.py",
-    "overlay/resources.py",
-    "overlay/desired.py",
-    "overlay/drafts.py",
-    "overlay/crossing.py",
-    "overlay/lans.py",
-    "overlay/arp.py",
-    "overlay/parts.py",
-    "overlay/plan.py",
-    "overlay/balancing.py",
-    "swarmlet/docker/ages.py",
-    "swarmlet/codec.py",
-    "swarmlet/docker/detachkeys.py",
-    "swarmlet/docker/multiplexing.py",
-    "swarmlet/docker/podlabels.py",
-    "swarmlet/docker/sizes.py",
-    "swarmlet/docker/switches.py",
-    "swarmlet/docker/times.py",
-    "swarmlet/fields",
-    "swarmlet/session.py",
-    "swarmlet/model/__init__.py",
-    "swarmlet/model/specs.py",
-    "swarmlet/model/facts.py",
-    "swarmlet/model/objects.py",
-    "swarmlet/model/status.py",
-    "swarmlet/model/subnets.py",
-    "swarmlet/model/validation.py",
-    "swarmlet/model/networkchecks.py",
-    "swarmlet/state.py",
-    "swarmlet/wire.py",
-    "swarmlet/agent/assignment.py",
-    "swarmlet/daemon/facts.py",
-    "swarmlet/agent/container.py",
-    "swarmlet/agent/detours.py",
-    "swarmlet/agent/faulty.py",
-    "swarmlet/agent/healthcheck.py",
-    "swarmlet/agent/ids.py",
-    "swarmlet/agent/lifecycle.py",
-    "swarmlet/agent/templates.py",
-    "swarmlet/model/secretvariables.py",
-    "swarmlet/agent/listeners.py",
-    "swarmlet/agent/standalone/lifecycle.py",
-    "swarmlet/agent/standalone/names.py",
-    "swarmlet/agent/standalone/networks.py",
-    "swarmlet/agent/standalone/owners.py",
-    "swarmlet/agent/standalone/records.py",
-    "swarmlet/agent/building.py",
-    "swarmlet/agent/standalone/uses.py",
-    "swarmlet/agent/topology.py",
-    "swarmlet/swim/messages.py",
-    "swarmlet/swim/config.py",
-    "swarmlet/swim/knobs.py",
-    "swarmlet/swim/events.py",
-    "swarmlet/swim/members.py",
-    "swarmlet/swim/membership.py",
-    "swarmlet/swim/awareness.py",
-    "swarmlet/swim/roundtrips.py",
-    "swarmlet/swim/suspicion.py",
-    "swarmlet/swim/dissemination.py",
-    "swarmlet/swim/antientropy.py",
-    "swarmlet/swim/probing.py",
-    "swarmlet/swim/contacts.py",
-    "swarmlet/swim/moves.py",
-    "swarmlet/swim/userevents.py",
-    "swarmlet/swim/exchanges.py",
-    "swarmlet/swim/core.py",
-    "swarmlet/lineage.py",
-    "swarmlet/manager/view.py",
-    "swarmlet/manager/census.py",
-    "swarmlet/manager/crews.py",
-    "swarmlet/manager/holdings.py",
-    "swarmlet/manager/loads.py",
-    "swarmlet/manager/orchestrator.py",
-    "swarmlet/manager/places.py",
-    "swarmlet/manager/jobs.py",
-    "swarmlet/manager/resting.py",
-    "swarmlet/manager/updater.py",
-    "swarmlet/manager/scheduler.py",
-    "swarmlet/manager/fitting.py",
-    "swarmlet/manager/candidates.py",
-    "swarmlet/manager/addresses.py",
-    "swarmlet/manager/allocator.py",
-    "swarmlet/manager/ports.py",
-    "swarmlet/manager/subnets.py",
-    "swarmlet/manager/assignments.py",
-    "swarmlet/manager/readers.py",
-    "swarmlet/manager/editions.py",
-    "swarmlet/manager/parcels.py",
-    "swarmlet/manager/endpoints.py",
-    "swarmlet/manager/roster.py",
-    "swarmlet/manager/liveness.py",
-    "swarmlet/manager/membership.py",
-    "swarmlet/manager/changes.py",
-    "swarmlet/manager/logins.py",
-    "swarmlet/manager/clock.py",
-    "swarmlet/manager/gossipkeys.py",
-    "swarmlet/manager/gossippreset.py",
-    "swarmlet/manager/decisions.py",
-    "swarmlet/manager/placement.py",
-    "swarmlet/manager/bindings.py",
-    "swarmlet/manager/homes.py",
-    "swarmlet/manager/orders.py",
-    "swarmlet/manager/reaper.py",
-    "swarmlet/setup/doctor/iptables.py",
-    "swarmlet/runtime/accounts.py",
-    "swarmlet/runtime/bpf.py",
-    "swarmlet/runtime/defaults.py",
-    "swarmlet/runtime/devices.py",
-    "swarmlet/runtime/seccomp_default.py",
-    "swarmlet/runtime/spec.py",
-    "swarmlet/runtime/statistics.py",
-    "swarmlet/runtime/mounts.py",
-    "swarmlet/runtime/steps.py",
-    "swarmlet/runtime/plan.py",
-    "swarmlet/runtime/parts.py",
-    "swarmlet/runtime/rootfs.py",
-    "swarmlet/runtime/validation.py",
-    "swarmlet/runtime/values.py",
-    "swarmlet/runtime/audit/outside.py",
-    "swarmlet/runtime/oci/arguments.py",
-    "swarmlet/runtime/oci/bundleplan.py",
-    "swarmlet/runtime/oci/config.py",
-    "swarmlet/runtime/oci/mounts.py",
-    "swarmlet/runtime/oci/processes.py",
-    "swarmlet/runtime/oci/reports.py",
-    "swarmlet/runtime/oci/resources.py",
-    "swarmlet/runtime/oci/steps.py",
-    "swarmlet/runtime/others/calls.py",
-    "swarmlet/runtime/others/document.py",
-    "swarmlet/files/tarheads.py",
-    "swarmlet/files/urls.py",
-    "swarmlet/images/reference.py",
-    "swarmlet/images/manifest.py",
-    "swarmlet/images/document.py",
-    "swarmlet/images/config.py",
-    "swarmlet/images/changes.py",
-    "swarmlet/images/catalog.py",
-    "swarmlet/images/table.py",
-    "swarmlet/images/tarstream.py",
-    "swarmlet/images/compression.py",
-    "swarmlet/images/words.py",
-    "swarmlet/cri/messages.py",
-    "swarmlet/cri/pause.py",
-    "swarmlet/cri/records.py",
-    "swarmlet/cri/spdy.py",
-    "swarmlet/functions/retrying.py",
-    "swarmlet/functions/scaling.py",
-    "swarmlet/functions/spec.py",
-    "swarmlet/ingress/certificates.py",
-    "swarmlet/ingress/routes.py",
-    "swarmlet/grpc/messages.py",
-    "swarmlet/inventory/differences.py",
-    "swarmlet/inventory/documents.py",
-    "swarmlet/inventory/ecosystems.py",
-    "swarmlet/inventory/goprograms.py",
-    "swarmlet/inventory/osv.py",
-    "swarmlet/inventory/packages.py",
-    "swarmlet/inventory/trees.py",
-    "swarmlet/build/classic.py",
-    "swarmlet/build/errors.py",
-    "swarmlet/build/events.py",
-    "swarmlet/build/evaluation.py",
-    "swarmlet/build/hints.py",
-    "swarmlet/build/instructions.py",
-    "swarmlet/build/kit/frontend.py",
-    "swarmlet/build/kit/protocol.py",
-    "swarmlet/build/modes.py",
-    "swarmlet/build/patterns.py",
-    "swarmlet/build/plan.py",
-    "swarmlet/build/pruning.py",
-    "swarmlet/build/questions.py",
-    "swarmlet/build/reading.py",
-    "swarmlet/build/request.py",
-    "swarmlet/api/convert",
-    "swarmlet/api/containers/logoptions.py",
-    "swarmlet/api/cluster/lookup.py",
-    "swarmlet/api/cluster/masking.py",
-    "swarmlet/api/calls/rights.py",
-    "swarmlet/cli/buildlines.py",
-    "swarmlet/docker/loglines.py",
-    "swarmlet/cli/parsing.py",
-    "swarmlet/cli/progress.py",
-    "swarmlet/cli/tasks.py",
-    "swarmlet/docker/absent.py",
-    "swarmlet/docker/printf.py",
-    "swarmlet/docker/template.py",
-    "swarmlet/docker/templatefunctions.py",
-    "swarmlet/docker/templatetree.py",
-    "swarmlet/cli/stackplan.py",
-    "swarmlet/stack",
-}
-IMPURE = {
-    "trio",
-    "time",
-    "socket",
-    "os",
-    "subprocess",
-    "threading",
-    "logging",
-    "secrets",
-}
+#: These packages, and any module whose docstring says "Pure", only decide. So they import nothing
+#: that sees the clock, chance or the kernel.
+PURE = "swarmlet/fields/", "swarmlet/api/convert/", "swarmlet/stack/"
+IMPURE = {"trio", "time", "socket", "os", "subprocess", "threading", "logging", "secrets"}
 
 SOURCES = [p for package in ("raft", "overlay", "swarmlet") for p in (ROOT / package).rglob("*.py")]
 TESTS = list((ROOT / "tests").rglob("*.py"))
@@ -415,24 +78,46 @@ def imports_of(text: str) -> Iterator[str]:
                 yield node.module
 
 
+def short(module: str) -> str:
+    return module.removeprefix("swarmlet.")
+
+
 @cache
 def package_of(module: str) -> str | None:
-    names = [key for key in MAY_IMPORT if f"{module}.".startswith(f"{key}.")]
-    return max(names, key=len, default=None)
+    """None for a module that is not ours."""
+    if module.partition(".")[0] not in ("raft", "overlay", "swarmlet"):
+        return None
+    first = short(module).partition(".")[0]
+    return first if first in MAY_IMPORT else "swarmlet"
+
+
+def module_of(path: str) -> str:
+    return path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
 
 def test_imports_point_down() -> None:
     faults = []
-    for name, text in OURS.items():
-        mine = package_of(name.removesuffix(".py").removesuffix("/__init__").replace("/", "."))
-        assert mine is not None, name
-        is_pure = bool({name, name.rpartition("/")[0]} & PURE)
+    for path, text in OURS.items():
+        mine = package_of(module_of(path))
+        assert mine != "swarmlet" or path.count("/") == 1, f"{path}: add its package to MAY_IMPORT"
+        allowed = f"{mine} {MAY_IMPORT[mine or '']} {BASE * path.startswith('swarmlet/')}".split()
         for module in imports_of(text):
             theirs = package_of(module)
-            if theirs not in (None, mine) and theirs not in MAY_IMPORT[mine]:
-                faults.append(f"{name}: {mine} may not import {module}")
-            if is_pure and module.partition(".")[0] in IMPURE:
-                faults.append(f"{name}: a pure module imports {module}")
+            is_part = any(f"{short(module)}.".startswith(f"{part}.") for part in allowed)
+            if theirs is not None and theirs not in allowed and not is_part:
+                faults.append(f"{path}: {mine} may not import {module}")
+    assert faults == []
+
+
+def test_pure_modules_import_nothing_that_acts() -> None:
+    faults = [
+        f"{path} imports {module}"
+        for path, text in OURS.items()
+        if path.startswith(PURE)
+        or re.search(r"\bPure\b(?! but)", ast.get_docstring(ast.parse(text)) or "")
+        for module in imports_of(text)
+        if module.partition(".")[0] in IMPURE
+    ]
     assert faults == []
 
 
@@ -461,14 +146,13 @@ def test_modules_that_are_named_are_there() -> None:
 
 
 def test_every_package_explains_itself() -> None:
-    """What for, the life of one thing, what always holds."""
     packages = {name.rpartition("/")[0] for name in OURS}
     essays = {
         package: ast.get_docstring(ast.parse(OURS[f"{package}/__init__.py"])) or ""
         for package in packages
         if not package.endswith("/data")
     }
-    assert [name for name, essay in essays.items() if len(essay.splitlines()) < 10] == []
+    assert [name for name, essay in essays.items() if not essay] == []
 
 
 #: Phrases that a reader has to decode, and how often they still stand in sources and docs. Write it

@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from swarmlet.boundary import Boundary
+from swarmlet.util.boundary import Boundary
 from tests.lab import (
     Host,
     Lab,

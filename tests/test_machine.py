@@ -13,10 +13,10 @@ import time
 
 import pytest
 
+from tests.e2e.cluster import SERVE_NAME, STOPS_SOON, Swarm, swarm
+from tests.e2e.test_shutdown import DATABASE, ITS_STOP
 from tests.lab import Host, Lab, eventually
 from tests.lab.machine import IMAGES, MACHINE, SLOWNESS, Machine
-from tests.swarm.cluster import SERVE_NAME, STOPS_SOON, Swarm, swarm
-from tests.swarm.test_shutdown import DATABASE, ITS_STOP
 
 pytestmark = [
     pytest.mark.level6,

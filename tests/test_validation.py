@@ -15,6 +15,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.checking import check_asked
 from swarmlet.agent.topology import build
 from swarmlet.api.convert.create import read_create
+from swarmlet.cluster.session import ItemKey, Kind, NodeView
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import (
     ClusterSpec,
@@ -39,7 +40,6 @@ from swarmlet.model.validation import (
     check_network_spec,
     check_service,
 )
-from swarmlet.session import ItemKey, Kind, NodeView
 
 TASK = TaskTemplate(container=ContainerTemplate(image="busybox:1"))
 

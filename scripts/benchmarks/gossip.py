@@ -24,8 +24,8 @@ import trio
 
 from scripts.benchmarks.accounts import MIB, cpu_of, memory_of
 from scripts.benchmarks.report import OURS, Report
+from tests.e2e.cluster import Swarm, swarm
 from tests.lab import LabError, eventually
-from tests.swarm.cluster import Swarm, swarm
 from tests.swim.agents import PORT, Agent, Group, OurProgram, Program, group, host_of
 
 MEMBERS = 20

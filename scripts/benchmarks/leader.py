@@ -16,14 +16,14 @@ from typing import Any, cast
 
 import trio
 
-from swarmlet import wire
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import PROTOCOL, Heartbeat, Hello, Kind, Reach, Report, Status
+from swarmlet.cluster.state import ClusterState
+from swarmlet.cluster.store import Store
 from swarmlet.manager.dispatcher import Dispatcher
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.observations import Observations
 from swarmlet.model import Node, NodeId, Observation, TaskId, TaskState
-from swarmlet.session import PROTOCOL, Heartbeat, Hello, Kind, Reach, Report, Status
-from swarmlet.state import ClusterState
-from swarmlet.store import Store
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.manager.leading import NO_FILES, LogOfOne
 

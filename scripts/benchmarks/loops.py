@@ -18,8 +18,9 @@ from typing import Any, TypeAlias
 
 from scripts.benchmarks import leader, requests
 from scripts.benchmarks.report import OURS, Report
+from swarmlet.cluster.session import HeldPort, HostView, Surrounding
+from swarmlet.cluster.state import SCHEMA, ClusterState, apply
 from swarmlet.daemon.garbage import look_at_what_is_new
-from swarmlet.lineage import Successor
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import INGRESS_NAME
 from swarmlet.manager.assignments import Assignments, Plan
@@ -77,8 +78,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.replicas import Replica, volume_marks
 from swarmlet.model.subnets import OF_BRIDGE
-from swarmlet.session import HeldPort, HostView, Surrounding
-from swarmlet.state import SCHEMA, ClusterState, apply
+from swarmlet.util.mapdiff import Successor
 
 Loop: TypeAlias = Callable[[View, Attempt, Census], Steps[Decisions]]
 #: The services for so many nodes.

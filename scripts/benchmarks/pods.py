@@ -15,8 +15,8 @@ from pathlib import Path
 from scripts.benchmarks.build import cpu_of_all
 from scripts.benchmarks.report import OURS, Report
 from scripts.benchmarks.sides import Side
-from swarmlet.cri.pause import CHANGES, IMAGE, rootfs
-from tests.cri.kubelet import PROTO, Client
+from swarmlet.addons.cri.pause import CHANGES, IMAGE, rootfs
+from tests.addons.cri.kubelet import PROTO, Client
 from tests.lab import Host, Lab, eventually
 
 RUNS, RUNS_QUICK = 20, 5

@@ -20,11 +20,11 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.readiness import recall_checks
 from swarmlet.agent.remains import Remains, by_task, is_own_end
 from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.model import Desired, TaskId, TaskState
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import Kind, TaskAssignment
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

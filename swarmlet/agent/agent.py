@@ -30,11 +30,7 @@ from swarmlet.agent.storing import Storing
 from swarmlet.agent.templates import Place
 from swarmlet.agent.unready import UnreadyNote
 from swarmlet.agent.worker import Worker
-from swarmlet.boundary import Boundary
-from swarmlet.images.store import ImageStore
-from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
-from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import (
+from swarmlet.cluster.session import (
     Assign,
     ClusterView,
     ImageView,
@@ -44,7 +40,11 @@ from swarmlet.session import (
     NodeView,
     Welcome,
 )
+from swarmlet.images.store import ImageStore
+from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
+from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.transport import FrameStream, Peer
+from swarmlet.util.boundary import Boundary
 
 logger = logging.getLogger(__name__)
 

@@ -15,11 +15,7 @@ from functools import cached_property
 from operator import attrgetter
 from typing import Any
 
-from swarmlet.codec import BadMessage, pack, partition, unpack_untrusted
-from swarmlet.model import PortConfig
-from swarmlet.model.identifiers import digest_in
-from swarmlet.quickclass import dataclass
-from swarmlet.session import (
+from swarmlet.cluster.session import (
     FILE_KINDS,
     HELD_FILES_MAX,
     LARGE_ITEM_BYTES,
@@ -33,6 +29,10 @@ from swarmlet.session import (
     Kind,
     TaskAssignment,
 )
+from swarmlet.model import PortConfig
+from swarmlet.model.identifiers import digest_in
+from swarmlet.util.codec import BadMessage, pack, partition, unpack_untrusted
+from swarmlet.util.records import dataclass
 
 #: Fields that may be large, and that all tasks of a service's version have alike.
 REPEATED: Mapping[type, tuple[str, ...]] = {

@@ -35,8 +35,6 @@ from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
 from swarmlet.model.attachments import takes_ipv6
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.specs import IMAGE_USER
-from swarmlet.numerals import SHORT_ID
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import (
     APPARMOR_PROFILE,
@@ -48,6 +46,8 @@ from swarmlet.runtime.defaults import (
     UNCONFINED,
 )
 from swarmlet.runtime.validation import TMPFS_FLAGS
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.records import dataclass
 
 #: How the supervisor's containers of this package are told from tasks.
 MARK = "swarmlet.local"

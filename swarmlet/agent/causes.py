@@ -7,8 +7,8 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent.notes import leave_note, read_note
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.records import dataclass
 
 #: Beside the log of a container that did not end by itself, and kept as long.
 CAUSE_NOTE = "cause"

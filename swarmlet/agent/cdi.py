@@ -18,8 +18,8 @@ from itertools import pairwise
 from swarmlet.agent.standalone.records import DeviceRequest
 from swarmlet.fields.reader import Field
 from swarmlet.model.devices import ALL, REQUEST, full_kind
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 #: Of one host, as its leader hears of them.
 NAMES_MAX = 500

@@ -15,6 +15,7 @@ from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.healthcheck import address_of, as_asked, command_of
 from swarmlet.agent.hostfiles import HostFiles
 from swarmlet.agent.templates import Place, fill_in
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
@@ -32,7 +33,6 @@ from swarmlet.model import (
 from swarmlet.model.secretvariables import placeholders
 from swarmlet.model.validation import check_service
 from swarmlet.runtime import spec as runtime
-from swarmlet.session import TaskAssignment
 
 CONTAINER = "TaskTemplate.ContainerSpec"
 #: The beginning of a path in a ContainerSpec, and what it is in Docker's API.

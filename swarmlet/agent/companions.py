@@ -31,13 +31,13 @@ from swarmlet.agent.making import Making
 from swarmlet.agent.probes import Gate, Probes, gate_of
 from swarmlet.agent.readiness import note_readiness, recall_checks
 from swarmlet.agent.remains import Remains
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.model import Companion, RestartCondition, RestartPolicy
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import TaskAssignment
-from swarmlet.waiting import Bell
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

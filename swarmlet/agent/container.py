@@ -30,6 +30,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.templates import Place, fill_in
 from swarmlet.agent.volumeoptions import check_driver, read_options
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.docker.logins import login_for
 from swarmlet.fields.paths import plain_path
 from swarmlet.fields.users import split_user
@@ -49,11 +50,10 @@ from swarmlet.model import (
 from swarmlet.model.identifiers import digest_in
 from swarmlet.model.secretvariables import is_file, placeholders
 from swarmlet.model.validation import path_of
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.idranges import RANGE_SIZE
-from swarmlet.session import TaskAssignment
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 Users: TypeAlias = Literal["private", "host"]
 

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable
 import trio
 
 from swarmlet.agent.imaging import Images
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.session import ImageView
 from swarmlet.images.errors import ImageError
-from swarmlet.session import ImageView
+from swarmlet.util.boundary import Boundary
 
 logger = logging.getLogger(__name__)
 

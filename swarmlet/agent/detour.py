@@ -39,11 +39,11 @@ from swarmlet.agent.encryption import (
     new_key_pair,
 )
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.cluster.session import NodeView
 from swarmlet.files.trees import remove_all
 from swarmlet.model import NodeId, detour_port
-from swarmlet.quickclass import dataclass
-from swarmlet.session import NodeView
-from swarmlet.waiting import Bell
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -27,8 +27,8 @@ from ipaddress import IPv4Address, ip_address
 from overlay.naming import DETOURS
 from overlay.topology import DETOUR_MTU_BYTES, IPAddress
 from overlay.tunnel import Peer
+from swarmlet.cluster.session import NodeView
 from swarmlet.model import NodeId, detour_port
-from swarmlet.session import NodeView
 
 #: Seconds between two signs of life: routers forget who was asked after 30 (Linux) or more.
 KEEPALIVE = 20

@@ -21,11 +21,11 @@ from overlay.topology import (
     Protocol,
     VirtualIp,
 )
+from swarmlet.cluster.session import EndpointView, NetworkView, ServiceNetwork, ServiceView
 from swarmlet.model import ORDINAL, OUTSIDE, NodeId, ServiceId
 from swarmlet.model.podnames import tasks_name
 from swarmlet.model.subnets import ipv6_beside
-from swarmlet.numerals import SHORT_ID
-from swarmlet.session import EndpointView, NetworkView, ServiceNetwork, ServiceView
+from swarmlet.util.numerals import SHORT_ID
 
 #: Addresses that are parsed once: at each change that took half of the time, with 400 services.
 ADDRESSES_KEPT = 1 << 14

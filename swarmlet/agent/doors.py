@@ -19,8 +19,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from swarmlet.model import PortConfig, Protocol
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 #: Seconds for which a task is kept out while nothing listens on what it is known to serve.
 PATIENCE = 30.0

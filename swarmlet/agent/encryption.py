@@ -35,8 +35,8 @@ from swarmlet.agent.reaching import look_inside
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.tunnelkeys import Listed, TunnelKey, TunnelKeys, advance, devices
 from swarmlet.files.trees import remove_all
-from swarmlet.quickclass import dataclass
-from swarmlet.waiting import Bell
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -15,10 +15,10 @@ import trio
 from swarmlet.agent.lifecycle import DRAIN_SECONDS, LINGER_SECONDS
 from swarmlet.agent.network import HostNetwork, NetworkFailed
 from swarmlet.agent.readiness import wait_delivered, wait_unused
+from swarmlet.cluster.session import ServiceView, TaskAssignment
 from swarmlet.model import HOST_NETWORK
 from swarmlet.runtime.state import ContainerState
-from swarmlet.session import ServiceView, TaskAssignment
-from swarmlet.waiting import FairTurns
+from swarmlet.util.waiting import FairTurns
 
 #: Tasks at one step of their end. A start takes a hundred rounds of the loop, and in each of
 #: them every one of these has its turn.

@@ -15,11 +15,11 @@ from swarmlet.agent.lifecycle import Exit, Phase, Progress
 from swarmlet.agent.probes import Gate
 from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.agent.standing import Standing
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.model import Desired, End, Observation, TaskId, TaskState
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
-from swarmlet.session import TaskAssignment
-from swarmlet.waiting import Bell, wait_in_crowd
+from swarmlet.util.waiting import Bell, wait_in_crowd
 
 
 @dataclass(slots=True)

@@ -24,9 +24,9 @@ from overlay.topology import Listener, Protocol
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.surroundings import programs_of, serves
+from swarmlet.cluster.session import ClusterView, Kind, NodeView, ServiceView, TaskAssignment
 from swarmlet.model import detour_port, tunnel_port
-from swarmlet.quickclass import dataclass
-from swarmlet.session import ClusterView, Kind, NodeView, ServiceView, TaskAssignment
+from swarmlet.util.records import dataclass
 
 EVERY_ADDRESS, EVERY_IPV4_ADDRESS = "*", "0.0.0.0"
 #: By protocol and port: the addresses, and which program.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.session import EndpointView, ItemKey, Kind, TaskAssignment
+from swarmlet.cluster.session import EndpointView, ItemKey, Kind, TaskAssignment
 
 #: What is left out first where two records contradict each other: the last of these kinds.
 ORDER = (Kind.CLUSTER, Kind.NODE, Kind.NETWORK, Kind.SERVICE, Kind.TASK, Kind.ENDPOINT)

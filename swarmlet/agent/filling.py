@@ -39,13 +39,13 @@ from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.volumeoptions import read_options
 from swarmlet.docker.sockets import is_docker_socket
 from swarmlet.model import ACCESS, ALL, Mount, MountType, TaskTemplate
-from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.idranges import mount_refusal
 from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.runtime.subpath import make_part
-from swarmlet.waiting import run_stoppable
+from swarmlet.util.numerals import is_number
+from swarmlet.util.waiting import run_stoppable
 
 #: An empty folder beside the volumes, to look at an image in. No volume's name begins with a dot.
 VIEW_FOLDER = ".view"

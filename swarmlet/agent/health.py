@@ -31,13 +31,13 @@ from swarmlet.agent.urlchecks import ask_url
 from swarmlet.docker.times import duration
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Healthcheck
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.pids import is_same_process, read_stat
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import ContainerSpec, Process
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.records import dataclass
 
 #: Bytes of a check's output that are kept for `inspect`, as many as Docker keeps.
 OUTPUT_BYTES_MAX = 4096

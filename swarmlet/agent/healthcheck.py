@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import Healthcheck
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 NANO = 1_000_000_000
 #: Docker's times of a health check that gives none.

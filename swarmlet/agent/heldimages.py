@@ -6,8 +6,8 @@ import logging
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from swarmlet.cluster.session import IMAGES_BYTES_MAX, HeldImage, Images
 from swarmlet.images.store import ImageStore
-from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, Images
 
 logger = logging.getLogger(__name__)
 

@@ -19,13 +19,13 @@ from swarmlet.agent.healthcheck import address_of
 from swarmlet.agent.notes import leave_note, read_note
 from swarmlet.agent.urlchecks import call_url
 from swarmlet.model import Hook
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import wait_any
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 

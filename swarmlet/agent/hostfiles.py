@@ -10,7 +10,7 @@ from pathlib import Path
 import trio
 
 from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

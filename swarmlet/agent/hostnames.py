@@ -14,10 +14,10 @@ from overlay.drafts import Drafts
 from overlay.topology import Alias, Name, NetworkId, Sandbox, is_name
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import expand, task_words
+from swarmlet.cluster.session import EndpointView, NodeView, ServiceView
 from swarmlet.docker.template import Budget
 from swarmlet.model import NodeId
-from swarmlet.numerals import SHORT_ID
-from swarmlet.session import EndpointView, NodeView, ServiceView
+from swarmlet.util.numerals import SHORT_ID
 
 #: For one name: every node of a network works out those of all its tasks.
 WORK_MAX = 10_000

@@ -13,7 +13,7 @@ import re
 
 from swarmlet.model import TaskId
 from swarmlet.model.identifiers import ID_CHARACTERS
-from swarmlet.numerals import SHORT_ID, is_number
+from swarmlet.util.numerals import SHORT_ID, is_number
 
 _DIGITS = 64
 _TASK = re.compile(f"[0-9a-f]{{{ID_CHARACTERS}}}")

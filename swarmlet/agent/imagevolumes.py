@@ -16,9 +16,9 @@ from swarmlet.agent.ids import dotted, task_of
 from swarmlet.agent.replicavolumes import name_of
 from swarmlet.agent.standalone.records import MountKind, MountPoint
 from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, Stored, look, open_in, real_path
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.model.validation import path_of
 from swarmlet.runtime.state import ContainerState
-from swarmlet.session import TaskAssignment
 
 #: What the runtime mounts for every container.
 OF_KERNEL = ("/dev", "/proc", "/sys")

@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from swarmlet.agent.assignment import Assignment
-from swarmlet.codec import BadMessage
+from swarmlet.cluster.session import BlobAnswer, BlobRequest, ImageView, Kind, NodeView
 from swarmlet.images.catalog import NO_SUCH
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import (
@@ -38,9 +38,9 @@ from swarmlet.images.transfer import (
 )
 from swarmlet.images.whole import fetch_named
 from swarmlet.model import NodeId
-from swarmlet.quickclass import dataclass
-from swarmlet.session import BlobAnswer, BlobRequest, ImageView, Kind, NodeView
-from swarmlet.waiting import Bell, Turns
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell, Turns
 
 if TYPE_CHECKING:
     from swarmlet.transport import FrameStream

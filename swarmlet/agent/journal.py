@@ -29,10 +29,10 @@ from pathlib import Path
 from typing import Protocol
 
 from swarmlet.agent.assignment import Assignment, Difference, load
-from swarmlet.codec import pack
+from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
 from swarmlet.files.durable import is_damage, sync_file, sync_folder
 from swarmlet.files.trees import remove_all
-from swarmlet.session import ItemKey, Kind, TaskAssignment
+from swarmlet.util.codec import pack
 
 logger = logging.getLogger(__name__)
 

@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 import trio
 
+from swarmlet.runtime.diskusage import measure_usage
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.rootfs import upper_of
 from swarmlet.runtime.state import ContainerState, KeptFiles
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.treesizes import measure_usage
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -14,10 +14,10 @@ from ipaddress import IPv6Address, ip_address
 
 from overlay.sublinks import VETH, VLAN
 from overlay.topology import Network, Sandbox, Topology, is_interface
+from swarmlet.cluster.session import NetworkView
 from swarmlet.fields.reader import Fields
 from swarmlet.model.lans import PARENT_OPTION, card_of, wire_with
-from swarmlet.quickclass import dataclass
-from swarmlet.session import NetworkView
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from swarmlet.model import Desired, RestartCondition, RestartPolicy, TaskState
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Restarts of one task on its host, within the window, before the managers decide again.
 LOCAL_ATTEMPTS = 3

@@ -7,9 +7,9 @@ import logging
 from swarmlet.agent.container import resources_of
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.standalone.amendments import Amendments
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import TaskAssignment
 
 logger = logging.getLogger(__name__)
 

@@ -20,11 +20,7 @@ from typing import TypeAlias
 import trio
 
 from swarmlet.agent.heldimages import news_of
-from swarmlet.boundary import UNMARKED, Boundary
-from swarmlet.codec import BadMessage, pack
-from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
-from swarmlet.model.replicas import Replica, ReplicaNews
-from swarmlet.session import (
+from swarmlet.cluster.session import (
     PROTOCOL,
     RECORDS_BYTES_MAX,
     Ack,
@@ -47,8 +43,12 @@ from swarmlet.session import (
     bounded,
     in_pieces,
 )
+from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
+from swarmlet.model.replicas import Replica, ReplicaNews
 from swarmlet.transport import EndOfStream, FrameStream, Peer
-from swarmlet.waiting import Bell, leaf_of, wait_any
+from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.codec import BadMessage, pack
+from swarmlet.util.waiting import Bell, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from collections.abc import Collection
 
 from overlay.sockets import Socket
 from overlay.topology import Listener, Protocol
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds for which a port stays its program's when that has closed it: it may be restarting.
 RELEASE = 5.0

@@ -25,9 +25,9 @@ from swarmlet.agent.netprobes import Fault, answers_arp, connect, in_short, misr
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.overlays import is_off_network
 from swarmlet.agent.standalone.records import ContainerRecord
-from swarmlet.numerals import SHORT_ID
+from swarmlet.cluster.session import EndpointView, Kind, TaskAssignment
 from swarmlet.runtime.others.programs import DEFAULTS_OF_DOCKER, OWN
-from swarmlet.session import EndpointView, Kind, TaskAssignment
+from swarmlet.util.numerals import SHORT_ID
 
 #: Members that ask each other one. With two, a broken one does not make all others look so.
 ASKERS = 2

@@ -24,7 +24,7 @@ from overlay.topology import (
     is_interface,
 )
 from swarmlet.agent.gateways import mac_of, way_out_6
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

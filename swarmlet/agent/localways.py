@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 from overlay.lans import ROUTED_MODES
 from overlay.topology import HostPort, IPAddress, Listener, Network, Protocol, Topology
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Modes of macvlan and ipvlan whose members meet on the LAN's link. In ROUTED_MODES only those of
 #: one host meet without a router. In the others it is up to the switch, or nobody meets.

@@ -18,9 +18,9 @@ from swarmlet.docker.expressions import BadExpression, matching
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import timestamp
-from swarmlet.numerals import is_number
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.validation import LOG_BYTES_MIN, ROTATED_MAX
+from swarmlet.util.numerals import is_number
 
 #: Docker's defaults of the driver local: bytes of a file, files.
 LOCAL_FILE_BYTES, LOCAL_FILES = 20 << 20, 5

@@ -29,14 +29,14 @@ from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountP
 from swarmlet.agent.standalone.servers import touch, wait_for_servers
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
+from swarmlet.cluster.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageError
 from swarmlet.model import ACCESS, HOST_NETWORK, Desired, Mount, MountType, PortConfig
 from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
-from swarmlet.waiting import FairTurns
+from swarmlet.util.waiting import FairTurns
 
 logger = logging.getLogger(__name__)
 

@@ -28,8 +28,8 @@ from swarmlet.agent.localtopology import NOTHING_LOCAL
 from swarmlet.agent.standalone.records import Places
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.topology import build
+from swarmlet.cluster.session import EndpointView, Kind, NetworkView
 from swarmlet.model import NodeId
-from swarmlet.session import EndpointView, Kind, NetworkView
 
 logger = logging.getLogger(__name__)
 

@@ -56,8 +56,8 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.sixnotes import notes_on_ipv6
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.agent.surroundings import NAMING
+from swarmlet.cluster.session import EndpointView, Kind, NetworkView, NodeView
 from swarmlet.model import detour_port, tunnel_port
-from swarmlet.session import EndpointView, Kind, NetworkView, NodeView
 
 #: What a frame meets at its network's bridge, and what that hop is called.
 HOPS: Mapping[type[Resource], str] = {

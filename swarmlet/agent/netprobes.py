@@ -17,8 +17,8 @@ from overlay.dns import Kind as Question
 from overlay.netns import run_in_netns
 from overlay.topology import Attachment, IPAddress, IPNetwork
 from swarmlet.agent.echo import open_echo
-from swarmlet.quickclass import dataclass
-from swarmlet.waiting import leaf_of
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import leaf_of
 
 #: Seconds for one answer, and how often it is asked for: a busy host may lose one.
 PATIENCE, TRIES = 1.0, 3

@@ -41,10 +41,10 @@ from swarmlet.agent.sixports import SixPorts
 from swarmlet.agent.sixservers import MeshServers, SixServers
 from swarmlet.agent.surroundings import Surroundings
 from swarmlet.agent.tunnelkeys import known_to_all, peers, public_keys
-from swarmlet.boundary import UNMARKED, Boundary
+from swarmlet.cluster.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
 from swarmlet.model import NodeId, tunnel_port
-from swarmlet.session import ClusterView, EndpointView, Kind, NetworkView, NodeView
-from swarmlet.waiting import Bell, FairTurns
+from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.waiting import Bell, FairTurns
 
 logger = logging.getLogger(__name__)
 

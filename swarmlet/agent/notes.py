@@ -8,8 +8,8 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from swarmlet.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.files.durable import write_atomically
+from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 
 
 def leave_note(path: Path, record: object | None) -> None:

@@ -21,9 +21,9 @@ from swarmlet.agent.cards import mtu_toward
 from swarmlet.agent.detours import is_detour, place_of
 from swarmlet.agent.discovery import ip
 from swarmlet.agent.echo import Echo, open_echo
-from swarmlet.quickclass import dataclass
-from swarmlet.session import NodeView
-from swarmlet.waiting import Bell, for_each, wait_any
+from swarmlet.cluster.session import NodeView
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell, for_each, wait_any
 
 logger = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from swarmlet.agent.healthcheck import as_asked
 from swarmlet.model import ContainerTemplate, Healthcheck
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import wait_any
+from swarmlet.util.waiting import wait_any
 
 #: Seconds after the first try of a check that has not passed yet. They double up to its interval.
 FIRST_PAUSE = 0.25

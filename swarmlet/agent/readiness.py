@@ -29,9 +29,9 @@ from swarmlet.agent.probes import Gate, Probes, gate_of
 from swarmlet.agent.reaching import look_inside, sockets_of
 from swarmlet.agent.standing import Standing, keep_standing, recall_standing
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.records import dataclass
 
 #: Seconds from one look at a task's sockets to the next: at first, and later.
 LOOK_FIRST, LOOK_LAST = 0.01, 0.25

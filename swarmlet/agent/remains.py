@@ -35,9 +35,9 @@ from swarmlet.model import (
     TaskId,
     last_words,
 )
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -18,12 +18,12 @@ from swarmlet.agent.journal import Journal
 from swarmlet.agent.replicavolumes import belongs_to
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.codec import BadMessage, unpack_untrusted
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.model import Desired, NodeId, Observation, TaskId, TaskState
 from swarmlet.model.replicas import MARKS_MAX, RAN_AFTER, REPLICAS_MAX, Replica, volume_marks
-from swarmlet.quickclass import dataclass
-from swarmlet.session import Kind, TaskAssignment
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import BadMessage, unpack_untrusted
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

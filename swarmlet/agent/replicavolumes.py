@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.session import TaskAssignment
+from swarmlet.cluster.session import TaskAssignment
 
 #: How much of the path is in a volume's name, which has at most 200 characters.
 PATH_CHARACTERS = 50

@@ -23,7 +23,7 @@ from typing import NamedTuple
 import trio
 
 from overlay.topology import HostPort, IPNetwork, Protocol
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

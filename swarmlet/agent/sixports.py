@@ -47,11 +47,11 @@ from overlay.topology import (
 )
 from swarmlet.agent.memory import memory_bytes
 from swarmlet.agent.sixservers import Servers
-from swarmlet.boundary import Boundary
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.splicing import splice_equals
-from swarmlet.waiting import Bell
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -25,10 +25,10 @@ from overlay.sockets import Socket, read_listeners
 from overlay.topology import Protocol, SandboxId, Topology
 from swarmlet.agent.reaching import look_inside
 from swarmlet.agent.topology import port_name
+from swarmlet.cluster.session import IPV6_PORTS_MAX
 from swarmlet.model import Observation, TaskId
-from swarmlet.quickclass import dataclass
-from swarmlet.session import IPV6_PORTS_MAX
-from swarmlet.waiting import Bell
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 #: Seconds from one look to the next, at least and at most. A look takes 2 ms.
 PAUSE_MIN, PAUSE_MAX = 0.05, 30.0

@@ -14,9 +14,9 @@ import trio
 
 from swarmlet.agent.health import Health
 from swarmlet.agent.notes import leave_note, read_note
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.records import dataclass
 
 NOTE = "standing"
 

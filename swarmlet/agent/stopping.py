@@ -15,10 +15,10 @@ from swarmlet.agent.entry import Entry
 from swarmlet.agent.hooks import is_running, is_signalled, stop_politely
 from swarmlet.agent.lifecycle import LINGER_SECONDS, Phase
 from swarmlet.agent.remains import Remains
-from swarmlet.quickclass import dataclass
+from swarmlet.cluster.session import ServiceView, TaskAssignment
 from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import ServiceView, TaskAssignment
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

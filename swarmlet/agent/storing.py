@@ -17,7 +17,7 @@ import trio
 
 from swarmlet.agent.assignment import Assignment, Difference
 from swarmlet.agent.journal import Journal, JournalRefused
-from swarmlet.session import EndpointView, ItemKey, Kind
+from swarmlet.cluster.session import EndpointView, ItemKey, Kind
 
 logger = logging.getLogger(__name__)
 

@@ -33,12 +33,12 @@ from swarmlet.agent.protocols import missing_protocols
 from swarmlet.agent.reaching import sockets_of
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.vendordevices import read_registry
+from swarmlet.cluster.session import HeldPort, HostView
+from swarmlet.cluster.session import Surrounding as SurroundingView
 from swarmlet.files.trees import remove_all
 from swarmlet.model.subnets import OF_BRIDGE
-from swarmlet.numerals import SHORT_ID
-from swarmlet.session import HeldPort, HostView
-from swarmlet.session import Surrounding as SurroundingView
-from swarmlet.waiting import Bell
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -15,14 +15,14 @@ from itertools import chain
 from typing import Any
 
 from swarmlet.agent.errors import UnusableTemplate
+from swarmlet.cluster.session import PayloadView, TaskAssignment
 from swarmlet.docker.template import Budget, Template, TemplateError
 from swarmlet.docker.templatefunctions import FUNCTIONS, join
 from swarmlet.docker.templatetree import Functions
 from swarmlet.model import TEMPLATED, ContainerTemplate, Mount, TaskTemplate
 from swarmlet.model.secretvariables import PLACEHOLDER
 from swarmlet.model.validation import path_of
-from swarmlet.quickclass import dataclass
-from swarmlet.session import PayloadView, TaskAssignment
+from swarmlet.util.records import dataclass
 
 #: What a secret, a config, or all templates in a task's spec together may make, and the work that
 #: they may take: some 200,000 steps.

@@ -54,6 +54,15 @@ from swarmlet.agent.localtopology import (
 )
 from swarmlet.agent.netadmin import is_router, manages_network
 from swarmlet.agent.tunnelkeys import tunnels
+from swarmlet.cluster.session import (
+    ClusterView,
+    EndpointView,
+    Kind,
+    NetworkView,
+    NodeView,
+    ServiceView,
+    TaskAssignment,
+)
 from swarmlet.model import (
     NAMESPACE,
     Desired,
@@ -64,15 +73,6 @@ from swarmlet.model import (
     tunnel_port,
 )
 from swarmlet.model.attachments import endpoint_settings
-from swarmlet.session import (
-    ClusterView,
-    EndpointView,
-    Kind,
-    NetworkView,
-    NodeView,
-    ServiceView,
-    TaskAssignment,
-)
 
 
 def build(

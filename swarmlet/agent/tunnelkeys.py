@@ -24,10 +24,10 @@ from overlay.naming import tunnel_address
 from overlay.topology import IPAddress
 from overlay.tunnel import Device, Peer
 from swarmlet.agent.detours import place_of, vtep_of
+from swarmlet.cluster.session import NodeView
 from swarmlet.model import NodeId, tunnel_port
 from swarmlet.model.facts import tunnel_keys_digest
-from swarmlet.quickclass import dataclass
-from swarmlet.session import NodeView
+from swarmlet.util.records import dataclass
 
 #: Seconds in which the nodes have given their devices a key that they know.
 SETTLED = 60.0

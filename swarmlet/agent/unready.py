@@ -12,9 +12,9 @@ from pathlib import Path
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.notes import leave_note, read_note
-from swarmlet.codec import pack
-from swarmlet.quickclass import dataclass
-from swarmlet.session import Kind
+from swarmlet.cluster.session import Kind
+from swarmlet.util.codec import pack
+from swarmlet.util.records import dataclass
 
 NOTE = "unready"
 

@@ -12,8 +12,8 @@ from functools import lru_cache
 
 from swarmlet.agent.errors import BadVolume
 from swarmlet.docker.sizes import parse_size
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime import syscalls as linux
+from swarmlet.util.records import dataclass
 
 DRIVER = "local"
 OPTIONS = ("type", "device", "o", "size")

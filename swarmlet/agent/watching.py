@@ -15,12 +15,12 @@ from swarmlet.agent.doors import NOT_KNOWN
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.making import Making
 from swarmlet.agent.readiness import count_ports, follow_readiness
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.model import TaskState
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import TaskAssignment
-from swarmlet.waiting import wait_any
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 

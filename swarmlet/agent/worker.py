@@ -52,7 +52,7 @@ from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.stopping import Stopping
 from swarmlet.agent.templates import Place
 from swarmlet.agent.watching import Watching
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.session import ItemKey, Kind, ServiceView, TaskAssignment
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
@@ -64,8 +64,8 @@ from swarmlet.model import (
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
-from swarmlet.session import ItemKey, Kind, ServiceView, TaskAssignment
-from swarmlet.waiting import Bell, leaf_of
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.waiting import Bell, leaf_of
 
 logger = logging.getLogger(__name__)
 

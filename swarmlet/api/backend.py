@@ -40,19 +40,19 @@ from swarmlet.model import (
     ServiceSpec,
     TaskId,
 )
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import format_address
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     import trio
 
     from swarmlet.agent.standalone.engine import Engine
     from swarmlet.build.builder import Builder
+    from swarmlet.cluster.session import HostView
     from swarmlet.images.reference import Digest
     from swarmlet.images.store import ImageStore
     from swarmlet.manager.view import View
     from swarmlet.runtime.supervisor import Supervisor
-    from swarmlet.session import HostView
 
 
 NO_NODE = NodeId("")

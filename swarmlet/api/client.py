@@ -9,7 +9,7 @@ from __future__ import annotations
 from _socket import AF_UNIX, SOCK_STREAM, socket
 
 from swarmlet.api.plainhttp import PIECE_BYTES, Answer, BrokenAnswer, Connection
-from swarmlet.plainjson import dumps, loads
+from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing takes 3 ms to load

@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 import trio
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

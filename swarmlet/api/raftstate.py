@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

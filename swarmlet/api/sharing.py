@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Protocol
 
+from swarmlet.cluster.session import NodeView
 from swarmlet.images.reference import is_digest
 from swarmlet.model import NodeId
-from swarmlet.quickclass import dataclass
-from swarmlet.session import NodeView
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from swarmlet.manager.pins import Pinned

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 
 AGENT = "agent"
 

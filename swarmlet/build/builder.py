@@ -46,7 +46,7 @@ from swarmlet.images.builds import AGE_MAX
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import NoSpace
 from swarmlet.images.store import ImageStore
-from swarmlet.waiting import Turns, leaf_of, run_long
+from swarmlet.util.waiting import Turns, leaf_of, run_long
 
 if TYPE_CHECKING:
     from swarmlet.build.kit.control import Control

@@ -35,7 +35,7 @@ from swarmlet.images.manifest import (
     read_descriptor,
 )
 from swarmlet.images.reference import Digest, digest_of, is_digest
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 CONFIG = "application/vnd.buildkit.cacheconfig.v0"
 #: Where an image's configuration has its records, and what a layer's descriptor says of it.

@@ -43,7 +43,7 @@ from swarmlet.images.reference import Digest, digest_of, parse_reference
 from swarmlet.images.registry import Registry
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import BlobSource
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 LATEST = "latest"
 

@@ -13,7 +13,7 @@ from typing import Any
 from swarmlet.build.errors import DockerfileError, StepFailed
 from swarmlet.build.events import Began, Ended, Event, Noted, Planned, Said, Vertex
 from swarmlet.images.reference import Digest
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 #: Characters of output that wait for one step's turn; of more the beginning is left out.
 WAITING_MAX = 1 << 20

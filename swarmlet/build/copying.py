@@ -40,8 +40,8 @@ from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr
 from swarmlet.images.tarstream import BLOCK, DEPTH_MAX, Blocks, parse_header
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ThreadPoolExecutor

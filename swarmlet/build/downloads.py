@@ -15,7 +15,7 @@ from pathlib import Path
 from swarmlet.build.errors import BuildError
 from swarmlet.files.urls import hide_logins
 from swarmlet.images.errors import RegistryError
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds without a byte after which a server is given up.
 PATIENCE = 120.0

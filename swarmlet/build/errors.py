@@ -1,4 +1,4 @@
-"""What goes wrong with a build, and where in its Dockerfile."""
+"""What goes wrong with a build, and where in its Dockerfile. Pure."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from swarmlet.images.changes import SHELL, apply_change, said_by, variables_of
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Budget, Words
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Words that a chain of ONBUILD could go on with for ever.
 NO_TRIGGERS = ("FROM", "MAINTAINER", "ONBUILD")

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 
 from swarmlet.build.errors import DockerfileError, StepFailed
 from swarmlet.files.urls import hide_logins
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

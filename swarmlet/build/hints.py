@@ -12,7 +12,7 @@ from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.instructions import read_from
 from swarmlet.build.reading import Dockerfile, Instruction
 from swarmlet.images.changes import is_old_pair, json_list
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Words in the name of a variable whose value should stay secret.
 SECRET = re.compile(

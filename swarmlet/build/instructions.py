@@ -19,7 +19,7 @@ from swarmlet.images.changes import json_list
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Words
 from swarmlet.model.devices import ALL, REQUEST
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 _STAGE_NAME = re.compile(r"[a-z][a-z0-9-_.]*")
 

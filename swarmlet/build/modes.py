@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 _CLAUSE = re.compile(r"([ugoa]*)((?:[-+=](?:[ugo]|[rwxXst]*))+)")
 _ACTION = re.compile(r"([-+=])([ugo]|[rwxXst]*)")

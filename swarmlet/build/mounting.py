@@ -36,9 +36,9 @@ from swarmlet.build.instructions import Mount, MountKind, Run
 from swarmlet.build.plan import Stage
 from swarmlet.build.request import BuildRequest
 from swarmlet.files.trees import remove_tree
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.spec import File
-from swarmlet.waiting import Bell
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 #: Where Docker's builder has them.
 SECRETS = "/run/secrets"

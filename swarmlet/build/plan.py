@@ -14,8 +14,8 @@ from swarmlet.build.reading import Dockerfile, Instruction
 from swarmlet.images.errors import BadChange
 from swarmlet.images.manifest import Platform, plain_platform, read_platform
 from swarmlet.images.words import Words
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 SCRATCH = "scratch"
 STAGES_MAX = 500

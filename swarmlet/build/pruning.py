@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: BuildKit's types for what is kept here: steps, folders of `--mount=type=cache`, and contexts.
 KINDS = STEPS, CACHES, CONTEXTS = "regular", "exec.cachemount", "source.local"

@@ -19,7 +19,7 @@ from swarmlet.build.instructions import MountKind, read_run
 from swarmlet.build.plan import Plan, Stage, read_arguments
 from swarmlet.build.reading import Dockerfile, Instruction
 from swarmlet.images.words import Budget, Words
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: The questions in BuildKit's words, and what they are about.
 QUESTIONS = {

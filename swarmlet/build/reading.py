@@ -13,7 +13,7 @@ from dataclasses import field, replace
 
 from swarmlet.build.errors import DOCKERFILE, DockerfileError
 from swarmlet.files.textfiles import NotText, decode
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Bytes of a Dockerfile, and instructions in it: far above use.
 DOCKERFILE_BYTES_MAX = 4 << 20

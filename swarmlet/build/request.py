@@ -18,7 +18,7 @@ from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.results import Claim, no_claim
 from swarmlet.images.transfer import BlobSource
 from swarmlet.model import Ulimit
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: `--allow`: what a RUN --security=insecure needs.
 INSECURE = "security.insecure"

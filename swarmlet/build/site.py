@@ -12,7 +12,7 @@ from swarmlet.build.hands import Hands
 from swarmlet.build.request import BuildRequest
 from swarmlet.images.intake import Hold
 from swarmlet.images.store import ImageStore
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

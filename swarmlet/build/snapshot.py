@@ -11,7 +11,7 @@ from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import History
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

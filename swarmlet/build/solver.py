@@ -50,7 +50,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor, Platform, plain_platform
 from swarmlet.images.results import no_claim
 from swarmlet.images.words import Budget
-from swarmlet.waiting import Turns
+from swarmlet.util.waiting import Turns
 
 if TYPE_CHECKING:
     from swarmlet.build.caching import Offers

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from swarmlet.build.pruning import CACHES, CONTEXTS, IDS, STEPS
-from swarmlet.quickclass import dataclass
-from swarmlet.treesizes import measure_trees
+from swarmlet.runtime.diskusage import measure_trees
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from swarmlet.images.store import ImageStore

@@ -59,7 +59,7 @@ from swarmlet.images.compression import sniff
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.placing import OPAQUE_XATTRS, find_below
 from swarmlet.images.reference import Digest
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Of the folder of a cache whose mount names none.
 CACHE_MODE = 0o755

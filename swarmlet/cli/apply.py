@@ -6,6 +6,7 @@ import os
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.cli.app import App, Failure, Misuse, progress
 from swarmlet.cli.declare import command, option, pass_app, refused_option
 from swarmlet.cli.deploying import (
@@ -17,7 +18,6 @@ from swarmlet.cli.deploying import (
 )
 from swarmlet.cli.payloads import read_content
 from swarmlet.cli.stackplan import CREATE, Change, named
-from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.stack.manifests import read_manifests
 from swarmlet.stack.naming import FIRST_NAME
 from swarmlet.stack.partial import with_kept

@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from swarmlet.api.plainhttp import PIECE_BYTES
 from swarmlet.cli.app import App, Failure
 from swarmlet.cli.terminal import Meter
-from swarmlet.plainjson import loads
+from swarmlet.util.plainjson import loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

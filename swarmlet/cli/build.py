@@ -39,7 +39,7 @@ from swarmlet.cli.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.cli.terminal import can_redraw
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 if TYPE_CHECKING:
     from rich.text import Text

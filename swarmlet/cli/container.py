@@ -24,7 +24,7 @@ from swarmlet.cli.output import (
     short_image,
     show,
 )
-from swarmlet.texts import shortened
+from swarmlet.util.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

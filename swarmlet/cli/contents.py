@@ -17,8 +17,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from swarmlet.inventory.archives import Image
-    from swarmlet.inventory.osv import Finding
+    from swarmlet.addons.scan.archives import Image
+    from swarmlet.addons.scan.osv import Finding
 
 LEVELS = ("negligible", "low", "medium", "high", "critical")
 #: The exit code of a scan that found nothing to fail on, but could not check everything.
@@ -46,9 +46,9 @@ def _explained() -> Iterator[None]:
 
 def _read(app: App, names: Sequence[str], *, digests: bool = False) -> list[Image]:
     """Return the images *names*, in that order. Raises Failure."""
+    from swarmlet.addons.scan.archives import read_images
+    from swarmlet.addons.scan.packages import is_wanted
     from swarmlet.images.errors import ImageError
-    from swarmlet.inventory.archives import read_images
-    from swarmlet.inventory.packages import is_wanted
 
     found = [app.client.get(f"/images/{name}/json") for name in names]
     pieces = app.client.stream("GET", "/images/get", query={"names": tuple(names)})
@@ -83,8 +83,8 @@ def sbom(app: App, name: str, form: str) -> None:
     from swarmlet.images.errors import ImageError
 
     with _explained():
-        from swarmlet.inventory.documents import FORMS, Subject
-        from swarmlet.inventory.packages import read_contents
+        from swarmlet.addons.scan.documents import FORMS, Subject
+        from swarmlet.addons.scan.packages import read_contents
 
         [image] = _read(app, [name])
         try:
@@ -151,9 +151,9 @@ def scan(
     ignored: frozenset[str] = frozenset()
     newest: dict[str, date] = {}
     with _explained():
-        from swarmlet.inventory import coverage, exports, osv
-        from swarmlet.inventory.ecosystems import ecosystem_of
-        from swarmlet.inventory.packages import read_contents
+        from swarmlet.addons.scan import coverage, exports, osv
+        from swarmlet.addons.scan.ecosystems import ecosystem_of
+        from swarmlet.addons.scan.packages import read_contents
 
         if ignore_file is not None:
             try:
@@ -228,9 +228,9 @@ def diff(app: App, old: str, new: str, packages: bool) -> None:
 
     swarmlet image diff --packages shop:1 shop:2
     """
+    from swarmlet.addons.scan import differences
+    from swarmlet.addons.scan.packages import read_contents
     from swarmlet.images.errors import ImageError
-    from swarmlet.inventory import differences
-    from swarmlet.inventory.packages import read_contents
 
     before, after = _read(app, [old, new], digests=not packages)
     if packages:

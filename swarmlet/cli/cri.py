@@ -17,7 +17,7 @@ def cri(app: App, listen: str) -> None:
     swarmlet cri --listen unix:///run/swarmlet/cri.sock
     """
     try:
-        from swarmlet.cri.serving import run
+        from swarmlet.addons.cri.serving import run
     except ModuleNotFoundError as exc:
         text = f"the package {exc.name} is missing; install swarmlet[build]"
         raise Failure(text) from None

@@ -8,7 +8,7 @@ function raises ValueError for a text that names nothing of its kind.
 from __future__ import annotations
 
 from swarmlet.cli.parsing import parse_host, parse_publish
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -79,7 +79,7 @@ def serve(
 
     swarmlet function serve --listen 10.0.0.5:8080 --password-file /etc/swarmlet/functions
     """
-    from swarmlet.functions.serving import run
+    from swarmlet.addons.functions.serving import run
 
     seconds = (parse_duration(timeout) if isinstance(timeout, str) else timeout) / 1e9
     password = _read_password(password_file)

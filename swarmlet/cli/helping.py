@@ -10,7 +10,7 @@ import os
 from swarmlet.cli.app import DEFAULT_HOST
 from swarmlet.cli.declare import Between, Choice, Option, Parsed
 from swarmlet.cli.table import GROUPS, SECTIONS
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

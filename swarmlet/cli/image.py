@@ -17,7 +17,7 @@ from swarmlet.cli.base import (
 )
 from swarmlet.cli.declare import argument, command, no_content_trust, option, pass_app
 from swarmlet.cli.output import ago, date_of, human_size, inspect_each, short_id, show
-from swarmlet.texts import shortened
+from swarmlet.util.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

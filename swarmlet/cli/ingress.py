@@ -27,7 +27,7 @@ def serve(app: App, listen: str, listen_tls: str, tls_cert: str, tls_key: str) -
     swarmlet service create --name shop --label 'swarmlet.routes=shop.example.com 8080' shop:1
     swarmlet ingress serve
     """
-    from swarmlet.ingress.proxy import run
+    from swarmlet.addons.ingress.proxy import run
 
     if tls_cert and not listen_tls:
         raise Misuse("--tls-cert needs --listen-tls, such as 0.0.0.0:443")

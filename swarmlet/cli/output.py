@@ -11,9 +11,9 @@ import time
 from swarmlet.cli.app import Failure, Misuse, emit
 from swarmlet.cli.base import for_each
 from swarmlet.docker.ages import human_age
-from swarmlet.numerals import SHORT_ID
-from swarmlet.plainjson import dumps
-from swarmlet.texts import shortened
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.plainjson import dumps
+from swarmlet.util.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from swarmlet.docker.sizes import parse_size
 from swarmlet.docker.switches import NO, YES
-from swarmlet.numerals import is_number
-from swarmlet.numerals import parse_duration as parse_duration
+from swarmlet.util.numerals import is_number
+from swarmlet.util.numerals import parse_duration as parse_duration
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from typing import Any, TypeAlias
 
 from swarmlet.cli.tasks import host_names, how_far, place_of
 from swarmlet.docker.times import parse_moment
-from swarmlet.numerals import SHORT_ID
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.records import dataclass
 
 Document: TypeAlias = Mapping[str, Any]
 

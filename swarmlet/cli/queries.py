@@ -28,7 +28,7 @@ from swarmlet.cli.output import (
     show,
 )
 from swarmlet.cli.terminal import can_redraw
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -25,8 +25,8 @@ from swarmlet.cli.duplex import (
     told_size,
 )
 from swarmlet.docker.detachkeys import parse_keys
-from swarmlet.numerals import SHORT_ID
-from swarmlet.plainjson import loads
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.plainjson import loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from swarmlet.cli.base import filter_option, filters_query, format_option, no_tr
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.logins import auth_header
 from swarmlet.cli.output import show
-from swarmlet.texts import shortened
+from swarmlet.util.texts import shortened
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -28,7 +28,7 @@ from swarmlet.cli.service_options import (
     read_env_files,
     scalar_options,
 )
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

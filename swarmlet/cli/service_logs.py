@@ -11,7 +11,7 @@ from swarmlet.cli.declare import Option, add_options, argument, command, pass_ap
 from swarmlet.cli.following import print_log
 from swarmlet.cli.tasks import place_of
 from swarmlet.docker.loglines import CONTAINER, PREFIX, read_details
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -20,11 +20,11 @@ from swarmlet.model import NAMESPACE, Replicated, ReplicatedJob
 from swarmlet.model.localvolumes import data_volumes, keeps_anonymous_volumes
 from swarmlet.model.secretvariables import PLACEHOLDER
 from swarmlet.model.validation import check_service
-from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
 from swarmlet.stack.naming import FIRST_NAME, is_same_image
 from swarmlet.stack.remainder import comparable
+from swarmlet.util.records import dataclass
 
 Document = dict[str, Any]
 CREATE, UPDATE, REMOVE, KEEP = "create", "update", "remove", "keep"

@@ -15,6 +15,8 @@ import dataclasses
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from swarmlet.cluster.session import NodeView
+from swarmlet.cluster.state import ClusterState
 from swarmlet.identity import (
     Admitted,
     ClusterClock,
@@ -28,12 +30,10 @@ from swarmlet.identity import (
 )
 from swarmlet.model import NodeId, Table
 from swarmlet.model import Role as NodeRole
-from swarmlet.session import NodeView
-from swarmlet.state import ClusterState
 from swarmlet.transport import Transport
 
 if TYPE_CHECKING:
-    from swarmlet.store import Store
+    from swarmlet.cluster.store import Store
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -12,14 +12,14 @@ import trio
 
 from swarmlet.agent.ids import task_of
 from swarmlet.api.calls.upstream import Broken, fetch
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.state import Draft, by_service
+from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.manager.autoscaling import Calm, Usage, needed
 from swarmlet.manager.changes import put_size
 from swarmlet.manager.errors import ControlError
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import NodeId, Replicated, Service, ServiceId, TaskId
-from swarmlet.state import Draft, by_service
-from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown
+from swarmlet.util.boundary import Boundary
 
 logger = logging.getLogger(__name__)
 

@@ -21,22 +21,22 @@ from typing import TYPE_CHECKING
 import trio
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.cluster.session import RESTORE_GAP
+from swarmlet.cluster.state import (
+    SCHEMA,
+    ClusterState,
+    decode_snapshot_untrusted,
+    encode_snapshot,
+)
+from swarmlet.cluster.store import NotLeader
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.identity import KeyPair
 from swarmlet.identity.keys import BadKey
 from swarmlet.identity.sealing import BadSeal, open_untrusted, seal
 from swarmlet.manager.errors import BadRequest
 from swarmlet.model import NodeId
-from swarmlet.quickclass import dataclass
-from swarmlet.session import RESTORE_GAP
-from swarmlet.state import (
-    SCHEMA,
-    ClusterState,
-    decode_snapshot_untrusted,
-    encode_snapshot,
-)
-from swarmlet.store import NotLeader
+from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from swarmlet.daemon.node import Node

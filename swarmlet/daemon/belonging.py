@@ -31,7 +31,7 @@ from swarmlet.api.backend import (
     ManagerAddress,
 )
 from swarmlet.api.calls.http import Respond
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.daemon import twins
 from swarmlet.daemon.config import IDENTITY_FOLDER, RAFT_FOLDER, BadState, Membership, Settings
 from swarmlet.daemon.joining import (
@@ -58,8 +58,8 @@ from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
 from swarmlet.model import ClusterId, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.state import SCHEMA
-from swarmlet.waiting import Stopped, leaf_of, run_unless, wait_any
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.waiting import Stopped, leaf_of, run_unless, wait_any
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
@@ -325,7 +325,7 @@ class Belonging:
         manager = self.node.manager if self.node is not None else None
         if manager is None or manager.view is None:
             return False
-        from swarmlet.store import NotLeader
+        from swarmlet.cluster.store import NotLeader
 
         try:
             await run_unless(manager.wait_current, lambda: bool(self.last_known), every=QUORUM_LOOK)

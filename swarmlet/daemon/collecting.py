@@ -10,12 +10,12 @@ from pathlib import Path
 import trio
 
 from swarmlet.api.calls.exchange import ApiError
-from swarmlet.boundary import Boundary
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.images.errors import ImageError
 from swarmlet.images.pressure import IsElsewhere, is_nearly_full, relieve
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
+from swarmlet.util.boundary import Boundary
 
 logger = logging.getLogger(__name__)
 

@@ -23,10 +23,10 @@ from swarmlet.agent.cards import is_own, prefer_lasting
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.trees import remove_all
 from swarmlet.model import detour_port, tunnel_port
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
-from swarmlet.sixaddresses import read_six_addresses
 from swarmlet.streams.addresses import format_address
+from swarmlet.util.ipv6 import read_six_addresses
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 FORMAT = 1
 #: What a host in a cluster has in its state folder, beside Membership.

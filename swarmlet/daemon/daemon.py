@@ -33,7 +33,6 @@ from swarmlet.api.backend import (
 )
 from swarmlet.api.calls.listening import serve_local
 from swarmlet.api.server import client_context, make_router, serve_tcp
-from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.daemon import hostdown
 from swarmlet.daemon.apisocket import lasting_listener
 from swarmlet.daemon.collecting import collect_images
@@ -52,6 +51,7 @@ from swarmlet.model import NodeId, TaskId
 from swarmlet.runtime.host import probe
 from swarmlet.runtime.oom import watch_oom_kills
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.boundary import UNMARKED, Boundary
 
 if TYPE_CHECKING:
     from swarmlet.api.gossipstate import GossipState

@@ -11,9 +11,9 @@ from contextlib import closing
 
 import trio
 
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import is_loopback
 from swarmlet.transport import open_listeners
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

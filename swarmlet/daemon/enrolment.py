@@ -12,7 +12,8 @@ from contextlib import suppress
 
 import trio
 
-from swarmlet.codec import BadMessage
+from swarmlet.cluster.state import Draft
+from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     ClusterClock,
@@ -42,9 +43,6 @@ from swarmlet.manager.rootrotation import authority_of, trust_of
 from swarmlet.manager.subnets import refuse_on_ingress, refuse_other_family
 from swarmlet.model import Availability, Cluster, Node, NodeFacts, NodeId, NodeSpec, NodeState, Role
 from swarmlet.model.facts import usable_facts
-from swarmlet.numerals import is_number
-from swarmlet.state import Draft
-from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import (
     EndOfStream,
@@ -53,6 +51,8 @@ from swarmlet.transport import (
     Framed,
     FrameStream,
 )
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.numerals import is_number
 
 logger = logging.getLogger(__name__)
 

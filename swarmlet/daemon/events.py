@@ -18,14 +18,14 @@ from swarmlet.agent.container import TASK_NAME
 from swarmlet.agent.health import OF_CHECK
 from swarmlet.agent.standalone.records import event_attributes
 from swarmlet.api.backend import Event
-from swarmlet.boundary import UNMARKED, Boundary
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import wait_any
+from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.waiting import wait_any
 
 if TYPE_CHECKING:
-    from swarmlet.state import ClusterState
-    from swarmlet.store import Store
+    from swarmlet.cluster.state import ClusterState
+    from swarmlet.cluster.store import Store
 
 #: Events that wait for one listener; a slower one is cut off. A thousand containers that are
 #: removed together make five each before any listener has its turn. All listeners share the events.

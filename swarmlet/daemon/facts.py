@@ -6,9 +6,9 @@ Pure. Fields are appended only: an older node reads those that it knows, a newer
 from __future__ import annotations
 
 from swarmlet import VERSION
-from swarmlet.codec import BadMessage, pack, unpack_untrusted
-from swarmlet.quickclass import dataclass
-from swarmlet.session import PROTOCOL
+from swarmlet.cluster.session import PROTOCOL
+from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.util.records import dataclass
 
 FORMAT = 1
 VERSION_BYTES_MAX = 48

@@ -10,8 +10,8 @@ from pathlib import Path
 from raft.disk import DirectoryLocked
 from raft.scan import LogDamaged, LogMissing
 from raft.walframes import WrongKey
-from swarmlet.codec import BadMessage
-from swarmlet.waiting import leaf_of
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.waiting import leaf_of
 
 _ANEW = (
     "On another manager run `swarmlet node demote` and then `swarmlet node promote` for this node: "

@@ -18,14 +18,13 @@ from typing import TypeAlias
 
 import trio
 
-from swarmlet import wire
 from swarmlet.agent.booting import booted_at
 from swarmlet.agent.detours import is_detour
 from swarmlet.agent.journal import Journal
-from swarmlet.boundary import UNMARKED, Boundary
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import ManagerView, NodeView, Reach
 from swarmlet.daemon.facts import own_facts, read_facts
 from swarmlet.model import NodeId, Role
-from swarmlet.session import ManagerView, NodeView, Reach
 from swarmlet.swim.config import TICK
 from swarmlet.swim.events import Reason
 from swarmlet.swim.gossip import Gossip
@@ -35,7 +34,8 @@ from swarmlet.swim.sealing import Keyring
 from swarmlet.swim.streams import is_refusal
 from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
 from swarmlet.transport import ConnectFailed, FrameStream, PeerRefused, Protocol, Stalled, Transport
-from swarmlet.waiting import Bell
+from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.model import Node, Replicated, Service, Table
-from swarmlet.quickclass import dataclass
-from swarmlet.state import ClusterState
+from swarmlet.util.records import dataclass
 
 #: The tables whose changes are told, and how Docker calls what is in them.
 KINDS = {

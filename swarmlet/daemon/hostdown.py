@@ -19,7 +19,7 @@ from swarmlet.agent.standalone.engine import Engine
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 
 if TYPE_CHECKING:
     from swarmlet.daemon.node import Node

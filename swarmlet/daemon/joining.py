@@ -22,6 +22,7 @@ from swarmlet.agent.container import TASK_ID
 from swarmlet.agent.disk import advice_for
 from swarmlet.agent.journal import Journal, files_of
 from swarmlet.api.backend import JoinRequest
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.daemon.config import (
     COPY_NOTE,
     JOURNAL,
@@ -54,7 +55,6 @@ from swarmlet.manager.errors import BadRequest, Unavailable
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.state import SCHEMA
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import ConnectFailed, EnrolmentRefused, enrol
 from swarmlet.transport.enrolment import BehindRotation, Unanswered

@@ -12,6 +12,8 @@ from collections.abc import Hashable
 
 import trio
 
+from swarmlet.cluster.state import Draft
+from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.daemon.pinning import NO_IMAGE
 from swarmlet.images.reference import parse_reference
 from swarmlet.manager.errors import ControlError
@@ -19,9 +21,7 @@ from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.pins import PinImage, images_in, pin, put_image
 from swarmlet.model import Service, ServiceId, ServiceSpec, Table
 from swarmlet.model.identifiers import digest_in
-from swarmlet.quickclass import dataclass
-from swarmlet.state import Draft
-from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -14,9 +14,9 @@ import trio
 
 from raft.replica import Replica
 from raft.walframes import Keys
+from swarmlet.cluster.store import Store
 from swarmlet.identity import DamagedIdentity, Locked, LogKeys, Vault
 from swarmlet.model import Cluster
-from swarmlet.store import Store
 
 logger = logging.getLogger(__name__)
 

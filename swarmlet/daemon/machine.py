@@ -8,8 +8,8 @@ from functools import cache
 
 from swarmlet import VERSION
 from swarmlet.agent.memory import memory_bytes
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.model import ARCHITECTURES, NodeFacts
-from swarmlet.state import SCHEMA
 
 
 @cache

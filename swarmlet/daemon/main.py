@@ -14,7 +14,6 @@ from typing import IO
 
 import trio
 
-from swarmlet.boundary import Boundary
 from swarmlet.daemon import hostdown, malloc, sdnotify
 from swarmlet.daemon.config import Settings
 from swarmlet.daemon.copies import check_copy
@@ -29,7 +28,8 @@ from swarmlet.daemon.ground import (
 from swarmlet.daemon.latemodules import keep_late_modules
 from swarmlet.daemon.lookups import Lookups
 from swarmlet.daemon.whereabouts import whereabouts
-from swarmlet.waiting import limit_unsent
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.waiting import limit_unsent
 
 logger = logging.getLogger(__name__)
 

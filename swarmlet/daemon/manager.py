@@ -25,8 +25,10 @@ from raft.membership import Change, ChangeKind, ServerChange
 from raft.messages import ServerId
 from raft.replica import Replica
 from swarmlet.agent.cards import is_unplugged
-from swarmlet.boundary import Boundary
-from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.cluster.session import RESTORE_GAP, ManagerView, Redirect
+from swarmlet.cluster.state import SCHEMA, Draft
+from swarmlet.cluster.store import ChangeConflict, OutcomeUnknown, Store
+from swarmlet.cluster.store import NotLeader as StoreNotLeader
 from swarmlet.daemon.autoscaling import Autoscaler, Dial
 from swarmlet.daemon.config import RAFT_FOLDER
 from swarmlet.daemon.faults import ManagerFault, explain
@@ -66,13 +68,11 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
-from swarmlet.session import RESTORE_GAP, ManagerView, Redirect
-from swarmlet.state import SCHEMA, Draft
-from swarmlet.store import ChangeConflict, OutcomeUnknown, Store
-from swarmlet.store import NotLeader as StoreNotLeader
 from swarmlet.swim.knobs import read_settings
 from swarmlet.transport import FrameStream, Transport
-from swarmlet.waiting import leaf_of, wait_any
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.util.waiting import leaf_of, wait_any
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding

@@ -27,8 +27,8 @@ from swarmlet.api.calls.clients import Clients
 from swarmlet.api.calls.exchange import Peer as ApiPeer
 from swarmlet.api.calls.http import Respond
 from swarmlet.api.calls.listening import serve_peer
-from swarmlet.boundary import Boundary
-from swarmlet.codec import BadMessage
+from swarmlet.cluster.session import BlobRequest, ManagerView, Twin, Welcome
+from swarmlet.cluster.state import ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
 from swarmlet.daemon.calling import Calls
 from swarmlet.daemon.config import Membership, Settings, parse_address, present_address
@@ -47,8 +47,6 @@ from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Role
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import BlobRequest, ManagerView, Twin, Welcome
-from swarmlet.state import ClusterState
 from swarmlet.streams.addresses import is_loopback
 from swarmlet.streams.tls import TlsStream
 from swarmlet.swim.messages import Ping, SyncDigest
@@ -65,6 +63,8 @@ from swarmlet.transport import (
     Renewer,
     Transport,
 )
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.codec import BadMessage
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding

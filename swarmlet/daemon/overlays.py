@@ -11,7 +11,7 @@ from swarmlet.agent.standalone.records import Attachment, SwarmNetwork
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.calls.http import Respond
 from swarmlet.daemon.asking import ask
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 
 class SwarmNetworks:

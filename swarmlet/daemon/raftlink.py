@@ -17,12 +17,12 @@ from raft.machine import ChunksFrom
 from raft.messages import Message, ServerId
 from raft.replica import Replica
 from raft.snapshots import SnapshotHeader
-from swarmlet.codec import BadMessage
+from swarmlet.cluster.session import ManagerView, RaftHello
 from swarmlet.daemon import snapshotstream
 from swarmlet.model import NodeId
-from swarmlet.session import ManagerView, RaftHello
 from swarmlet.transport import ConnectFailed, EndOfStream, FrameStream, Protocol, Transport
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

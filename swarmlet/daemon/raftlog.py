@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from swarmlet.cluster.session import ManagerView
 from swarmlet.daemon.config import RAFT_FOLDER, SUPERSEDED_NOTE, remove_log
 from swarmlet.identity import Credentials, Role, Vault
-from swarmlet.session import ManagerView
 
 if TYPE_CHECKING:
     from swarmlet.daemon.manager import Manager

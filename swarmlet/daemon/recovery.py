@@ -19,7 +19,7 @@ from swarmlet.api.backend import ELECTION_SECONDS
 from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.cluster.recovery import read_state
 from swarmlet.api.raftstate import OtherManager, RaftPeer, RaftState, Survey
-from swarmlet.codec import pack
+from swarmlet.cluster.session import ManagerView
 from swarmlet.daemon.config import SUPERSEDED_NOTE
 from swarmlet.daemon.manager import Manager, cluster_bytes, new_epoch
 from swarmlet.daemon.node import Node
@@ -28,8 +28,8 @@ from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.superseded import own_epoch
 from swarmlet.manager.errors import Conflicting, ControlError, Unavailable
 from swarmlet.model import NodeId, Role
-from swarmlet.session import ManagerView
 from swarmlet.streams.addresses import format_address
+from swarmlet.util.codec import pack
 
 logger = logging.getLogger(__name__)
 

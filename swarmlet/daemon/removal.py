@@ -12,11 +12,11 @@ import logging
 from collections.abc import Callable
 
 from swarmlet.agent.agent import Agent
+from swarmlet.cluster.session import Assign
 from swarmlet.identity import Credentials, NodeCertificate, Reason, Refused, Role, accept
 from swarmlet.identity.messages import Removed
 from swarmlet.model import NodeId
 from swarmlet.model import Role as NodeRole
-from swarmlet.session import Assign
 from swarmlet.transport import ConnectFailed, ask_removed
 
 logger = logging.getLogger(__name__)

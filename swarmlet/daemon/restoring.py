@@ -13,7 +13,8 @@ from dataclasses import asdict, replace
 import trio
 
 from raft.repair import begin_from_backup
-from swarmlet.codec import pack
+from swarmlet.cluster.session import ManagerView
+from swarmlet.cluster.state import ClusterState, encode_snapshot
 from swarmlet.daemon.backup import BOOTS_SINCE, Backup, index_after_restore
 from swarmlet.daemon.config import RAFT_FOLDER, Membership, Settings
 from swarmlet.daemon.joining import find_reach, open_journal
@@ -26,10 +27,9 @@ from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.rootrotation import authority_of, trust_of
 from swarmlet.model import Node, Table
 from swarmlet.model import Role as NodeRole
-from swarmlet.session import ManagerView
-from swarmlet.state import ClusterState, encode_snapshot
 from swarmlet.transport import Protocol
 from swarmlet.transport.dial import dial
+from swarmlet.util.codec import pack
 
 #: Seconds for a manager named in the backup to answer.
 KNOCK_SECONDS = 3.0

@@ -11,11 +11,11 @@ from collections.abc import Callable
 
 import trio
 
+from swarmlet.cluster.session import TrustView
 from swarmlet.identity import Credentials, TrustBundle
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import renewal_pause
-from swarmlet.session import TrustView
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from collections.abc import MutableMapping
 
 import trio
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -12,6 +12,7 @@ import trio
 
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.sharing import Shared, read_shared_untrusted
+from swarmlet.cluster.session import NodeView
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BadReference, ImageNotFound
 from swarmlet.images.manifest import Descriptor, architectures_for
@@ -20,7 +21,6 @@ from swarmlet.images.transfer import SOURCE_FAULTS
 from swarmlet.images.whole import fetch_parts
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import Table
-from swarmlet.session import NodeView
 
 if TYPE_CHECKING:
     from swarmlet.api.backend import LocalNode

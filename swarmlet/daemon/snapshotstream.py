@@ -24,9 +24,9 @@ from raft.machine import ChunksFrom
 from raft.messages import ServerId
 from raft.replica import Replica
 from raft.snapshots import SnapshotDamaged, SnapshotHeader
-from swarmlet.codec import BadMessage
-from swarmlet.session import RaftHello, SnapshotHeld, SnapshotReceipt
+from swarmlet.cluster.session import RaftHello, SnapshotHeld, SnapshotReceipt
 from swarmlet.transport import EndOfStream, FrameStream
+from swarmlet.util.codec import BadMessage
 
 #: First byte of a frame.
 CHUNK, END, FROM = b"c", b"e", b"f"

@@ -28,8 +28,8 @@ from swarmlet.files.durable import write_atomically
 from swarmlet.identity import Reason
 from swarmlet.manager.errors import ControlError
 from swarmlet.model import Cluster, Node, Role
-from swarmlet.quickclass import dataclass
 from swarmlet.transport import PeerRefused
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from swarmlet.daemon.node import Node as RunningNode

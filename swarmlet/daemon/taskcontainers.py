@@ -19,10 +19,10 @@ from swarmlet.agent.standalone.records import (
     PublishedPort,
 )
 from swarmlet.api.backend import TaskContainer
+from swarmlet.cluster.session import NetworkView, TaskAssignment
 from swarmlet.model import HOST_NETWORK, Endpoint, TaskId
 from swarmlet.model.identifiers import row_id
 from swarmlet.model.subnets import length_of
-from swarmlet.session import NetworkView, TaskAssignment
 
 
 class TaskContainers:

@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterable
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.container import TASK_ID
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.images.layers import folder_name
 from swarmlet.images.store import ImageStore
 from swarmlet.runtime.state import ContainerState
-from swarmlet.session import Kind, TaskAssignment
 
 
 def images_of_tasks(

@@ -23,14 +23,14 @@ import trio
 
 from swarmlet.agent.booting import BOOT_SECONDS
 from swarmlet.agent.cards import is_lost
-from swarmlet.codec import BadMessage
+from swarmlet.cluster.session import Twin, TwinVerdict
 from swarmlet.daemon.config import COPY_NOTE
 from swarmlet.files.durable import write_atomically
 from swarmlet.model import NodeId
-from swarmlet.session import Twin, TwinVerdict
 from swarmlet.swim.messages import Address
 from swarmlet.transport import EndOfStream, FrameStream
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmlet.docker.multiplexing import STDOUT, FrameReader
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

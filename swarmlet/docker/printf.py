@@ -11,7 +11,7 @@ from binascii import a2b_base64
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Of what one function makes: widths and `%[1]s` make much of little.
 CHARACTERS_MAX = 1 << 22

@@ -49,7 +49,7 @@ from swarmlet.docker.templatetree import (
     Text,
     read_template,
 )
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 __all__ = ["Budget", "Template", "TemplateError"]
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 class TemplateError(Exception):

@@ -29,7 +29,7 @@ from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
 
 from swarmlet.streams.outlet import Outlet
-from swarmlet.waiting import Bell, leaf_of
+from swarmlet.util.waiting import Bell, leaf_of
 
 logger = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""Messages of protobuf from a table of their fields, without generated code."""
+"""Messages of protobuf from a table of their fields, without generated code. Pure."""
 
 from __future__ import annotations
 

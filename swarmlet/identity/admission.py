@@ -27,7 +27,7 @@ import enum
 
 from swarmlet.identity.certificates import NodeCertificate, Role, lesser
 from swarmlet.identity.trust import TrustBundle
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Clocks of one cluster may differ by this much before a date counts.
 SKEW = 600.0

@@ -17,7 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmlet.identity.certificates import Role, digest_of, load_untrusted
 from swarmlet.identity.keys import ID_BYTES, KeyPair, base32, public_key_untrusted
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 DAY = 86400.0
 #: A root that ends takes the cluster with it; rotation, not its end, is what replaces one.

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import NameOID
 
 from swarmlet.identity.keys import ID_LENGTH, UNREADABLE
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 # cryptography only warns of serial numbers and lengths of names that RFC 5280 forbids. A stranger
 # must not be able to write to our stderr, and none of our certificates has one: for us it is a

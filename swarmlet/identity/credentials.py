@@ -17,7 +17,7 @@ from swarmlet.files.memory import memory_file
 from swarmlet.identity.certificates import BadCertificate, NodeCertificate, Role
 from swarmlet.identity.keys import KeyPair
 from swarmlet.identity.trust import TrustBundle, pem_of
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: X509_V_FLAG_NO_CHECK_TIME (openssl/x509_vfy.h); the ssl module has no name for it.
 NO_CHECK_TIME = 0x200000

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from swarmlet.identity.admission import SKEW, Admitted, KnownNode, admit
 from swarmlet.identity.certificates import NodeCertificate
 from swarmlet.identity.credentials import Credentials
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 class ClusterClock:

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import NameOID
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: A request of ours is about 230 bytes; a key of another kind stays below this too.
 CSR_BYTES_MAX = 4096

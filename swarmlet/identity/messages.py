@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from dataclasses import field
 
 from swarmlet.identity.trust import TrustBundle
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

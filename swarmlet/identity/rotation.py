@@ -26,7 +26,7 @@ from dataclasses import replace
 
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.trust import TrustBundle
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds after which a connected node that has not taken the new bundle is not waited for.
 PATIENCE = 600.0

@@ -25,7 +25,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from swarmlet.identity.keys import CHECK_LENGTH, KeyPair, base32, check_letters
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 MAGIC = b"SLS\x01"
 KEY_BYTES = 32

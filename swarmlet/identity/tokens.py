@@ -25,7 +25,7 @@ from typing import Protocol
 
 from swarmlet.identity.certificates import Role
 from swarmlet.identity.keys import CHECK_LENGTH, base32, check_letters
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 PREFIX = "SWL1"
 SECRET_BYTES = 16

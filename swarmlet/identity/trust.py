@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from swarmlet.identity.certificates import BadCertificate, digest_of, load_untrusted
 from swarmlet.identity.keys import UNREADABLE
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 CERTIFICATES_MAX = 32
 #: A rotation leaves one cross and one retired root behind. Nodes that were away for more than

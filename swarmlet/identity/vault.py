@@ -44,7 +44,7 @@ from swarmlet.identity.keys import BadKey, KeyPair
 from swarmlet.identity.machine import MachineSeal
 from swarmlet.identity.sealing import BadSeal, Locked, WrappedKey, derive_key, new_key
 from swarmlet.identity.trust import TrustBundle, der_of, from_pem_untrusted, pem_of, to_pem
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 VERSION = 1
 #: Nothing longer is read: 32 roots and a chain are about 30 KB.

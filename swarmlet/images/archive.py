@@ -54,7 +54,7 @@ from swarmlet.images.reference import Digest, Reference, digest_of, is_digest, p
 from swarmlet.images.table import ENTRIES_MAX, FULL_NAME, LAYOUT, SHORT_NAME, encode_table
 from swarmlet.images.tarstream import BLOCK, Blocks, Entry, Kind, TarReader
 from swarmlet.images.unpack import LayerFacts, Readable, check_layer
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Files in an archive, and images that it may name: as many as a store holds.
 FILES_MAX = 50_000

@@ -38,7 +38,7 @@ from swarmlet.images.manifest import (
     read_descriptor,
 )
 from swarmlet.images.reference import Digest, digest_of
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

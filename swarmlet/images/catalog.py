@@ -24,8 +24,8 @@ from swarmlet.images.errors import (
 from swarmlet.images.manifest import Descriptor, Manifest, Platform, chain_ids, rank
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.table import Row, encode_entries
-from swarmlet.numerals import SHORT_ID
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.records import dataclass
 
 PREFIX_MIN = 4
 #: The words by which Docker's clients know that they may pull.

@@ -20,7 +20,7 @@ from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.images.errors import BadChange
 from swarmlet.images.words import Budget, Words
-from swarmlet.numerals import parse_duration
+from swarmlet.util.numerals import parse_duration
 
 SHELL = ("/bin/sh", "-c")
 #: Characters of an instruction that an error repeats.

@@ -18,8 +18,8 @@ from swarmlet.images.document import read_document, write_document
 from swarmlet.images.errors import BadManifest
 from swarmlet.images.manifest import LAYERS_MAX, Platform
 from swarmlet.images.reference import Digest, is_digest
-from swarmlet.quickclass import dataclass
-from swarmlet.texts import shared_labels, shared_texts
+from swarmlet.util.records import dataclass
+from swarmlet.util.texts import shared_labels, shared_texts
 
 #: The file that the module of an OCI artifact for WebAssembly becomes.
 WASM_FILE = "module.wasm"

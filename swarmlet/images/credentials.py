@@ -9,7 +9,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.images.document import read_document
 from swarmlet.images.errors import BadManifest, RegistryDenied
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,7 @@ from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.intake import Hold
 from swarmlet.images.layers import Layers
 from swarmlet.images.reference import Digest
-from swarmlet.waiting import run_long
+from swarmlet.util.waiting import run_long
 
 #: Blobs, and as many layers, that are set aside before other work has its turn: some milliseconds.
 AT_ONCE = 100

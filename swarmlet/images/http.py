@@ -23,15 +23,15 @@ import h11
 import trio
 
 from swarmlet.files.urls import hide_logins
-from swarmlet.h11stream import FAULTS, ClientStream
 from swarmlet.images.errors import NeverReached, RegistryError, RegistryUnavailable, WithoutTls
 from swarmlet.images.proxies import Proxy, find_proxy
 from swarmlet.images.transfer import Take, wait_for_file
 from swarmlet.images.tunnels import open_tunnel
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.tls import TlsStream
-from swarmlet.waiting import leaf_of
+from swarmlet.util.httpstream import FAULTS, ClientStream
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import leaf_of
 
 #: Seconds for a connection with its TLS handshake, and for each next piece of an answer.
 CONNECT_TIMEOUT = 10.0

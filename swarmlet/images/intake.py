@@ -42,8 +42,8 @@ from swarmlet.images.placing import Limits
 from swarmlet.images.records import missing_blobs, read_image
 from swarmlet.images.reference import Digest, Reference, digest_of
 from swarmlet.images.transfer import BlobSource, Fetcher, Tar, Workers
-from swarmlet.quickclass import dataclass
-from swarmlet.waiting import for_each
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import for_each
 
 logger = logging.getLogger(__name__)
 

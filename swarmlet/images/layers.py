@@ -36,7 +36,7 @@ from swarmlet.images.files import sync_file_system
 from swarmlet.images.placing import Limits
 from swarmlet.images.reference import Digest, is_digest
 from swarmlet.images.unpack import Readable, unpack_layer
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from swarmlet.images.records import read_catalog, write_catalog
 from swarmlet.images.reference import Digest
 from swarmlet.images.table import ENTRIES_MAX
 from swarmlet.images.transfer import Workers
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 
 class Ledger:

@@ -32,7 +32,7 @@ from swarmlet.images.pushing import send_parcel
 from swarmlet.images.reference import Digest, Reference, digest_of
 from swarmlet.images.registry import Registry, check_registry, open_sources, resolve_by_first
 from swarmlet.images.store import ImageStore
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Images of a list.
 LISTED_MAX = 100

@@ -18,7 +18,7 @@ from swarmlet.fields.reader import Field
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, read_document, write_document
 from swarmlet.images.errors import BadManifest, NoPlatform
 from swarmlet.images.reference import Digest, is_digest
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"

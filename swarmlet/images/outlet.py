@@ -12,7 +12,7 @@ from swarmlet.images.blobs import Blobs, holding
 from swarmlet.images.errors import BlobNotFound
 from swarmlet.images.reference import Digest
 from swarmlet.images.transfer import BlobStream, Workers
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,8 +33,8 @@ from swarmlet.images.manifest import (
 )
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.store import ImageStore
-from swarmlet.quickclass import dataclass
-from swarmlet.waiting import for_each
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import for_each
 
 #: Layers that are compressed at a time: the host has containers to run.
 PACKED_AT_ONCE = 2

@@ -28,7 +28,7 @@ from pathlib import Path
 from swarmlet.files.durable import is_disk_full
 from swarmlet.images.errors import BadLayer, NoSpace
 from swarmlet.images.tarstream import DEPTH_MAX, UNKNOWN, Entry, Kind, Parts, show, split_path
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 WHITEOUT = b".wh."
 OPAQUE = b".wh..wh..opq"

@@ -9,7 +9,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from swarmlet.images.reference import DEFAULT_REGISTRY
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 CERTIFICATES = Path("/etc/docker/certs.d")
 #: Where this node serves the swarm's registry, and the mirror for other engines on the same port.

@@ -15,9 +15,9 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from swarmlet.files.urls import HIDDEN
 from swarmlet.images.errors import RegistryError
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import format_address, is_loopback
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 SETTINGS = ("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 #: The kinds of proxies, with their usual ports.

@@ -40,8 +40,8 @@ from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import NO_REGISTRY, Digest, Reference
 from swarmlet.images.registry import Registry
 from swarmlet.images.store import ImageStore
-from swarmlet.quickclass import dataclass
-from swarmlet.waiting import for_each
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import for_each
 
 logger = logging.getLogger(__name__)
 

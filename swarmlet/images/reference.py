@@ -16,7 +16,7 @@ from functools import cached_property
 from typing import NewType
 
 from swarmlet.images.errors import BadReference
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 Digest = NewType("Digest", str)
 """`sha256:` and 64 lower-case hex digits. Made by parse_digest or digest_of alone."""

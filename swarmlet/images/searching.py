@@ -11,7 +11,7 @@ from swarmlet.images.errors import RegistryError
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY, Reference
 from swarmlet.images.registry import Registry
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Where the public registry is searched. Others only list all that they have.
 SEARCH_URL = "https://index.docker.io/v1/search"

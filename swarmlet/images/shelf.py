@@ -28,8 +28,8 @@ from swarmlet.images.manifest import DEPTH_MAX, FOREIGN_LAYER, Descriptor, read_
 from swarmlet.images.policy import own_hosts
 from swarmlet.images.reference import Digest, Reference, digest_of, is_digest
 from swarmlet.images.transfer import Workers
-from swarmlet.quickclass import dataclass
-from swarmlet.waiting import Bell
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

@@ -60,7 +60,7 @@ from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Worke
 from swarmlet.images.unpacking import Unpacking
 from swarmlet.images.uploads import Uploads
 from swarmlet.images.variants import choose_loaded, choose_saved, plan_partial_removal
-from swarmlet.waiting import Bell, Turns
+from swarmlet.util.waiting import Bell, Turns
 
 logger = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from dataclasses import field
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from json.encoder import encode_basestring as quoted
 from swarmlet.images.document import read_object, write_document
 from swarmlet.images.manifest import Descriptor, describe, read_descriptor
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
 #: containerd's annotation: the whole name. OCI's: what `oci:DIRECTORY:NAME` is looked up by.

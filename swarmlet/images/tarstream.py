@@ -18,7 +18,7 @@ from enum import Enum
 from typing import TypeAlias
 
 from swarmlet.images.errors import BadLayer
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 BLOCK = 512
 #: Bytes of one extended header. Go's archive/tar has the same bound; an xattr has up to 64 KiB.

@@ -42,8 +42,8 @@ from swarmlet.images.following import Pipe
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.unpack import Readable
-from swarmlet.quickclass import dataclass
-from swarmlet.waiting import Turns, for_each
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Turns, for_each
 
 logger = logging.getLogger(__name__)
 

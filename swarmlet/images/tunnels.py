@@ -7,11 +7,11 @@ from contextlib import suppress
 import h11
 import trio
 
-from swarmlet.h11stream import ClientStream
 from swarmlet.images import socks
 from swarmlet.images.errors import RegistryError, RegistryUnavailable, TunnelRefused
 from swarmlet.images.proxies import Proxy
 from swarmlet.streams.addresses import format_address
+from swarmlet.util.httpstream import ClientStream
 
 
 async def open_tunnel(stream: trio.abc.Stream, proxy: Proxy, host: str, port: int) -> None:

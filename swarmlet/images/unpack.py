@@ -19,7 +19,7 @@ from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import PULSE_ENTRIES, Limits, Placer
 from swarmlet.images.reference import Digest
 from swarmlet.images.tarstream import UNKNOWN, Blocks, Entry, Kind, TarReader
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: What a WebAssembly module begins with.
 WASM_MAGIC = b"\0asm"

@@ -23,7 +23,7 @@ from swarmlet.images.layers import Layers
 from swarmlet.images.reference import Digest
 from swarmlet.images.transfer import BlobSource, Fetcher, Workers
 from swarmlet.images.unpack import Readable
-from swarmlet.waiting import Turns
+from swarmlet.util.waiting import Turns
 
 logger = logging.getLogger(__name__)
 

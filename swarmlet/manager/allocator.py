@@ -24,6 +24,8 @@ from ipaddress import IPv4Address, IPv6Address
 from operator import itemgetter
 from typing import TypeAlias
 
+from swarmlet.cluster.session import HostView
+from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import packed, parse_address, parse_subnet
 from swarmlet.manager.errors import Exhausted
@@ -52,8 +54,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import IPNetwork, ends_of, ipv6_beside
-from swarmlet.session import HostView
-from swarmlet.state import ClusterState
 
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 Holder: TypeAlias = Endpoint | VirtualAddress

@@ -1,4 +1,4 @@
-"""Assignments: all that one node needs to know, as items (swarmlet/session.py).
+"""Assignments: all that one node needs to know, as items (swarmlet/cluster/session.py).
 
 Pure. A node is told of its own tasks, of the networks that they are on, of all else on those
 networks, of the services found there, and of every published port, which it accepts too. Every
@@ -16,8 +16,15 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import TypeAlias
 
-from swarmlet.codec import pack
-from swarmlet.lineage import differing
+from swarmlet.cluster.session import (
+    ClusterView,
+    ImageView,
+    ItemKey,
+    Kind,
+    ManagerView,
+    TaskAssignment,
+)
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.copies import (
     Lacks,
     Pushed,
@@ -74,16 +81,9 @@ from swarmlet.model import (
 )
 from swarmlet.model.identifiers import digest_in
 from swarmlet.model.localvolumes import keeps_anonymous_volumes
-from swarmlet.quickclass import dataclass
-from swarmlet.session import (
-    ClusterView,
-    ImageView,
-    ItemKey,
-    Kind,
-    ManagerView,
-    TaskAssignment,
-)
-from swarmlet.state import ClusterState
+from swarmlet.util.codec import pack
+from swarmlet.util.mapdiff import differing
+from swarmlet.util.records import dataclass
 
 #: The items of a node's tasks, and the networks that those are on; and if it lacks an image, the
 #: holders among which that was looked for.

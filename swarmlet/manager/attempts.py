@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from swarmlet.boundary import Boundary
 from swarmlet.model import Object, Table
+from swarmlet.util.boundary import Boundary
 
 
 class Attempts:

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from swarmlet.model import Autoscale
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: So near to its target a service is left as it is.
 TOLERANCE = 0.1

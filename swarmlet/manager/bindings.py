@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
 
+from swarmlet.cluster.state import Draft, by_service
 from swarmlet.manager import levels
 from swarmlet.manager.census import Census, census_of
 from swarmlet.manager.decisions import Attempt, Decisions, Forget, Steps, Store, paced
@@ -46,7 +47,6 @@ from swarmlet.model.localvolumes import (
     local_volumes,
 )
 from swarmlet.model.replicas import REPLICAS_MAX, Replica, volume_marks
-from swarmlet.state import Draft, by_service
 
 #: How the scheduler's explanation begins for a replica whose node cannot run it.
 WAITS = "waits for volume"

@@ -22,7 +22,7 @@ from swarmlet.manager.hosts import is_ailing
 from swarmlet.manager.placement import NodeIndex, attribute
 from swarmlet.manager.view import View
 from swarmlet.model import Availability, NodeId, NodeState
-from swarmlet.texts import shortened
+from swarmlet.util.texts import shortened
 
 #: Failures of one version of a service that make a node the last choice for it (swarmkit's
 #: numbers).

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarmlet.lineage import differing
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.crews import Crew, Tasks, drop
 from swarmlet.manager.decisions import Attempt, Steps, paced, straight
 from swarmlet.manager.fitting import Load
@@ -20,7 +20,7 @@ from swarmlet.manager.holdings import Holdings
 from swarmlet.manager.loads import Loads
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import Desired, NodeId, Observation, ServiceId, Task, TaskId
-from swarmlet.state import ClusterState
+from swarmlet.util.mapdiff import differing
 
 
 def census_of(view: View, census: Census | None = None) -> Steps[Census]:

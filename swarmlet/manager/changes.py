@@ -13,6 +13,7 @@ from functools import partial
 from string import digits
 from typing import TypeAlias
 
+from swarmlet.cluster.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, ClusterState, Draft
 from swarmlet.docker.logins import carry_login
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
@@ -52,7 +53,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.identifiers import ID_ALPHABET, ID_CHARACTERS
 from swarmlet.model.localvolumes import local_volumes
-from swarmlet.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, ClusterState, Draft
 
 #: Decisions in one change, a step of some milliseconds: others have their turn behind it. A task is
 #: about 300 bytes, and an entry must stay far below its limit.

@@ -21,8 +21,8 @@ import dataclasses
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.model import NodeId, Object
-from swarmlet.state import ClusterState
 
 #: Seconds by which clocks may differ before one of them is wrong: messages may be late.
 OFF: Final = 30.0

@@ -9,9 +9,9 @@ from functools import partial
 
 import trio
 
+from swarmlet.cluster.session import Probe, Reach
 from swarmlet.manager.sessions import Session
 from swarmlet.model import Node, NodeId
-from swarmlet.session import Probe, Reach
 
 #: Nodes that are asked to reach one that this leader cannot hear.
 WITNESSES = 3

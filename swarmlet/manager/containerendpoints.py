@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Collection, Iterator
 
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.encrypting import WHAT_TO_DO, can_join
@@ -16,8 +17,7 @@ from swarmlet.manager.errors import Denied
 from swarmlet.manager.levels import CHOSEN_IPV6, asked_by_network, require_of_nodes, unknown_of
 from swarmlet.manager.rows import find_row, is_away
 from swarmlet.model import ContainerEndpoint, Network, NetworkId, Node, NodeId, Table
-from swarmlet.numerals import SHORT_ID
-from swarmlet.state import ClusterState, Draft
+from swarmlet.util.numerals import SHORT_ID
 
 
 def put(

@@ -16,7 +16,14 @@ from typing import Any
 
 import trio
 
-from swarmlet.codec import pack
+from swarmlet.cluster.session import HostView
+from swarmlet.cluster.state import (
+    CHANGE_BYTES_MAX,
+    SPEC_BYTES_MAX,
+    STEP_BYTES_MAX,
+    ClusterState,
+    Draft,
+)
 from swarmlet.fields.errors import SpecError
 from swarmlet.identity import (
     CertificateAuthority,
@@ -83,8 +90,7 @@ from swarmlet.model import (
     UpdateStatus,
 )
 from swarmlet.model.validation import check_cluster, check_node, check_service
-from swarmlet.session import HostView
-from swarmlet.state import CHANGE_BYTES_MAX, SPEC_BYTES_MAX, STEP_BYTES_MAX, ClusterState, Draft
+from swarmlet.util.codec import pack
 
 logger = logging.getLogger(__name__)
 

@@ -15,12 +15,12 @@ from itertools import islice
 from types import MappingProxyType
 from typing import TypeAlias
 
-from swarmlet.codec import pack
+from swarmlet.cluster.session import ClusterView, ImageView, ItemKey, Kind
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.fitting import VersionId
 from swarmlet.manager.levels import SAFE_DEFAULTS
 from swarmlet.model import Availability, NodeId, NodeState, Table
-from swarmlet.session import ClusterView, ImageView, ItemKey, Kind
-from swarmlet.state import ClusterState
+from swarmlet.util.codec import pack
 
 #: The lot is drawn among so many. A ring's gaps differ: the very next would get uneven shares.
 NEAR = 8

@@ -21,7 +21,7 @@ from swarmlet.model import (
     Task,
     UpdateStatus,
 )
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Work that takes long: it pauses after every few milliseconds, so that others may have their turn.
 type Steps[T] = Generator[None, None, T]

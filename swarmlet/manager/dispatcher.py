@@ -16,7 +16,23 @@ from functools import partial
 
 import trio
 
-from swarmlet.codec import BadMessage, pack
+from swarmlet.cluster.session import (
+    PROTOCOL,
+    Ack,
+    Farewell,
+    Heartbeat,
+    Hello,
+    Images,
+    Probed,
+    Reach,
+    Redirect,
+    Report,
+    Status,
+    Welcome,
+    bounded,
+)
+from swarmlet.cluster.state import Draft
+from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.identity import NodeCertificate
 from swarmlet.manager.assignments import Assignments, managers_of
 from swarmlet.manager.attempts import Attempts
@@ -60,25 +76,9 @@ from swarmlet.model import (
     Task,
 )
 from swarmlet.model.facts import usable_facts
-from swarmlet.session import (
-    PROTOCOL,
-    Ack,
-    Farewell,
-    Heartbeat,
-    Hello,
-    Images,
-    Probed,
-    Reach,
-    Redirect,
-    Report,
-    Status,
-    Welcome,
-    bounded,
-)
-from swarmlet.state import Draft
-from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.transport import EndOfStream, FrameStream
-from swarmlet.waiting import Bell, wait_any
+from swarmlet.util.codec import BadMessage, pack
+from swarmlet.util.waiting import Bell, wait_any
 
 logger = logging.getLogger(__name__)
 

@@ -14,9 +14,9 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Task, TaskId
-from swarmlet.state import SCHEMA
 
 #: Seconds that a task runs on at most, for load balancers that do not say that they have followed.
 HELD_SECONDS_MAX = 15.0

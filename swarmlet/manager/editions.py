@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from operator import is_
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.fitting import VersionId
 from swarmlet.model import Replicated, Table, revision_id
-from swarmlet.state import ClusterState
 
 TABLES = Table.SERVICE, Table.REVISION, Table.SECRET, Table.CONFIG
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.manager import levels
 from swarmlet.manager.errors import Conflicting
 from swarmlet.manager.recordsteps import Step, knows
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, Network, NetworkSpec, Node, NodeId, NodeState
 from swarmlet.model.facts import tunnel_keys_digest
-from swarmlet.state import ClusterState, Draft
 
 WHAT_TO_DO = (
     "its kernel has no WireGuard: `apt-get install wireguard-go` there, or boot a kernel that has "

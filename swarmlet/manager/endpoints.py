@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping
 from functools import partial
 
-from swarmlet.lineage import differing
+from swarmlet.cluster.session import EndpointView, ItemKey, Kind
 from swarmlet.manager.decisions import Attempt, Steps
 from swarmlet.manager.editions import Editions
 from swarmlet.manager.fitting import VersionId, version_id
@@ -27,8 +27,8 @@ from swarmlet.model import (
     TaskTemplate,
     endpoint_id,
 )
-from swarmlet.quickclass import dataclass
-from swarmlet.session import EndpointView, ItemKey, Kind
+from swarmlet.util.mapdiff import differing
+from swarmlet.util.records import dataclass
 
 #: To pack one takes longer than a look at a task.
 ENDPOINTS_A_STEP = 400

@@ -12,6 +12,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, TypeAlias
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager import levels
 from swarmlet.manager.encrypting import can_encrypt
 from swarmlet.manager.hosts import devices_of, emulated_by, lacks_protocol, ports_in_use, shuts_down
@@ -34,8 +35,7 @@ from swarmlet.model import (
 from swarmlet.model.devices import count_of, has, task_counts
 from swarmlet.model.identifiers import digest_in
 from swarmlet.model.subnets import SANDBOXES_MAX
-from swarmlet.quickclass import dataclass
-from swarmlet.state import ClusterState
+from swarmlet.util.records import dataclass
 
 #: (port, protocol) on the host itself
 HostPort: TypeAlias = tuple[int, str]

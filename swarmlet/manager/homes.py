@@ -24,7 +24,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.localvolumes import has_slots, is_bound, local_volumes
 from swarmlet.model.replicas import RAN_AFTER, Replica, volume_marks
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

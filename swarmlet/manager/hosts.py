@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import TypeAlias
 
+from swarmlet.cluster.session import HeldPort, HostView
+from swarmlet.cluster.state import ClusterState, by_service
 from swarmlet.manager.addresses import parse_subnet
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
@@ -31,9 +33,7 @@ from swarmlet.model import (
 from swarmlet.model.devices import REQUEST
 from swarmlet.model.overlaps import BySubnet
 from swarmlet.model.subnets import OF_BRIDGE, IPNetwork
-from swarmlet.quickclass import dataclass
-from swarmlet.session import HeldPort, HostView
-from swarmlet.state import ClusterState, by_service
+from swarmlet.util.records import dataclass
 
 #: The most that one node may report.
 PORTS_MAX, SURROUNDINGS_MAX = 500, 200

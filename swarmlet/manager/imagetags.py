@@ -11,9 +11,9 @@ import dataclasses
 from collections.abc import Collection
 from typing import Final
 
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.manager.errors import ControlError, Denied
 from swarmlet.model import ImageTag, Role, Table
-from swarmlet.state import ClusterState, Draft
 
 #: A record has about 200 bytes, on every manager.
 TAGS_MAX: Final = 5_000

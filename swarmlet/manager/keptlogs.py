@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.model import Desired, Replicated, Task, TaskState
-from swarmlet.state import ClusterState
 
 #: Tasks of a job that have ended and whose containers a node keeps.
 JOB_TASKS_KEPT = 10

@@ -20,8 +20,9 @@ from typing import TypeAlias
 
 import trio
 
-from swarmlet.boundary import UNMARKED, Boundary
-from swarmlet.codec import pack
+from swarmlet.cluster.session import in_pieces
+from swarmlet.cluster.state import STEP_BYTES_MAX, ClusterState, Draft
+from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.manager import (
     bindings,
     encrypting,
@@ -45,10 +46,9 @@ from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.survey import Survey
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Table, TaskId
-from swarmlet.session import in_pieces
-from swarmlet.state import STEP_BYTES_MAX, ClusterState, Draft
-from swarmlet.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
-from swarmlet.waiting import wait_any
+from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.codec import pack
+from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import dataclasses
 from typing import TypeAlias
 
+from swarmlet.cluster.state import SCHEMA, SINCE, ClusterState, Draft
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
@@ -28,7 +29,6 @@ from swarmlet.model.attachments import SYSCTLS_OPTION
 from swarmlet.model.networkchecks import has_small_mtu
 from swarmlet.model.secretvariables import is_file, placeholders
 from swarmlet.model.validation import VALUE_SIGNS
-from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
 
 #: Levels that a node must have, each with what is said of one that has not.
 Asked: TypeAlias = tuple[tuple[int, str], ...]

@@ -31,9 +31,9 @@ import math
 from collections.abc import Iterable
 from typing import TypeAlias, assert_never
 
+from swarmlet.cluster.session import Reach
 from swarmlet.model import Connection, NodeId, NodeState
-from swarmlet.quickclass import dataclass
-from swarmlet.session import Reach
+from swarmlet.util.records import dataclass
 
 TICK_SECONDS = 0.25
 

@@ -7,14 +7,14 @@ from collections.abc import Collection, Hashable, Mapping
 from operator import attrgetter
 from typing import TypeAlias
 
-from swarmlet.lineage import differing
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.crews import Tasks
 from swarmlet.manager.decisions import TASKS_A_STEP, TASKS_FOR_A_SERVICE, Attempt, Steps
 from swarmlet.manager.fitting import Load, Version, VersionId, read_version, size_of, version_id
 from swarmlet.manager.hosts import bridge_ports_of, devices_of
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NodeId, Task
-from swarmlet.state import ClusterState
+from swarmlet.util.mapdiff import differing
 
 #: A task, and what is counted for each of its version; None if the template is gone.
 _Read: TypeAlias = tuple[Task, Version | None]

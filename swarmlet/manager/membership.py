@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import TypeAlias
 
 from swarmlet.model import Node, NodeId, NodeState, Role
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 VOTERS_MAX = 7
 

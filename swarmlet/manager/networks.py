@@ -10,6 +10,7 @@ import ipaddress
 from collections.abc import Iterable, Iterator
 from itertools import chain, count
 
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import containerendpoints, levels
 from swarmlet.manager.allocator import INGRESS_NAME, Allocator
@@ -45,7 +46,6 @@ from swarmlet.model.networkchecks import check_network_spec, has_small_mtu
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import longest_beside
 from swarmlet.model.validation import VXLAN_OPTION
-from swarmlet.state import ClusterState, Draft
 
 
 def create(

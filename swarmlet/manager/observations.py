@@ -9,16 +9,16 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Mapping
 
-from swarmlet.codec import BadMessage
-from swarmlet.lineage import Successor
+from swarmlet.cluster.session import IMAGES_BYTES_MAX, HeldImage, HostView, Report
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.copies import Lacks, Pushed
 from swarmlet.manager.crews import drop
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
 from swarmlet.model.replicas import Replica, ReplicaNews
-from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, HostView, Report
-from swarmlet.state import ClusterState
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.mapdiff import Successor
+from swarmlet.util.waiting import Bell
 
 
 class Observations:

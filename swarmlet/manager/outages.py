@@ -34,7 +34,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds until a host that has crashed is DOWN, with the grace for its daemon and the leader's
 #: doubt of itself (liveness.py).

@@ -9,11 +9,11 @@ from dataclasses import replace
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
-from swarmlet.codec import pack, partition, split_fields
+from swarmlet.cluster.session import LARGE_ITEM_BYTES, EndpointView, PayloadView
+from swarmlet.cluster.state import ClusterState
 from swarmlet.model import Config, Secret, Table
-from swarmlet.quickclass import dataclass
-from swarmlet.session import LARGE_ITEM_BYTES, EndpointView, PayloadView
-from swarmlet.state import ClusterState
+from swarmlet.util.codec import pack, partition, split_fields
+from swarmlet.util.records import dataclass
 
 #: More ports than these are packed once for all endpoints that have them.
 PORTS_FEW = 16

@@ -12,10 +12,10 @@ from itertools import chain, compress, repeat
 from operator import attrgetter, is_not, ne
 from typing import TypeAlias
 
-from swarmlet.codec import pack_columns
+from swarmlet.cluster.session import RECORDS_BYTES_MAX, RECORDS_MAX, ItemKey, Kind
 from swarmlet.manager.packing import Body, Split
-from swarmlet.quickclass import dataclass
-from swarmlet.session import RECORDS_BYTES_MAX, RECORDS_MAX, ItemKey, Kind
+from swarmlet.util.codec import pack_columns
+from swarmlet.util.records import dataclass
 
 Items: TypeAlias = Mapping[ItemKey, Body]
 #: What to put and what to remove.

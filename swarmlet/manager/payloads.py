@@ -9,7 +9,7 @@ import dataclasses
 import re
 from collections.abc import Iterator, Mapping
 
-from swarmlet.codec import pack
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.errors import Conflicting, NotFound
@@ -18,7 +18,7 @@ from swarmlet.manager.updater import SETTLED, is_current
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import Config, FileReference, Secret, Service, ServiceSpec, Task, TaskTemplate
 from swarmlet.model.validation import check_labels, check_name
-from swarmlet.state import ClusterState, Draft
+from swarmlet.util.codec import pack
 
 #: The largest content, as with Docker; a change of the state holds little more (STEP_BYTES_MAX).
 DATA_BYTES_MAX = 500 * 1024

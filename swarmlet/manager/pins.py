@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol
 
+from swarmlet.cluster.state import Draft
 from swarmlet.docker.logins import login_for
 from swarmlet.model import (
     FailureAction,
@@ -16,8 +17,7 @@ from swarmlet.model import (
     UpdateStatus,
 )
 from swarmlet.model.identifiers import digest_in
-from swarmlet.quickclass import dataclass
-from swarmlet.state import Draft
+from swarmlet.util.records import dataclass
 
 #: How the status of an update begins that waits for its image.
 AWAITS = "update paused until its image is there"

@@ -13,7 +13,7 @@ from operator import attrgetter
 from swarmlet.manager.addresses import PARSED_MAX, parse_address, parse_subnet
 from swarmlet.model import MACHINES, Availability, Node, NodeId, NodeState, Placement, TaskTemplate
 from swarmlet.model.validation import CONSTRAINT, EITHER
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 _FACTS: dict[str, Callable[[Node], str]] = {
     "node.id": attrgetter("id"),

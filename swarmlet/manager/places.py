@@ -28,7 +28,7 @@ from swarmlet.model import (
     UpdateOrder,
 )
 from swarmlet.model.localvolumes import is_replaced_when_lost
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds after which a task has held: failing after that is not a crash loop to slow down.
 HELD_AFTER = 300.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.errors import Exhausted
@@ -16,7 +17,6 @@ from swarmlet.model import (
     Service,
     ServiceSpec,
 )
-from swarmlet.state import ClusterState
 
 PORT_CHOICE = range(30_000, 32_768)
 

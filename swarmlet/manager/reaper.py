@@ -10,6 +10,7 @@ from heapq import nlargest
 from itertools import chain
 from operator import attrgetter
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.census import Census, census_of
 from swarmlet.manager.crews import Crew, Tasks
 from swarmlet.manager.decisions import (
@@ -36,7 +37,6 @@ from swarmlet.model import (
     Task,
     TaskState,
 )
-from swarmlet.state import ClusterState
 
 #: How long a node must be DOWN until its old tasks count as stopped, though it has not said so.
 ORPHANED_AFTER = 86400.0

@@ -10,8 +10,8 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Collection, Mapping
 
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.model import Cluster, Node, NodeId, Role
-from swarmlet.state import ClusterState, Draft
 
 #: Retired servers that are kept: seven voters and some learners for each of several recoveries.
 RETIRED_MAX = 64

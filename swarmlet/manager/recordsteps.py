@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, NodeId, NodeState
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

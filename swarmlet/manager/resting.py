@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import TypeAlias, cast
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.crews import Crew
 from swarmlet.manager.placement import first_unmet
 from swarmlet.manager.updater import SETTLED
@@ -25,7 +26,6 @@ from swarmlet.model import (
     Service,
     Task,
 )
-from swarmlet.state import ClusterState
 
 #: Whether tasks are tied to their nodes, and where those have to be; None: that is not plain.
 _Terms: TypeAlias = tuple[bool, tuple[Placement, ...]] | None

@@ -11,6 +11,7 @@ from functools import lru_cache
 
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from swarmlet.cluster.session import TrustView
 from swarmlet.identity import CertificateAuthority, KeyPair, TrustBundle
 from swarmlet.identity.certificates import digest_of, load_untrusted
 from swarmlet.identity.rotation import NodeTrust, Phase, Rotation, advance, begin
@@ -18,8 +19,7 @@ from swarmlet.identity.trust import pem_of
 from swarmlet.manager.recordsteps import Step, knows
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Node, NodeState, Roots
-from swarmlet.quickclass import dataclass
-from swarmlet.session import TrustView
+from swarmlet.util.records import dataclass
 
 
 def authority_of(cluster: Cluster) -> CertificateAuthority:

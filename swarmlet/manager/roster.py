@@ -11,12 +11,12 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import TypeAlias
 
-from swarmlet.lineage import Successor, differing
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.decisions import Steps, paced
 from swarmlet.manager.fitting import VersionId, version_id
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NetworkId, NodeId, ServiceId, Task, TaskId
-from swarmlet.state import ClusterState
+from swarmlet.util.mapdiff import Successor, differing
 
 Tasks: TypeAlias = Mapping[TaskId, Task]
 #: A task on a network, and all that nodes are told of it there beside its row.

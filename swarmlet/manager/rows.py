@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.errors import Conflicting, NotFound, OutOfSequence
 from swarmlet.model import Cluster, NodeId, NodeState, Table
-from swarmlet.state import ClusterState
 
 
 def cluster_of(state: ClusterState) -> Cluster:

@@ -5,6 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
+from swarmlet.cluster.session import (
+    EndpointView,
+    LanView,
+    NetworkView,
+    NodeView,
+    ServiceNetwork,
+    ServiceView,
+)
 from swarmlet.model import (
     NAMESPACE,
     ContainerEndpoint,
@@ -21,14 +29,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.lans import PARENT_OPTION, mode_of
 from swarmlet.model.validation import MTU_OPTION
-from swarmlet.session import (
-    EndpointView,
-    LanView,
-    NetworkView,
-    NodeView,
-    ServiceNetwork,
-    ServiceView,
-)
 
 
 def node_view(node: Node) -> NodeView:

@@ -14,6 +14,7 @@ from functools import cache, cached_property, partial
 from itertools import chain
 from typing import TypeAlias
 
+from swarmlet.cluster.state import ClusterState, by_service
 from swarmlet.manager.bindings import Bindings, stale_text, waiting_text
 from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
 from swarmlet.manager.census import Census, census_of
@@ -71,7 +72,6 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.localvolumes import is_bound
-from swarmlet.state import ClusterState, by_service
 
 #: Where a task finds ports that its service does not name; published ones are below (ports.py).
 HOST_PORT_CHOICE = range(32_768, 61_000)

@@ -8,15 +8,15 @@ from operator import attrgetter
 
 import trio
 
-from swarmlet import wire
-from swarmlet.codec import pack_with
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import FILE_KINDS, Assign, HeldFile, Probe, in_pieces
 from swarmlet.manager.assignments import NOTHING, Assignments, Plan
 from swarmlet.manager.draining import Position
 from swarmlet.manager.parcels import Parcel
 from swarmlet.model import Cluster, NodeId
-from swarmlet.session import FILE_KINDS, Assign, HeldFile, Probe, in_pieces
 from swarmlet.transport import FrameStream
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import pack_with
+from swarmlet.util.waiting import Bell
 
 #: Sessions that work out their news at one time. Trio runs all that are woken before anything else.
 TOLD_A_STEP = 25

@@ -8,6 +8,8 @@ import random
 import zlib
 from collections.abc import Iterable, Mapping
 
+from swarmlet.cluster.session import HostView
+from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import parse_subnet
 from swarmlet.manager.errors import Exhausted
@@ -23,9 +25,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import hides, roomy_subnet, usual_gateway
-from swarmlet.numerals import is_number
-from swarmlet.session import HostView
-from swarmlet.state import ClusterState
+from swarmlet.util.numerals import is_number
 
 VNI_MIN, VNI_MAX = 4097, (1 << 24) - 1
 #: The ingress network is larger than others by so many bits, where the pool allows it: each node

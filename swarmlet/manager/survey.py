@@ -14,13 +14,13 @@ from typing import TypeAlias
 
 import trio
 
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.logins import login_for
 from swarmlet.manager.fitting import is_mixed, version_id
 from swarmlet.manager.observations import Observations
 from swarmlet.model import Task
 from swarmlet.model.identifiers import digest_in
-from swarmlet.state import ClusterState
+from swarmlet.util.boundary import Boundary
 
 logger = logging.getLogger(__name__)
 

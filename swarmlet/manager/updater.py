@@ -62,7 +62,7 @@ from swarmlet.model import (
     binding_id,
 )
 from swarmlet.model.localvolumes import is_bound
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 UNDER_WAY = {UpdatePhase.UPDATING, UpdatePhase.ROLLBACK_STARTED}
 SETTLED = {UpdatePhase.COMPLETED, UpdatePhase.ROLLBACK_COMPLETED}

@@ -11,6 +11,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import field
 from typing import Any, TypeAlias
 
+from swarmlet.cluster.session import HostView
+from swarmlet.cluster.state import ClusterState
 from swarmlet.model import (
     Connection,
     Desired,
@@ -24,9 +26,7 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.replicas import Replica
-from swarmlet.quickclass import dataclass
-from swarmlet.session import HostView
-from swarmlet.state import ClusterState
+from swarmlet.util.records import dataclass
 
 #: A slot, or the node of a global service.
 PlaceKey: TypeAlias = int | NodeId

@@ -11,6 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from swarmlet.cluster.state import CHANGE_BYTES_MAX, ClusterState, Draft
+from swarmlet.cluster.store import ChangeConflict, ChangeTooLarge, NotLeader, OutcomeUnknown
 from swarmlet.manager import levels
 from swarmlet.manager.errors import (
     Conflicting,
@@ -22,8 +24,6 @@ from swarmlet.manager.errors import (
 )
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import Request, Table
-from swarmlet.state import CHANGE_BYTES_MAX, ClusterState, Draft
-from swarmlet.store import ChangeConflict, ChangeTooLarge, NotLeader, OutcomeUnknown
 
 #: How often a writer that was not first computes its change again.
 ATTEMPTS_MAX = 5

@@ -9,9 +9,9 @@ Pure, and nothing of ours below it: every other package may speak these words.
     schedules.py   when jobs are due
     validation.py  what a spec must be before it enters the store (networks: networkchecks.py)
 
-The records are stored and sent as they are (swarmlet.codec), so they live by two rules: a field is
-added at the end, with a default that means "as before", and is never removed, moved or given
-another meaning. What an older node does not know it passes over.
+The records are stored and sent as they are (swarmlet.util.codec), so they live by two rules: a
+field is added at the end, with a default that means "as before", and is never removed, moved or
+given another meaning. What an older node does not know it passes over.
 """
 
 from swarmlet.model.objects import (

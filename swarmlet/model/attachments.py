@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 SYSCTLS_OPTION = "com.docker.network.endpoint.sysctls"
 NAME_OPTION = "com.docker.network.endpoint.ifname"

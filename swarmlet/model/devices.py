@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 
 from swarmlet.model.specs import TaskTemplate
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 #: VENDOR/CLASS=NAME or VENDOR/CLASS:COUNT, each also without its vendor.
 REQUEST = re.compile(

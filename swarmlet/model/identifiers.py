@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from swarmlet.model import TaskId
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 ID_CHARACTERS = 25
 ID_ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"

@@ -17,7 +17,7 @@ from swarmlet.model.validation import (
     check_network,
     read_mtu,
 )
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 #: Of one family in one network. Each is compared with every other one.
 SUBNETS_MAX = 64

@@ -5,7 +5,7 @@ by a writer) and the wall-clock times of its creation and last change (set by th
 reads no clock). In the log are specs, assignments with their addresses, and the outcomes that
 later decisions need; running statuses are observations (status.py) and never are.
 
-These records are stored and sent (swarmlet.codec): fields are append-only.
+These records are stored and sent (swarmlet.util.codec): fields are append-only.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from swarmlet.model.specs import (
     TaskTemplate,
 )
 from swarmlet.model.status import TaskState
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 ClusterId = NewType("ClusterId", str)
 NodeId = NewType("NodeId", str)

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from swarmlet.model.objects import NodeId, ServiceId, TaskId
 from swarmlet.model.specs import MountType, TaskTemplate
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds after which a task is taken to have left data, even if it fails or is rejected then.
 RAN_AFTER = 300.0

@@ -4,7 +4,7 @@ Pure. Durations are seconds, sizes bytes, cpus billionths of one (Docker's NanoC
 string, tuple or zero means "not given", as in Docker's API; where "given as nothing" differs from
 "not given" the field is optional.
 
-These records are stored and sent (swarmlet.codec): fields are append-only.
+These records are stored and sent (swarmlet.util.codec): fields are append-only.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TypeAlias
 from swarmlet.model.attachments import takes_ipv6
 from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.reservations import peak
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: The wait before a task that fails again and again is tried once more doubles from the first,
 #: or from its policy's delay, up to the second. A delay of zero must not make it a hot loop.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 class TaskState(enum.IntEnum):

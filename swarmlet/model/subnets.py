@@ -16,7 +16,7 @@ from ipaddress import (
 from itertools import islice
 from typing import TypeAlias
 
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 IPNetwork: TypeAlias = IPv4Network | IPv6Network
 

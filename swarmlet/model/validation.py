@@ -42,7 +42,7 @@ from swarmlet.model.specs import (
     TaskTemplate,
     UpdateConfig,
 )
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 NAME_CHARACTERS_MAX = 63
 #: `web.monitoring.svc.cluster.local`: as much as DNS takes behind `tasks.`.

@@ -20,7 +20,7 @@ from swarmlet.runtime.client import Client
 from swarmlet.runtime.state import ContainerState, Status, read_exit, read_state
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
-from swarmlet.texts import shared_labels, shared_texts
+from swarmlet.util.texts import shared_labels, shared_texts
 
 if TYPE_CHECKING:
     from swarmlet.runtime.table import ContainerTable, Record

@@ -28,11 +28,11 @@ import struct
 import sys
 import termios
 
-from swarmlet.plainjson import dumps
 from swarmlet.runtime import channels, overlayfs, syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, Launcher, LaunchError
 from swarmlet.runtime.light import suppress
 from swarmlet.runtime.subpath import part_of
+from swarmlet.util.plainjson import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing costs the zygote half a megabyte

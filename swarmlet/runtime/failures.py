@@ -1,4 +1,4 @@
-"""What went wrong with a container, and what to do about it. Pure."""
+"""What went wrong with a container, and what to do about it."""
 
 from __future__ import annotations
 

@@ -14,12 +14,12 @@ from itertools import chain
 from pathlib import Path
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.cloning import owner_of
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounttable import file_system_of, mounts_below, mounts_in, read_mountinfo
 from swarmlet.runtime.parts import IdMapping
+from swarmlet.util.records import dataclass
 
 OWNER = "swarmlet"
 #: Ids of one container: those of the traditional 16 bits, `nobody` (65534) among them.

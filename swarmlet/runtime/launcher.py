@@ -15,10 +15,10 @@ import stat
 import struct
 import termios
 
-from swarmlet.plainjson import dumps
 from swarmlet.runtime import channels, syscalls
 from swarmlet.runtime.accounts import GROUP, PASSWD, entries_of
 from swarmlet.runtime.light import signal, suppress
+from swarmlet.util.plainjson import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # typing costs the zygote half a megabyte

@@ -17,9 +17,9 @@ from functools import partial
 from typing import BinaryIO, ClassVar, cast
 
 from swarmlet.files.cached import read_cached
-from swarmlet.numerals import is_number
 from swarmlet.runtime.compressing import INODE_AT, INODE_MASK
 from swarmlet.runtime.logentries import Entries, parse_entry
+from swarmlet.util.numerals import is_number
 
 #: Bytes read from a log file at a time. To parse them takes the daemon's loop half a millisecond,
 #: and two if each line has its own time, which counts. Larger ones are mapped again for each read.

@@ -36,7 +36,7 @@ from swarmlet.runtime.logreader import (
 from swarmlet.runtime.logreader import made_from as made_from
 from swarmlet.runtime.logreader import parse_time as parse_time
 from swarmlet.runtime.watching import watching
-from swarmlet.waiting import Rounds, run_stoppable, wait_in_crowd
+from swarmlet.util.waiting import Rounds, run_stoppable, wait_in_crowd
 
 #: Less than this, as followers get it, does not queue behind those who read much.
 TURN_BYTES_MIN = 4096

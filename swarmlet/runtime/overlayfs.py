@@ -1,4 +1,4 @@
-"""The options of every overlay that is mounted here. Pure.
+"""The options of every overlay that is mounted here.
 
 Some kernels are built, or told by /sys/module/overlay/parameters, to keep only what differs of a
 file whose mode changed (metacopy), and only the way to a folder that was renamed (redirect_dir). A

@@ -18,7 +18,7 @@ import trio
 from swarmlet.runtime.logreader import LogEnd
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.runtime.terminals import keep_open
-from swarmlet.waiting import wait_any
+from swarmlet.util.waiting import wait_any
 
 
 def _stream_of(fd: int) -> trio.lowlevel.FdStream:

@@ -61,7 +61,7 @@ from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
 from swarmlet.runtime.usage import read_stats
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
-from swarmlet.waiting import Together, run_long
+from swarmlet.util.waiting import Together, run_long
 
 logger = logging.getLogger(__name__)
 

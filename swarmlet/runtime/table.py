@@ -30,7 +30,6 @@ from typing import Any, NoReturn
 import trio
 
 from swarmlet.files.boots import boot_id
-from swarmlet.prefixes import ByPrefix
 from swarmlet.runtime import adoption, cgroups, hostside, journal
 from swarmlet.runtime.client import Answer, Client, connect, greet
 from swarmlet.runtime.deposit import Deposit
@@ -49,7 +48,8 @@ from swarmlet.runtime.state import (
 )
 from swarmlet.runtime.steps import ChildStep, HostStep, RemoveCgroup, RemoveTree
 from swarmlet.runtime.stillness import Stillness
-from swarmlet.waiting import Bell, run_long
+from swarmlet.util.prefixes import ByPrefix
+from swarmlet.util.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 

@@ -18,10 +18,10 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from swarmlet.files.durable import write_atomically
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
 from swarmlet.setup import netmanagers
 from swarmlet.setup.netmanagers import text_of
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
 
 UNIT = Path("/etc/systemd/system/swarmlet.service")
 #: What the daemon reads when no --config is given.

@@ -15,7 +15,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from swarmlet.files.textfiles import decode
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 ETC, RUN = Path("/etc"), Path("/run")
 PREFIX = "swl-"

@@ -14,7 +14,6 @@ from typing import Any
 from swarmlet.cli.parsing import parse_env_file
 from swarmlet.files.textfiles import decode
 from swarmlet.model.lans import LAN_MODES
-from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import (
     container_names,
     join,
@@ -31,6 +30,7 @@ from swarmlet.stack.services import write_service
 from swarmlet.stack.tree import Findings, Map, Place, Spot, text_of
 from swarmlet.stack.unsupported import REFUSED_SECTIONS, asks_for_the_usual
 from swarmlet.stack.variables import read_variables
+from swarmlet.util.records import dataclass
 
 Document = dict[str, Any]
 #: The condition of depends_on that is only an order.

@@ -19,13 +19,13 @@ from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
 from swarmlet.model.lans import LAN_MODES
-from swarmlet.numerals import DURATION_UNITS
 from swarmlet.stack.compose import read_text
 from swarmlet.stack.naming import DEFAULT, FIRST_NAME, IMAGE, asked_image, free_name, scoped
 from swarmlet.stack.remainder import SECTION, find_fields, write_remainder
 from swarmlet.stack.services import CONCURRENT, OWN, SCHEDULE
 from swarmlet.stack.tree import Findings, Whole
 from swarmlet.stack.variables import escaped
+from swarmlet.util.numerals import DURATION_UNITS
 
 Document = dict[str, Any]
 #: Docker's defaults, which the API shows.

@@ -6,11 +6,11 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.ingress.certificates import fits, read_hosts
-from swarmlet.ingress.routes import LABEL, write_route
-from swarmlet.quickclass import dataclass
+from swarmlet.addons.ingress.certificates import fits, read_hosts
+from swarmlet.addons.ingress.routes import LABEL, write_route
 from swarmlet.stack.origins import note_origin
 from swarmlet.stack.tree import Spot
+from swarmlet.util.records import dataclass
 
 #: Annotations of the controllers that others have, and of what orders certificates.
 CONTROLLERS = ("nginx.ingress.kubernetes.io/", "traefik.ingress.kubernetes.io/")

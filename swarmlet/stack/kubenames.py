@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from swarmlet.ingress.routes import LABEL, Route, read_routes
+from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
 from swarmlet.model.podnames import tasks_name
 from swarmlet.model.specs import ORDINAL, OUTSIDE
 from swarmlet.stack.exporting import given

@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 
 from swarmlet.model.podnames import tasks_name
 from swarmlet.model.specs import ORDINAL, OUTSIDE
-from swarmlet.numerals import is_number
 from swarmlet.stack.ingresses import Backend
 from swarmlet.stack.kubeobjects import Manifest
 from swarmlet.stack.naming import DEFAULT, IMAGE, NO_IMAGE, labelled, scoped
@@ -16,6 +15,7 @@ from swarmlet.stack.origins import note_origin, port_text
 from swarmlet.stack.pods import Document
 from swarmlet.stack.podvariables import INDEX_LABEL, NAME_LABEL
 from swarmlet.stack.tree import Spot
+from swarmlet.util.numerals import is_number
 
 OUTSIDE_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\Z")
 

@@ -9,14 +9,13 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from swarmlet.addons.ingress.routes import LABEL
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.users import split_user
-from swarmlet.ingress.routes import LABEL
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.secretvariables import NO_FILE, placeholder
 from swarmlet.model.specs import ACCESS, ALL, HOST_GATEWAY, IMAGE_USER, ORDINAL, RECREATE
-from swarmlet.numerals import is_number
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given
 from swarmlet.stack.kubefiles import Files
@@ -36,6 +35,7 @@ from swarmlet.stack.nodeaffinity import kubernetes_label, write_constraints
 from swarmlet.stack.pods import PROPAGATION, PULLS, RESTARTS
 from swarmlet.stack.podvariables import FIELDS, JOB_INDEX, JOB_VARIABLE, stateful_fields
 from swarmlet.stack.probes import LIVENESS, PROBES, write_hooks, write_probe
+from swarmlet.util.numerals import is_number
 
 Document = dict[str, Any]
 #: What a label's value may be; a longer text is an annotation.

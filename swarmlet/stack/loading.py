@@ -12,7 +12,6 @@ from dataclasses import field, replace
 from typing import Any
 
 from swarmlet.files.textfiles import decode
-from swarmlet.quickclass import dataclass
 from swarmlet.stack.longforms import Folder, lengthen
 from swarmlet.stack.merging import merge
 from swarmlet.stack.naming import project_name
@@ -30,6 +29,7 @@ from swarmlet.stack.tree import (
 )
 from swarmlet.stack.variables import interpolate, read_variables
 from swarmlet.stack.yamltext import read_yaml
+from swarmlet.util.records import dataclass
 
 SECTIONS = ("services", "networks", "volumes", "secrets", "configs")
 PROJECT_NAME = "COMPOSE_PROJECT_NAME"

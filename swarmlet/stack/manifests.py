@@ -16,13 +16,12 @@ from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
+from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.cli.parsing import NANOSECONDS
-from swarmlet.ingress.routes import LABEL as ROUTES
 from swarmlet.model import NAMESPACE
 from swarmlet.model.devices import is_own
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.specs import ORDINAL, RECREATE
-from swarmlet.numerals import is_number
 from swarmlet.stack.claims import bind, find_settled, has_data_on_node, writes_to_host_path
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack
@@ -43,6 +42,7 @@ from swarmlet.stack.remainder import (
 )
 from swarmlet.stack.tree import Findings, Items, Map, Place, Spot
 from swarmlet.stack.unreachable import tell_other_namespaces, tell_unreachable
+from swarmlet.util.numerals import is_number
 
 WORKLOADS = (
     "Deployment",

@@ -12,8 +12,8 @@ from collections.abc import Container, Mapping
 from typing import Any
 
 from swarmlet.model import NAMESPACE
-from swarmlet.numerals import is_number
 from swarmlet.stack.tree import Spot
+from swarmlet.util.numerals import is_number
 
 Document = dict[str, Any]
 IMAGE = "com.docker.stack.image"

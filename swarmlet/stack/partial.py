@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.ingress.routes import LABEL as ROUTES
+from swarmlet.addons.ingress.routes import LABEL as ROUTES
 from swarmlet.model import ORDINAL, OUTSIDE
 from swarmlet.model.podnames import tasks_name
 from swarmlet.stack.compose import Stack

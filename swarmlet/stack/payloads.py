@@ -17,10 +17,10 @@ from typing import Any
 
 from swarmlet.model import CERTIFICATE, CONTAINER_NAME, NAMESPACE
 from swarmlet.model.validation import NAME
-from swarmlet.quickclass import dataclass
 from swarmlet.stack.container import encode
 from swarmlet.stack.naming import first_name, labelled, scoped
 from swarmlet.stack.tree import Spot
+from swarmlet.util.records import dataclass
 
 #: The label of a config that is a whole ConfigMap, and that of what is one key: NAME/KEY.
 CONFIG_MAP, FILE = "swarmlet.kubernetes.configmap", "swarmlet.kubernetes.file"

@@ -8,8 +8,8 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmlet.cli.parsing import NANOSECONDS
-from swarmlet.numerals import is_number
 from swarmlet.stack.tree import Spot
+from swarmlet.util.numerals import is_number
 
 Document = dict[str, Any]
 #: The probe that is the health check, and those that Spec.Swarmlet has.

@@ -29,11 +29,11 @@ from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
 from swarmlet.model import NAMESPACE
 from swarmlet.model.specs import IMAGE_USER
-from swarmlet.quickclass import dataclass
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.naming import IMAGE, dns_label, is_same_image, labelled, tagged
 from swarmlet.stack.origins import ORIGINS
 from swarmlet.stack.tree import Spot, path_text
+from swarmlet.util.records import dataclass
 
 ANNOTATION = "swarmlet.remainder"
 #: Of a Compose file: it has the notes by the names of their services.

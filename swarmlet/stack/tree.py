@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import field
 from typing import Any, NamedTuple
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 Path = tuple[str | int, ...]
 

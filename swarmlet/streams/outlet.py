@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 
 class Outlet:

@@ -1,4 +1,4 @@
-"""How far this member trusts itself: Lifeguard's local health multiplier (LHM)."""
+"""How far this member trusts itself: Lifeguard's local health multiplier (LHM). Pure."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds in a tick. The shortest wait of any preset is one (fast: gossip_period).
 TICK = 0.1

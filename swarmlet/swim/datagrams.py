@@ -7,9 +7,9 @@ import socket
 import struct
 from typing import Final
 
-from swarmlet.sixaddresses import read_six_addresses
 from swarmlet.swim.errorqueue import enable_refusals
 from swarmlet.swim.messages import BROADCAST, Address
+from swarmlet.util.ipv6 import read_six_addresses
 
 #: What IPv6 has in the place of a broadcast.
 ALL_NODES: Final = "ff02::1"

@@ -8,7 +8,6 @@ from __future__ import annotations
 import enum
 from typing import TypeAlias
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import Config
 from swarmlet.swim.messages import (
     Address,
@@ -21,6 +20,7 @@ from swarmlet.swim.messages import (
     State,
     UserEvent,
 )
+from swarmlet.util.records import dataclass
 
 
 # Events: what happened.

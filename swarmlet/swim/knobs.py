@@ -10,8 +10,8 @@ import re
 from collections.abc import Mapping
 from dataclasses import field
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import AUTO, LAN, PRESETS, TICK, Config, configure
+from swarmlet.util.records import dataclass
 
 #: The least and the most that each knob takes: times with their unit, the others are counts.
 BOUNDS: Mapping[str, tuple[str, str]] = {

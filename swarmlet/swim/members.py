@@ -8,9 +8,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection, Iterator
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.antientropy import bucket_of, fold, record_hash
 from swarmlet.swim.messages import BUCKETS_MAX, Address, MemberId, ShortId, State, short_id
+from swarmlet.util.records import dataclass
 
 #: One ring is meant for 2,000 members and known to work with 10,000. A member of the group that
 #: invents others cannot fill the memory of the rest.

@@ -10,7 +10,6 @@ import dataclasses
 from collections.abc import Iterable
 from typing import TypeAlias, assert_never
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import Config, ticks
 from swarmlet.swim.dissemination import Queue
@@ -37,6 +36,7 @@ from swarmlet.swim.messages import (
 from swarmlet.swim.moves import Moved, Moves
 from swarmlet.swim.probing import ProbeFailed
 from swarmlet.swim.suspicion import Suspicion
+from swarmlet.util.records import dataclass
 
 #: Ticks between two complaints about, or answers to, a copy of a member's identity.
 CONFLICT_EVERY = ticks(10)

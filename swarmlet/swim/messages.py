@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import NewType, Protocol, TypeAlias
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 MemberId = NewType("MemberId", str)
 #: First eight bytes of the SHA-256 of a MemberId: what headers and rumours carry.

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 from dataclasses import field
 from typing import TypeAlias
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import Config
 from swarmlet.swim.events import Action, Conflict, Send, Verify
 from swarmlet.swim.members import Member
 from swarmlet.swim.messages import Address, Alive, MemberId, Ping, Record, ShortId, short_id
+from swarmlet.util.records import dataclass
 
 #: Moves looked into at the same time; the others are heard of again.
 MOVES_MAX = 64

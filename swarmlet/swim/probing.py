@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import field
 from typing import TypeAlias
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import TICK, Config
 from swarmlet.swim.events import Action, Send, StreamPing
@@ -35,6 +34,7 @@ from swarmlet.swim.messages import (
     ShortId,
     State,
 )
+from swarmlet.util.records import dataclass
 
 #: Doubts that wait; one more is dropped, and round robin comes to its member anyway.
 DOUBTS_MAX = 1024

@@ -11,9 +11,9 @@ as well, the link is that slow.
 
 from __future__ import annotations
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import TICK, Config
 from swarmlet.swim.messages import Ping, ShortId
+from swarmlet.util.records import dataclass
 
 #: Pings whose time of sending is remembered.
 PINGS_MAX = 256

@@ -27,9 +27,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.config import PAYLOAD_BYTES_MAX
 from swarmlet.swim.messages import BOOT_MAX, SHORT_ID_BYTES, ShortId
+from swarmlet.util.records import dataclass
 
 VERSION = 0xD1
 COMPRESSED = 1

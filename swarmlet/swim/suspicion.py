@@ -1,4 +1,4 @@
-"""The timer of one suspect (Lifeguard: dynamic suspicion timeout).
+"""The timer of one suspect (Lifeguard: dynamic suspicion timeout). Pure.
 
 It starts long and gets shorter with each member that finds the suspect unreachable as well,
 because a single accuser is often itself the faulty one.

@@ -5,9 +5,9 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 
-from swarmlet.quickclass import dataclass
 from swarmlet.swim.events import Conflict, Reason
 from swarmlet.swim.messages import Address, MemberId, State
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

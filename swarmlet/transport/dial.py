@@ -7,7 +7,6 @@ from collections.abc import Callable
 
 import trio
 
-from swarmlet.codec import BadMessage
 from swarmlet.identity import BadCertificate, NodeCertificate, Refused
 from swarmlet.streams import tcpinfo
 from swarmlet.streams.addresses import format_address
@@ -25,6 +24,7 @@ from swarmlet.transport.errors import (
 )
 from swarmlet.transport.protocols import HANDSHAKE_ROUND_TRIPS, TCP_ROUND_TRIPS, Protocol
 from swarmlet.transport.verdict import receive_verdict
+from swarmlet.util.codec import BadMessage
 
 
 async def dial(

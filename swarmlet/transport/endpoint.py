@@ -13,8 +13,7 @@ from contextlib import contextmanager, nullcontext
 
 import trio
 
-from swarmlet import wire
-from swarmlet.codec import BadMessage
+from swarmlet.cluster import wire
 from swarmlet.identity import (
     Admitted,
     BadCertificate,
@@ -28,7 +27,6 @@ from swarmlet.identity import (
     ended,
     not_caught_up,
 )
-from swarmlet.quickclass import dataclass
 from swarmlet.streams import tcpinfo
 from swarmlet.streams.accepting import accept_all
 from swarmlet.streams.addresses import format_address
@@ -52,7 +50,9 @@ from swarmlet.transport.protocols import (
 )
 from swarmlet.transport.turns import Turns
 from swarmlet.transport.verdict import encode_verdict, printable
-from swarmlet.waiting import leaf_of
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import leaf_of
 
 logger = logging.getLogger(__name__)
 

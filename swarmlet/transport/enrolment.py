@@ -15,8 +15,7 @@ from dataclasses import replace
 
 import trio
 
-from swarmlet import wire
-from swarmlet.codec import BadMessage
+from swarmlet.cluster import wire
 from swarmlet.identity import (
     BadCertificate,
     BadRequest,
@@ -58,6 +57,7 @@ from swarmlet.transport.errors import (
 from swarmlet.transport.framing import Codec, FrameStream
 from swarmlet.transport.limits import Buckets, TokenBucket
 from swarmlet.transport.protocols import CONNECT_TIMEOUT, Peer, Protocol
+from swarmlet.util.codec import BadMessage
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ import trio
 
 from swarmlet.streams.addresses import format_address
 from swarmlet.streams.tls import tls_error_of
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 
 
 class EndOfStream(EOFError):

@@ -15,7 +15,6 @@ from typing import Any, Protocol
 
 import trio
 
-from swarmlet.codec import BadMessage
 from swarmlet.streams import tcpinfo
 from swarmlet.streams.tls import TlsStream, Wait
 from swarmlet.transport.errors import BROKEN, EndOfStream, StreamBroken
@@ -28,6 +27,7 @@ from swarmlet.transport.protocols import (
     WRITE_TIMEOUT,
     Peer,
 )
+from swarmlet.util.codec import BadMessage
 
 HEADER_BYTES = 4
 #: One receive takes so much at most: four TLS records.
@@ -39,7 +39,7 @@ AT_ONCE_MAX = 32
 
 
 class Codec(Protocol):
-    """Messages as bytes and back: swarmlet.wire is one."""
+    """Messages as bytes and back: swarmlet.cluster.wire is one."""
 
     def encode(self, message: Any) -> bytes: ...
     def decode_untrusted(self, body: bytes) -> Any: ...

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from swarmlet.identity import NodeCertificate, Rights, Role
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import format_address
+from swarmlet.util.records import dataclass
 
 #: Not Docker's 7946, so that both can live on one host.
 PORT = 7947

@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from swarmlet.codec import BadMessage
 from swarmlet.identity import (
     BadCertificate,
     Credentials,
@@ -23,12 +22,13 @@ from swarmlet.identity import (
     Vault,
 )
 from swarmlet.identity.authority import BACKDATE
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport.endpoint import Transport
 from swarmlet.transport.enrolment import EnrolmentRefused, renew
 from swarmlet.transport.errors import ConnectFailed, PeerRefused, StreamBroken
 from swarmlet.transport.protocols import Protocol
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

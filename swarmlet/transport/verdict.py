@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import trio
 
-from swarmlet.codec import BadMessage
 from swarmlet.transport.errors import PeerRefused
+from swarmlet.util.codec import BadMessage
 
 TEXT_BYTES_MAX = 1024
 

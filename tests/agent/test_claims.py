@@ -11,8 +11,8 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.agent import filling
 from swarmlet.agent.assignment import Assignment
+from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
 from swarmlet.model import Desired, Mount, MountType
-from swarmlet.session import ItemKey, Kind, TaskAssignment
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 
 

@@ -15,7 +15,7 @@ from swarmlet.agent.making import MAKING_AT_ONCE, MAKING_TURN, Making
 from swarmlet.agent.watching import Watching
 from swarmlet.agent.worker import Worker
 from swarmlet.model import Desired, TaskId
-from swarmlet.waiting import CROWD_AT_ONCE, Bell, FairTurns
+from swarmlet.util.waiting import CROWD_AT_ONCE, Bell, FairTurns
 from tests.agent.test_worker_faults import Host, assigned, until
 from tests.doubles import do_without_threads
 

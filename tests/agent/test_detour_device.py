@@ -18,7 +18,7 @@ STORY = """
 import math, pathlib, sys, trio
 sys.path.insert(0, sys.argv[2])
 from swarmlet.agent import detour
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 from tests.agent.test_topology import node
 
 async def main():
@@ -42,7 +42,7 @@ ENCRYPTED = """
 import ipaddress, math, pathlib, sys, trio
 from overlay import naming, netns
 from swarmlet.agent import encryption
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 async def main():
     folder, made, make = pathlib.Path(sys.argv[1]), Bell(), encryption.make_tunnel

@@ -10,8 +10,8 @@ import trio
 from overlay.naming import DETOURS
 from swarmlet.agent import detour
 from swarmlet.agent.detours import choose_address, detour_peers, needs_detour, place_of
+from swarmlet.cluster.session import Kind, NodeView
 from swarmlet.model import NodeId
-from swarmlet.session import Kind, NodeView
 from tests.agent.test_network import SLOW, SlowKernel, slow_host
 from tests.agent.test_topology import assignment
 from tests.doubles import do_without_threads

@@ -8,8 +8,8 @@ import msgpack
 import pytest
 
 from swarmlet.agent.assignment import Assignment, Receiver
-from swarmlet.codec import encoder_of, pack, unpack_untrusted
-from swarmlet.session import RESTORE_GAP, Assign, ImageView, Item, ItemKey, Kind
+from swarmlet.cluster.session import RESTORE_GAP, Assign, ImageView, Item, ItemKey, Kind
+from swarmlet.util.codec import encoder_of, pack, unpack_untrusted
 
 KEPT = ItemKey(Kind.TASK, "t1")
 

@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from swarmlet.agent.heldimages import HeldImages, newest_that_fit, news_of
-from swarmlet.codec import BadMessage, pack
+from swarmlet.cluster.session import IMAGES_BYTES_MAX, HeldImage, Images
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.observations import Observations
 from swarmlet.model import NodeId
-from swarmlet.session import IMAGES_BYTES_MAX, HeldImage, Images
+from swarmlet.util.codec import BadMessage, pack
 from tests.images.making import make_image, oci_archive, stream, tar_of
 
 IMAGE = make_image(tar_of(("a", b"1")))

@@ -13,7 +13,7 @@ from swarmlet.agent.ids import companion_id
 from swarmlet.agent.imagevolumes import free_places, plan
 from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.session import Kind, TaskAssignment
+from swarmlet.cluster.session import Kind, TaskAssignment
 from tests.agent.test_worker_faults import VICTIM, assigned
 
 LINKS = {"/link": "/var/db", "/var/run": "/run"}

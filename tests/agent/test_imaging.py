@@ -13,6 +13,7 @@ import trio
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.imaging import FETCH_ATTEMPTS, READER_PATIENCE, Images, telling
+from swarmlet.cluster.session import ImageView, ItemKey, Kind, NodeView
 from swarmlet.images import registry
 from swarmlet.images.errors import BlobComing, BlobNotFound, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import Descriptor
@@ -20,7 +21,6 @@ from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import Arrivals
 from swarmlet.model import NodeId
-from swarmlet.session import ImageView, ItemKey, Kind, NodeView
 from swarmlet.transport import FrameStream
 
 DIGEST = "sha256:" + "ab" * 32

@@ -8,7 +8,6 @@ import pytest
 import trio
 
 from swarmlet.agent.ids import companion_of
-from swarmlet.boundary import Boundary
 from swarmlet.model import (
     HOST_NETWORK,
     NetworkAttachment,
@@ -16,6 +15,7 @@ from swarmlet.model import (
     RestartPolicy,
     TaskState,
 )
+from swarmlet.util.boundary import Boundary
 from tests.agent.test_daemon_anywhere import cut_power, running
 from tests.agent.test_next_daemon import FIRST, PLAIN, run_daemon, shut_down, stop_slowly, with_one
 from tests.agent.test_side_cars import MIGRATE, PROXY, SECOND

@@ -17,11 +17,11 @@ from swarmlet.agent.standalone import interfaces, nettable, networks
 from swarmlet.agent.standalone.records import Attachment
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.standalone_network import read_local_network, warning_for
+from swarmlet.cluster.session import LanView, NetworkView
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.rowviews import network_view
 from swarmlet.model import NetworkId
-from swarmlet.session import LanView, NetworkView
-from swarmlet.state import SCHEMA
 from tests.manager.test_levels import create_network, give_worker, world_of
 from tests.standalone.test_networks import record
 

@@ -13,7 +13,6 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from swarmlet import wire
 from swarmlet.agent.link import (
     BACKOFF_MIN,
     HELD_AFTER,
@@ -23,11 +22,8 @@ from swarmlet.agent.link import (
     STAGGER,
     Link,
 )
-from swarmlet.boundary import Boundary
-from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
-from swarmlet.model.replicas import Replica
-from swarmlet.model.status import End
-from swarmlet.session import (
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import (
     Ack,
     Assign,
     Farewell,
@@ -42,7 +38,11 @@ from swarmlet.session import (
     Status,
     Welcome,
 )
+from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
+from swarmlet.model.replicas import Replica
+from swarmlet.model.status import End
 from swarmlet.transport import EndOfStream, FrameStream, Peer, Protocol
+from swarmlet.util.boundary import Boundary
 
 WEB = TaskId("web1")
 LEADER, OTHER = (ManagerView(node=NodeId(name), address=name, port=1) for name in ("m1", "m2"))

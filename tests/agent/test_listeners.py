@@ -16,8 +16,8 @@ from overlay.topology import Listener, Protocol
 from swarmlet.agent import surroundings
 from swarmlet.agent.listeners import BEHIND, RELEASE, Memory, Precedence
 from swarmlet.agent.surroundings import Surroundings
+from swarmlet.cluster.session import HostView
 from swarmlet.daemon.config import GATEWAY_SUBNET
-from swarmlet.session import HostView
 
 SSH = Listener(protocol=Protocol.TCP, port=22)
 DNS = Listener(protocol=Protocol.UDP, port=53)

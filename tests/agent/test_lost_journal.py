@@ -19,10 +19,10 @@ from swarmlet.agent import agent, network
 from swarmlet.agent.agent import UNTOLD_PATIENCE, Agent
 from swarmlet.agent.journal import Journal
 from swarmlet.agent.network import HostNetwork
-from swarmlet.codec import pack
+from swarmlet.cluster.session import Assign, Item
 from swarmlet.model import NodeId, TaskId
-from swarmlet.session import Assign, Item
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import pack
+from swarmlet.util.waiting import Bell
 from tests.agent.test_network import Names, SlowKernel
 from tests.agent.test_storing import Plain
 from tests.agent.test_worker_faults import Host, assigned, until

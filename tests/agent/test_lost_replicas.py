@@ -9,8 +9,8 @@ import pytest
 
 from overlay.names import _networks
 from overlay.retirement import Flow, survivors
+from swarmlet.cluster.session import Kind
 from swarmlet.model import ORDINAL
-from swarmlet.session import Kind
 from tests.agent.test_topology import SERVICE, SHOP, built, endpoint, usual
 
 

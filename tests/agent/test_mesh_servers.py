@@ -13,8 +13,8 @@ from overlay.topology import Listener, Protocol, Topology
 from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.agent.sixservers import PAUSE_MAX, MeshServers, mesh_places
 from swarmlet.agent.topology import build
+from swarmlet.cluster.session import IPV6_PORTS_MAX, Assign, Item, Kind, ServiceView
 from swarmlet.model import NodeId, Observation, PortConfig, ServiceId, TaskId, TaskState
-from swarmlet.session import IPV6_PORTS_MAX, Assign, Item, Kind, ServiceView
 from tests.agent.test_topology import GATEWAY, INGRESS, assignment, endpoint, network, node, task
 from tests.doubles import do_without_threads
 

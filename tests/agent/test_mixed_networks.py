@@ -11,10 +11,10 @@ from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.holdings import Holdings
 from swarmlet.agent.standalone.networks import attach, topology_of
 from swarmlet.agent.standalone.records import Attachment, ContainerRecord, SwarmNetwork
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.networks import with_ids
 from swarmlet.model import ContainerTemplate, NetworkSpec
-from swarmlet.state import SCHEMA
 from tests.agent.test_topology import built, usual
 from tests.manager.test_levels import create_network, world_of
 from tests.manager.world import on_network, service_spec, with_task

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cluster.session import (
+    Kind,
+)
 from swarmlet.model import (
     ContainerTemplate,
     TaskTemplate,
-)
-from swarmlet.session import (
-    Kind,
 )
 from tests.agent.test_topology import built, task, usual
 

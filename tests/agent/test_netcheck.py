@@ -17,7 +17,7 @@ from overlay.resources import HOST, Passage, Ruleset
 from swarmlet.agent import detour, netcheck, netprobes
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.host import netcheck as api
-from swarmlet.session import Kind
+from swarmlet.cluster.session import Kind
 from tests.agent.test_topology import INGRESS, SHOP, built, endpoint, network, node, usual
 
 

@@ -14,13 +14,13 @@ from swarmlet.agent.standalone import interfaces, nettable
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.agent.surroundings import Surroundings
+from swarmlet.cluster.session import HostView, Surrounding
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.hosts import address_faults
 from swarmlet.model import ClusterSpec
 from swarmlet.model.specs import NetworkSpec, Subnet
 from swarmlet.model.subnets import OF_BRIDGE
-from swarmlet.session import HostView, Surrounding
 from tests.agent.test_lans import TOPOLOGY
 from tests.damage import DAMAGES, damage
 from tests.manager.test_levels import create_network

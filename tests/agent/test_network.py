@@ -23,8 +23,8 @@ from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.network import ATTACH_PATIENCE, HostNetwork, NetworkFailed
 from swarmlet.agent.reservations import Reservations
 from swarmlet.agent.sixports import SixPorts
+from swarmlet.cluster.session import Kind
 from swarmlet.model import NodeId
-from swarmlet.session import Kind
 from tests.agent.test_topology import endpoint, usual
 from tests.manager.leading import NO_FILES
 

@@ -28,11 +28,11 @@ from swarmlet.api.convert.containers import (
 from swarmlet.api.convert.create import read_create
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli.entry import run
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import Desired, NodeId, ServiceId, TaskId
 from swarmlet.runtime.apparmor import profile_of
 from swarmlet.runtime.spec import ContainerSpec
-from swarmlet.session import TaskAssignment
 
 IMAGE = ImageConfig(
     architecture="amd64",

@@ -23,10 +23,10 @@ from swarmlet.agent.standalone.records import (
     SwarmNetwork,
 )
 from swarmlet.agent.standalone.table import Table
-from swarmlet.codec import pack
+from swarmlet.cluster.session import EndpointView, ItemKey, Kind
 from swarmlet.model import NetworkId, NodeId, ServiceId, TaskId, endpoint_id
-from swarmlet.session import EndpointView, ItemKey, Kind
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import pack
+from swarmlet.util.waiting import Bell
 
 DB, SHOP, MAC = "d" * 64, "shop1", "02:00:00:00:00:09"
 ENDPOINT = endpoint_id(DB, SHOP)

@@ -14,12 +14,12 @@ import trio
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.imaging import Images, PeerSource, serve_blob, serve_blobs
+from swarmlet.cluster.session import BlobAnswer, BlobRequest, ImageView, ItemKey, Kind, NodeView
 from swarmlet.images.errors import BlobNotFound
 from swarmlet.images.manifest import OCI_LAYER, Descriptor
 from swarmlet.images.reference import digest_of
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeId
-from swarmlet.session import BlobAnswer, BlobRequest, ImageView, ItemKey, Kind, NodeView
 from swarmlet.transport import Framed, FrameStream, Protocol
 from tests.identity.makers import Cluster
 from tests.images.making import tar_of

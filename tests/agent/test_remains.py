@@ -16,8 +16,8 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.entry import Entry
 from swarmlet.agent.health import reason_of
 from swarmlet.agent.remains import recall_failure
+from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
 from swarmlet.model import ENDS_KEPT, Desired, End, RestartCondition, RestartPolicy, TaskState
-from swarmlet.session import ItemKey, Kind, TaskAssignment
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 
 

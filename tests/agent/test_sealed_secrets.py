@@ -14,12 +14,12 @@ import pytest
 
 from swarmlet.agent.assignment import Assignment, Difference, load
 from swarmlet.agent.journal import Journal
-from swarmlet.codec import pack
+from swarmlet.cluster.session import ItemKey, Kind, PayloadView, TaskAssignment
 from swarmlet.identity import machine
 from swarmlet.identity.machine import MachineSeal
 from swarmlet.identity.sealing import BadSeal, Seal
 from swarmlet.model import ContainerTemplate, Desired, ServiceId, TaskId, TaskTemplate
-from swarmlet.session import ItemKey, Kind, PayloadView, TaskAssignment
+from swarmlet.util.codec import pack
 
 KEY = bytes(32)
 SECRET, CONFIG, TASK = (ItemKey(kind, "x") for kind in (Kind.SECRET, Kind.CONFIG, Kind.TASK))

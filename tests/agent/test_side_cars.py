@@ -9,6 +9,7 @@ import trio
 
 from swarmlet.agent.container import part_of
 from swarmlet.agent.ids import companion_of
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.model import (
     Companion,
     Healthcheck,
@@ -18,7 +19,6 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.session import Kind, TaskAssignment
 from tests.agent.test_daemon_anywhere import running
 from tests.agent.test_next_daemon import (
     CHECKED,

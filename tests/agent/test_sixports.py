@@ -33,7 +33,7 @@ from overlay.topology import (
 )
 from swarmlet.agent import sixports
 from swarmlet.agent.sixports import PORTS_MAX, SixPorts, doors
-from swarmlet.boundary import Boundary
+from swarmlet.util.boundary import Boundary
 from tests.lab import eventually
 from tests.lab.connections import is_probed
 from tests.manager.test_shapes import calls_of

@@ -10,8 +10,8 @@ import pytest
 
 from overlay.names import views
 from swarmlet.agent.needs import Needs
+from swarmlet.cluster.session import Kind, ServiceNetwork, ServiceView
 from swarmlet.model import Desired, ServiceId
-from swarmlet.session import Kind, ServiceNetwork, ServiceView
 from tests.agent.test_topology import GATEWAY, SERVICE, SHOP, built, endpoint, task, usual
 
 

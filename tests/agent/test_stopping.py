@@ -12,9 +12,9 @@ from trio.testing import MockClock
 
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.lifecycle import LINGER_SECONDS
+from swarmlet.cluster.session import ItemKey, Kind, ServiceNetwork, ServiceView
 from swarmlet.model import Desired, Hook, NetworkId, ServiceId
 from swarmlet.runtime.state import Status
-from swarmlet.session import ItemKey, Kind, ServiceNetwork, ServiceView
 from tests.agent.test_next_daemon import PLAIN, fail_checks, run_daemon, shut_down, with_one
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 from tests.doubles import Session

@@ -20,8 +20,8 @@ import trio.testing
 from swarmlet.agent.assignment import Assignment, Difference
 from swarmlet.agent.journal import Journal, JournalRefused
 from swarmlet.agent.storing import LATER_SECONDS, RETRY_SECONDS, STALL_SECONDS, Storing, merge
+from swarmlet.cluster.session import ItemKey, Kind
 from swarmlet.identity.sealing import Seal
-from swarmlet.session import ItemKey, Kind
 from tests.seeds import some_of
 
 BIG = b"x" * 100_000

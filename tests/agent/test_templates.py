@@ -11,6 +11,7 @@ from swarmlet.agent import templates
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.making import Making
 from swarmlet.agent.templates import Place, check_content, contents, expand, fill_in
+from swarmlet.cluster.session import PayloadView, TaskAssignment
 from swarmlet.model import (
     TEMPLATED,
     ContainerTemplate,
@@ -23,7 +24,6 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.session import PayloadView, TaskAssignment
 
 PLACE = Place("n7", "pump", "x86_64")
 

@@ -20,7 +20,16 @@ from swarmlet.agent.faulty import concerned, leave_out
 from swarmlet.agent.gateways import give_gateways, mac_of
 from swarmlet.agent.localtopology import LocalSandbox, LocalTopology
 from swarmlet.agent.topology import build
-from swarmlet.codec import pack
+from swarmlet.cluster.session import (
+    EndpointView,
+    ItemKey,
+    Kind,
+    NetworkView,
+    NodeView,
+    ServiceNetwork,
+    ServiceView,
+    TaskAssignment,
+)
 from swarmlet.model import (
     NAMESPACE,
     ContainerTemplate,
@@ -34,16 +43,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.session import (
-    EndpointView,
-    ItemKey,
-    Kind,
-    NetworkView,
-    NodeView,
-    ServiceNetwork,
-    ServiceView,
-    TaskAssignment,
-)
+from swarmlet.util.codec import pack
 
 SHOP, INGRESS = NetworkId("shop1"), NetworkId("ingr1")
 GATEWAY = ipaddress.ip_network("172.31.192.0/20")

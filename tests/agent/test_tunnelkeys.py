@@ -27,8 +27,8 @@ from swarmlet.agent.tunnelkeys import (
     peers,
     tunnels,
 )
+from swarmlet.cluster.session import NodeView
 from swarmlet.model import NodeId
-from swarmlet.session import NodeView
 
 
 def new_key(number: int) -> TunnelKey:

@@ -20,7 +20,7 @@ from swarmlet.files.keys import load_text
 from swarmlet.grpc.connection import Call, Code, Connection, Status
 from swarmlet.model import Hook
 from swarmlet.runtime.state import Status as RunStatus
-from tests.ingress.pairs import pair
+from tests.addons.ingress.pairs import pair
 from tests.seeds import fresh
 
 pytestmark = pytest.mark.level4  # it enters a network namespace, if only its own

@@ -19,7 +19,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.agent.worker import Worker
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.model import (
     ContainerTemplate,
@@ -33,7 +33,7 @@ from swarmlet.model import (
 from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
-from swarmlet.session import ItemKey, Kind, TaskAssignment
+from swarmlet.util.boundary import Boundary
 from tests import doubles
 from tests.doubles import do_without_threads
 

@@ -19,7 +19,7 @@ from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.agent.worker import Worker
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
 from swarmlet.model import (
     ContainerTemplate,
     Desired,
@@ -30,7 +30,7 @@ from swarmlet.model import (
     TaskState,
     TaskTemplate,
 )
-from swarmlet.session import ItemKey, Kind, TaskAssignment
+from swarmlet.util.boundary import Boundary
 from tests.doubles import Images, Network, Runtime, live
 from tests.faults import KINDS, Faults, heeding
 from tests.seeds import fresh, in_turns
@@ -178,7 +178,7 @@ async def test_each_step(
         assert host.network.attached == {NEIGHBOUR}
         assert {seen.error for seen in host.told[NEIGHBOUR]} == {""}
         assert all(seen.error for seen in host.told[VICTIM] if seen.state in GIVEN_BACK)
-        assert caplog.text.count("ERROR    swarmlet.boundary") <= 1, "a traceback is told once"
+        assert caplog.text.count("ERROR    swarmlet.util.boundary") <= 1, "a traceback is told once"
 
 
 async def test_a_fault_is_told_with_the_task(autojump_clock: MockClock, tmp_path: Path) -> None:

@@ -39,8 +39,8 @@ from swarmlet.api.calls.router import Router
 from swarmlet.api.convert.task import task_name
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.api.sharing import Shared
-from swarmlet.boundary import Boundary
 from swarmlet.build.builder import Builder
+from swarmlet.cluster.session import NodeView
 from swarmlet.daemon.events import EventBus
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -62,7 +62,7 @@ from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.runtime.table import Subscription
 from swarmlet.runtime.values import changed
-from swarmlet.session import NodeView
+from swarmlet.util.boundary import Boundary
 from tests.api.fakecluster import H1, H2, H3, NAMES, NOW, FakeCluster
 from tests.api.gossipstate import FakeGossipState
 from tests.api.recovering import FakeRecovery

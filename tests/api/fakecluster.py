@@ -8,6 +8,8 @@ import random
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
+from swarmlet.cluster.session import HostView
+from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import autolock, containerendpoints, imagetags, payloads
 from swarmlet.manager.allocator import Allocator
@@ -57,8 +59,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.networkchecks import check_network_spec
 from swarmlet.model.validation import check_node, check_service
-from swarmlet.session import HostView
-from swarmlet.state import Applied, ClusterState, Draft, apply
 from swarmlet.swim.knobs import read_settings
 
 NOW = 1_700_000_000.0

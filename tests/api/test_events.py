@@ -17,7 +17,7 @@ from swarmlet.api.backend import Event
 from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.upstream import Broken, Upstream
 from swarmlet.api.host import system
-from swarmlet.waiting import CROWD_AT_ONCE
+from swarmlet.util.waiting import CROWD_AT_ONCE
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api
 

@@ -22,9 +22,9 @@ from swarmlet.api.calls.filters import with_pattern
 from swarmlet.api.containers.queries import _Ancestors
 from swarmlet.api.host.prunefilters import parse_until
 from swarmlet.cli.container import moment
+from swarmlet.cluster.state import Draft
 from swarmlet.docker.expressions import matching
 from swarmlet.docker.times import parse_timestamp
-from swarmlet.state import Draft
 from tests.api.fake import H1, H2, H3
 from tests.api.serving import Api
 from tests.api.test_node_calls import rootfs

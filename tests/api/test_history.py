@@ -11,6 +11,7 @@ from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.cluster.convergence import as_awaited
 from swarmlet.api.cluster.history import rows_of
 from swarmlet.cli.progress import count_failures
+from swarmlet.cluster.state import Draft
 from swarmlet.model import (
     Desired,
     End,
@@ -24,7 +25,6 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.identifiers import row_id
-from swarmlet.state import Draft
 from tests.api.fake import H1, NOW
 from tests.api.serving import Api
 from tests.api.test_services import create

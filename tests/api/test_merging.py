@@ -11,7 +11,7 @@ import trio.testing
 from swarmlet.api.cluster.logs import ORDER_SECONDS
 from swarmlet.api.cluster.merging import Merge, Part, Source
 from swarmlet.model import ServiceId, Task, TaskId
-from swarmlet.waiting import CROWD_AT_ONCE
+from swarmlet.util.waiting import CROWD_AT_ONCE
 
 
 def _source() -> Source:

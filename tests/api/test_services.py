@@ -16,6 +16,7 @@ from swarmlet.api.cluster.services import service_status
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
 from swarmlet.api.raftstate import RaftPeer
+from swarmlet.cluster.state import Draft
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Connection,
@@ -30,7 +31,6 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.validation import MTU_OPTION
-from swarmlet.state import Draft
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
 

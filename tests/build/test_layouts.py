@@ -15,7 +15,7 @@ from swarmlet.build.request import BuildRequest, read_cache_place
 from swarmlet.images.manifest import OCI_LAYER, Descriptor
 from swarmlet.images.reference import digest_of
 from swarmlet.images.store import ImageStore
-from swarmlet.waiting import for_each
+from swarmlet.util.waiting import for_each
 
 
 async def test_builds_write_to_one_folder_at_the_same_time(tmp_path: Path) -> None:

@@ -16,13 +16,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet import plainjson
 from swarmlet.cli import declare, main, table
 from swarmlet.cli.app import Failure
 from swarmlet.cli.container_options import create_body, read_env
 from swarmlet.cli.entry import read_plain
 from swarmlet.cli.entry import run as run_line
 from swarmlet.cli.run import exec_, run
+from swarmlet.util import plainjson
 from tests.seeds import fresh
 
 #: What a test gives to flags: right for some, wrong for others, and odd for all.

@@ -15,14 +15,14 @@ import pytest
 
 from swarmlet.api.client import Client
 from swarmlet.cli.deploying import Deployment
+from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.model import Config, Service, ServiceId, ServiceSpec, UpdatePhase, UpdateStatus
 from swarmlet.stack.naming import OWN_ROUTES
 from swarmlet.stack.origins import ORIGINS
-from swarmlet.state import SCHEMA, Draft
+from tests.addons.ingress.pairs import pair
 from tests.cli.world import Shell, open_shell
-from tests.ingress.pairs import pair
 from tests.stack.test_claims import HOST, claim, user, volume
 
 

@@ -13,9 +13,9 @@ import pytest
 from swarmlet.api.client import Client
 from swarmlet.cli import service_logs, watching
 from swarmlet.cli.app import Failure
+from swarmlet.cluster.state import Draft
 from swarmlet.docker.loglines import PREFIX
 from swarmlet.model import TaskState
-from swarmlet.state import Draft
 from tests.api.fake import H2
 from tests.api.fakecluster import NOW
 from tests.cli.world import Shell, open_shell

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.clients.groups import PATIENCE
+from tests.e2e.test_private_registry import configure_registry
 from tests.seeds import IS_LONG
 from tests.standalone.box import box
-from tests.swarm.test_private_registry import configure_registry
 
 ROOT = Path(__file__).parents[2]
 HERE, CLIENTS = ROOT / "tests/clients", ROOT / "build/clients"

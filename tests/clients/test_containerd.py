@@ -47,7 +47,7 @@ async def test_a_pod_with_terminals() -> None:
         await eventually(b.host.outside("/run/containerd/containerd.sock").exists)
         ctr = ("ctr", "--connect-timeout", "60s", "-n", "k8s.io")
         await b.host.run(*ctr, "image", "import", f"{folder}/pause.tar")
-        program = (sys.executable, "-m", "tests.cri.crictl", str(folder))
+        program = (sys.executable, "-m", "tests.addons.cri.crictl", str(folder))
         root = {"PYTHONPATH": str(Path(__file__).parents[2])}
         await b.host.run(*program, f"/{b.host.cgroup_parent}/pod", env=root, within=300)
         await eventually(lambda: not b.host.container_pids())

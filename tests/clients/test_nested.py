@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cri.cluster import TUNABLES
+from tests.addons.cri.cluster import TUNABLES
 from tests.lab import eventually
 from tests.standalone.box import LIBRARIES, Box, box
 

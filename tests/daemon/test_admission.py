@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from swarmlet.cluster.session import NodeView
+from swarmlet.cluster.state import ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes
 from swarmlet.identity import (
     Admitted,
@@ -17,8 +19,6 @@ from swarmlet.identity import (
 )
 from swarmlet.model import Node, NodeFacts, NodeId, NodeSpec, NodeState, Table
 from swarmlet.model import Role as NodeRole
-from swarmlet.session import NodeView
-from swarmlet.state import ClusterState
 from tests.identity.makers import DAY, NOW, Cluster, key_pair
 
 CLUSTER = Cluster()

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from swarmlet import model
+from swarmlet.cluster.session import RESTORE_GAP
+from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.backup import Backup, index_after_restore, read_backup_untrusted, write_backup
 from swarmlet.daemon.config import Settings
 from swarmlet.daemon.restoring import restore_cluster
@@ -16,8 +18,6 @@ from swarmlet.identity import CertificateAuthority, KeyPair, TrustBundle, Vault
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.rootrotation import begun
 from swarmlet.model import ClusterId, NodeId
-from swarmlet.session import RESTORE_GAP
-from swarmlet.state import SCHEMA, ClusterState
 from swarmlet.transport import Protocol
 from tests.identity.makers import NOW, Cluster
 from tests.manager.world import World, service_spec

@@ -11,12 +11,12 @@ import trio.testing
 
 from swarmlet.agent.health import OF_CHECK
 from swarmlet.agent.standalone.records import event_attributes
-from swarmlet.boundary import Boundary
 from swarmlet.daemon.events import CHECKS_WAITING_MAX, PAST_CHARACTERS_MAX, EventBus, TaskEvents
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.runtime.table import Record
+from swarmlet.util.boundary import Boundary
 
 
 async def test_what_an_earlier_daemon_left_is_no_news(

@@ -7,10 +7,10 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from swarmlet.codec import BadMessage
+from swarmlet.cluster.state import SNAPSHOT_FORMAT
+from swarmlet.cluster.store import Store
 from swarmlet.daemon.faults import explain
-from swarmlet.state import SNAPSHOT_FORMAT
-from swarmlet.store import Store
+from swarmlet.util.codec import BadMessage
 
 
 @pytest.mark.parametrize(

@@ -52,6 +52,6 @@ def test_is_loaded_when_it_is_needed(module: str, loaded: set[str]) -> None:
 def test_a_worker_loads_nothing_of_managers() -> None:
     loaded = loaded_by("swarmlet.daemon.belonging, swarmlet.api.cluster.belonging")
     assert "swarmlet.daemon.node" in loaded
-    of_managers = ("raft", "swarmlet.manager", "swarmlet.store")
+    of_managers = ("raft", "swarmlet.manager", "swarmlet.cluster.store")
     found = {name for name in loaded if name.startswith(of_managers)}
     assert found == {"swarmlet.manager", "swarmlet.manager.errors"}  # why a call is refused

@@ -20,7 +20,7 @@ from swarmlet.manager.errors import BadRequest, Unavailable
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import EnrolmentRefused, EnrolmentUnavailable, StreamBroken, Unreachable
 from swarmlet.transport.limits import Census
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 from tests.identity.makers import Cluster
 from tests.transport.makers import manager_of, serving
 from tests.transport.test_enrolment import Registry, door

@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.cluster.session import HeldImage
 from swarmlet.daemon import pinning
 from swarmlet.daemon.pinning import ImagePinner, NoSuchImage
 from swarmlet.daemon.sharing import NodeSharing
@@ -28,7 +29,6 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
-from swarmlet.session import HeldImage
 from tests.images.making import make_image, oci_archive, stream, tar_of
 from tests.images.shelf import Shelf
 from tests.manager.leading import lead

@@ -12,9 +12,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.cluster.session import NodeView, Reach
 from swarmlet.daemon import gossip
 from swarmlet.model import NodeId
-from swarmlet.session import NodeView, Reach
 from swarmlet.swim.messages import State
 from swarmlet.swim.views import MemberView, Reachability
 from swarmlet.transport import ConnectFailed, Transport

@@ -6,9 +6,9 @@ from pathlib import Path
 from unittest.mock import AsyncMock, Mock, patch
 
 from swarmlet.agent.imaging import Images, serve_blobs
+from swarmlet.cluster.session import HeldImage
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.model import NodeId
-from swarmlet.session import HeldImage
 from swarmlet.transport import FrameStream
 from tests.agent.test_peers import opened, peer_that
 from tests.images.making import make_image, oci_archive, stream, tar_of

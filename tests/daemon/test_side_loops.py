@@ -21,9 +21,9 @@ from swarmlet.agent import copies, sixports
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.encryption import Encryption
 from swarmlet.agent.standalone import loops
-from swarmlet.boundary import LOOP_PAUSE, Boundary
 from swarmlet.daemon import daemon
 from swarmlet.daemon.node import Node
+from swarmlet.util.boundary import LOOP_PAUSE, Boundary
 from tests.agent.test_network import SLOW, slow_host
 from tests.agent.test_sixports import PORT, topology
 

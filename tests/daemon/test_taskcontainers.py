@@ -8,6 +8,7 @@ from swarmlet.agent.container import TASK_NAME
 from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.ids import companion_id
 from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.daemon.taskcontainers import containers_of
 from swarmlet.model import (
     Companion,
@@ -20,7 +21,6 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.session import TaskAssignment
 
 TASK = TaskAssignment(
     id=TaskId("0123456789abcdef"),

@@ -7,14 +7,14 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair
 
-from swarmlet import wire
 from swarmlet.agent.booting import BOOT_SECONDS
-from swarmlet.codec import BadMessage
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import Twin
 from swarmlet.daemon import twins
 from swarmlet.daemon.twins import PAUSE_LATER, Twins, stays
-from swarmlet.session import Twin
 from swarmlet.transport import EndOfStream, FrameStream, Protocol
-from swarmlet.waiting import Bell
+from swarmlet.util.codec import BadMessage
+from swarmlet.util.waiting import Bell
 
 
 def twin(age, has_moved=False, index=9, epoch=7, has_peers=False):

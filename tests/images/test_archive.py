@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from swarmlet.addons.scan.archives import read_images
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.store import ImageStore
-from swarmlet.inventory.archives import read_images
 from tests.images.making import (
     MadeImage,
     describe,

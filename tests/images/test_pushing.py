@@ -35,7 +35,7 @@ from swarmlet.images.pushing import Departures, Pushed, find_address, find_names
 from swarmlet.images.reference import Reference, parse_reference
 from swarmlet.images.registry import pull
 from swarmlet.images.store import ImageStore
-from swarmlet.waiting import for_each
+from swarmlet.util.waiting import for_each
 from tests.images.making import (
     MadeImage,
     digest_of,

@@ -415,7 +415,7 @@ class Host:
 
     def borne_fault(self) -> str:
         """The first fault in a side loop of the daemon, which goes on after one: it is a bug."""
-        _, found, rest = self.last_words(sys.maxsize).partition("swarmlet.boundary side loop ")
+        _, found, rest = self.last_words(sys.maxsize).partition("swarmlet.util.boundary side loop ")
         return f"{self.name}: {found}{rest[:5000]}" if found else ""
 
     def _daemon(self) -> Running:

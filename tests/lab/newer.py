@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from swarmlet import state
+from swarmlet.cluster import state
 
 sys.path.append(str(Path(__file__).parents[2]))
 from tests.lab.dying import run_daemon

@@ -8,11 +8,11 @@ from pathlib import Path
 import trio
 
 from raft.machine import Committed, Dropped
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.store import Store
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.observations import Observations
 from swarmlet.model import NodeId
-from swarmlet.store import Store
+from swarmlet.util.boundary import Boundary
 from tests.manager.world import TERM, World
 
 #: Contains as any other, and remembers nothing beyond the process.

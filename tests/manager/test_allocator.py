@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import Exhausted
@@ -23,7 +24,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ipv6_beside
-from swarmlet.state import SCHEMA
 from tests.manager.world import World, addresses, on_network, service_spec
 
 

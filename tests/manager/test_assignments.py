@@ -7,7 +7,17 @@ from typing import Any
 
 import pytest
 
-from swarmlet.codec import unpack_untrusted
+from swarmlet.cluster.session import (
+    RECORDS,
+    ClusterView,
+    EndpointView,
+    ImageView,
+    ItemKey,
+    Kind,
+    NodeView,
+    ServiceView,
+    TaskAssignment,
+)
 from swarmlet.manager.assignments import NOTHING, SOURCES_MAX, Assignments
 from swarmlet.model import (
     ContainerTemplate,
@@ -26,17 +36,7 @@ from swarmlet.model import (
     UpdateConfig,
 )
 from swarmlet.model.objects import endpoint_id
-from swarmlet.session import (
-    RECORDS,
-    ClusterView,
-    EndpointView,
-    ImageView,
-    ItemKey,
-    Kind,
-    NodeView,
-    ServiceView,
-    TaskAssignment,
-)
+from swarmlet.util.codec import unpack_untrusted
 from tests.manager.test_roster import stirred
 from tests.manager.test_simulation import act
 from tests.manager.world import World, on_network, service_spec, with_task

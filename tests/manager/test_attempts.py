@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 import trio
 
-from swarmlet.boundary import Boundary
+from swarmlet.cluster.session import Report
+from swarmlet.cluster.state import STEP_BYTES_MAX, Draft
 from swarmlet.manager import changes, orchestrator, reaper, scheduler
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import Node, NodeId, Service, ServiceId, Table, Task
-from swarmlet.session import Report
-from swarmlet.state import STEP_BYTES_MAX, Draft
+from swarmlet.util.boundary import Boundary
 from tests.manager.leading import lead
 from tests.manager.world import World, service_spec
 

@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from swarmlet.cluster.session import HostView
+from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.manager.bindings import Bindings, abandon, bound_replicas, placement_warnings
 from swarmlet.manager.errors import BadRequest
 from swarmlet.model import (
@@ -23,8 +25,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.localvolumes import data_volumes
 from swarmlet.model.replicas import Replica, volume_marks
-from swarmlet.session import HostView
-from swarmlet.state import SCHEMA, Draft
 from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import GIB, World, service_spec, with_task
 

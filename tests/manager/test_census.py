@@ -9,6 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from swarmlet.cluster.session import HostView
 from swarmlet.manager import loads, orchestrator, reaper, scheduler
 from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.census import Census, census_of
@@ -17,7 +18,6 @@ from swarmlet.manager.decisions import at_once
 from swarmlet.manager.fitting import read_version
 from swarmlet.manager.view import View
 from swarmlet.model import ReplicatedJob, Resources
-from swarmlet.session import HostView
 from tests.manager.leading import NO_FILES
 from tests.manager.test_simulation import act
 from tests.manager.world import World, on_network, service_spec, with_task

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import dataclasses
 
+from swarmlet.cluster.store import Store
 from swarmlet.manager.clock import OFF, STAMPS, ClusterTime, newest_stamp, restamped
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.observations import Observations
 from swarmlet.model import NodeId, objects
-from swarmlet.store import Store
 from tests.manager.leading import NO_FILES
 from tests.manager.world import World, service_spec
 

@@ -6,6 +6,8 @@ import dataclasses
 
 import pytest
 
+from swarmlet.cluster.session import EndpointView, ItemKey, Kind
+from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import containerendpoints, networks
 from swarmlet.manager.allocator import Allocator
@@ -19,8 +21,6 @@ from swarmlet.model import (
     Table,
     endpoint_id,
 )
-from swarmlet.session import EndpointView, ItemKey, Kind
-from swarmlet.state import SCHEMA, Draft
 from tests.manager.test_assignments import told
 from tests.manager.world import World
 

@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.cluster.state import Draft
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import reaper
 from swarmlet.manager.control import Control
@@ -38,7 +39,6 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.state import Draft
 from swarmlet.swim.knobs import read_settings
 from tests.manager.leading import lead
 from tests.manager.world import World, on_network, service_spec, with_task

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
+from swarmlet.cluster.state import SCHEMA, ClusterState, Rows
 from swarmlet.manager.copies import find_keepers, find_tag_keepers
 from swarmlet.model import (
     Availability,
@@ -19,7 +20,6 @@ from swarmlet.model import (
     Role,
     Table,
 )
-from swarmlet.state import SCHEMA, ClusterState, Rows
 
 IMAGES = {"sha256:a": "shop:1"}
 

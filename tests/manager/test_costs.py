@@ -15,6 +15,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from swarmlet.cluster.state import Draft
 from swarmlet.manager import leadership, networks, orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straight
@@ -35,7 +36,6 @@ from swarmlet.model import (
     TaskState,
     UpdateConfig,
 )
-from swarmlet.state import Draft
 from tests.manager.world import World, on_network, service_spec, with_task
 
 MANY = 3 * TASKS_A_STEP

@@ -12,8 +12,21 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import (
+    Assign,
+    Farewell,
+    Heartbeat,
+    Hello,
+    Kind,
+    Probe,
+    Reach,
+    Report,
+    Status,
+    Welcome,
+)
+from swarmlet.cluster.state import Draft
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.confirming import ReachNode
 from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
@@ -33,19 +46,6 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
-from swarmlet.session import (
-    Assign,
-    Farewell,
-    Heartbeat,
-    Hello,
-    Kind,
-    Probe,
-    Reach,
-    Report,
-    Status,
-    Welcome,
-)
-from swarmlet.state import Draft
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.manager.leading import LogOfOne, lead
 from tests.manager.world import World, service_spec, with_task

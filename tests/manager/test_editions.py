@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from swarmlet.cluster.state import Draft
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.endpoints import Endpoints
 from swarmlet.model import (
@@ -20,7 +21,6 @@ from swarmlet.model import (
     Secret,
     Service,
 )
-from swarmlet.state import Draft
 from tests.manager.test_shapes import told
 from tests.manager.world import World, on_network, service_spec, with_task
 

@@ -8,8 +8,8 @@ import trio
 
 from swarmlet.api.convert.node import write_node
 from swarmlet.cli.node import _row
+from swarmlet.cluster.state import Draft
 from swarmlet.model import EndpointSpec, NodeId, PortConfig
-from swarmlet.state import Draft
 from tests.manager.leading import lead
 from tests.manager.world import World, service_spec
 

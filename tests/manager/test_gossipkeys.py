@@ -8,6 +8,7 @@ import random
 
 import pytest
 
+from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.manager.gossipkeys import (
     KEYS_MAX,
     PATIENCE,
@@ -20,7 +21,6 @@ from swarmlet.manager.gossipkeys import (
 from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, ClusterId, ClusterSpec, Node, NodeId, NodeSpec, NodeState, Role
-from swarmlet.state import Applied, ClusterState, Draft, apply
 from tests.manager.world import World
 from tests.seeds import run_seed
 

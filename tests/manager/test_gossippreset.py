@@ -9,12 +9,12 @@ from contextlib import closing
 import pytest
 import trio
 
+from swarmlet.cluster.state import ClusterState
 from swarmlet.daemon.gossip import NodeGossip
 from swarmlet.manager import gossippreset
 from swarmlet.manager.gossippreset import FAR_FOR, NEAR_FOR, PresetChoice, preset_of
 from swarmlet.manager.view import View
 from swarmlet.model import AUTOMATIC, Cluster, ClusterId, ClusterSpec, Table
-from swarmlet.state import ClusterState
 from swarmlet.swim.config import LAN, WAN
 from swarmlet.swim.messages import MemberId, Ping, State, short_id
 from swarmlet.swim.roundtrips import RoundTrips

@@ -13,13 +13,13 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from swarmlet import wire
 from swarmlet.agent.link import Link
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import Reach
+from swarmlet.cluster.state import Draft
 from swarmlet.manager.dispatcher import Dispatcher
 from swarmlet.manager.leadership import Leadership
 from swarmlet.model import Connection, NodeFacts, NodeId, NodeState
-from swarmlet.session import Reach
-from swarmlet.state import Draft
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.agent.test_link import LEADER, take_none
 from tests.manager.test_dispatcher import WORKER, leading

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarmlet.cluster.session import HeldPort, HostView, Surrounding
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.hosts import AllUsed, address_faults, faults_by_task, port_faults, usable_host
@@ -23,7 +24,6 @@ from swarmlet.model import (
     ServiceId,
     ServiceSpec,
 )
-from swarmlet.session import HeldPort, HostView, Surrounding
 from tests.manager.world import World, service_spec
 
 N1, N2 = NodeId("n1"), NodeId("n2")

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from swarmlet.api.convert.network import read_network_spec, write_network
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import Exhausted
@@ -17,7 +18,6 @@ from swarmlet.manager.rowviews import network_view
 from swarmlet.model import Network, NetworkId, NetworkSpec, OfflinePolicy
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ipv6_beside
-from swarmlet.state import SCHEMA
 from tests.manager.test_levels import create_network, world_of
 from tests.manager.world import addresses, on_network, service_spec
 

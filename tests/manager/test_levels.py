@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 
-from swarmlet.codec import BadMessage, pack
+from swarmlet.cluster.state import SCHEMA, SINCE, ClusterState, Draft
+from swarmlet.cluster.store import COMMAND_FORMAT, Store
 from swarmlet.manager import containerendpoints, levels, networks
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import ControlError, Denied
@@ -33,8 +34,7 @@ from swarmlet.model import (
     Table,
 )
 from swarmlet.model.specs import Subnet
-from swarmlet.state import SCHEMA, SINCE, ClusterState, Draft
-from swarmlet.store import COMMAND_FORMAT, Store
+from swarmlet.util.codec import BadMessage, pack
 from tests.manager.leading import lead
 from tests.manager.world import World, on_network, service_spec, with_task
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from swarmlet.cluster.session import Reach
 from swarmlet.manager.liveness import (
     BOOT_HOLD,
     MASS_HOLD,
@@ -27,7 +28,6 @@ from swarmlet.manager.liveness import (
     Tick,
 )
 from swarmlet.model import Connection, NodeId, NodeState
-from swarmlet.session import Reach
 
 OWN, A, B = NodeId("own"), NodeId("a"), NodeId("b")
 CONFIG = LivenessConfig(silent_after=10, down_after=16, daemon_grace=120)

@@ -8,13 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.codec import unpack_untrusted
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.images.credentials import decode_credentials_untrusted
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.control import Control
 from swarmlet.model import NodeId
-from swarmlet.session import Kind, TaskAssignment
 from swarmlet.swim.knobs import read_settings
+from swarmlet.util.codec import unpack_untrusted
 from tests.manager.leading import lead
 from tests.manager.world import World, service_spec
 

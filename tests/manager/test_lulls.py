@@ -7,7 +7,7 @@ import trio
 
 from swarmlet.manager import dispatcher, leadership
 from swarmlet.manager.lulls import LULL, PASSES_FREE, WAIT_MAX, Lulls
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 from tests.manager.test_dispatcher import WORKER, leading
 from tests.manager.world import World
 

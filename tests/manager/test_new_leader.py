@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from swarmlet.api.calls.call import Call
 from swarmlet.api.cluster.whereabouts import look_for
+from swarmlet.cluster.session import HostView, Report, Status, Surrounding
 from swarmlet.manager import reaper
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.leadership import REPORTS_PATIENCE
@@ -37,7 +38,6 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
-from swarmlet.session import HostView, Report, Status, Surrounding
 from tests.manager.leading import lead
 from tests.manager.test_control import control_of
 from tests.manager.test_dispatcher import hello, leading, session

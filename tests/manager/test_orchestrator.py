@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from swarmlet.codec import pack
+from swarmlet.cluster.state import CHANGE_BYTES_MAX, Draft
 from swarmlet.manager import orchestrator, reaper
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import TASKS_A_STEP, straight
@@ -32,7 +32,7 @@ from swarmlet.model import (
     Role,
     TaskState,
 )
-from swarmlet.state import CHANGE_BYTES_MAX, Draft
+from swarmlet.util.codec import pack
 from tests.manager.test_simulation import act
 from tests.manager.world import World, service_spec, with_task
 

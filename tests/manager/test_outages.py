@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cluster.session import HostView
 from swarmlet.manager.outages import SEVERAL_HOSTS, is_halted
 from swarmlet.model import (
     Desired,
@@ -21,7 +22,6 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
-from swarmlet.session import HostView
 from tests.manager.test_update_places import started, update
 from tests.manager.test_updater import rolling
 from tests.manager.world import World

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 from trio.testing import memory_stream_pair
 
-from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver, load
-from swarmlet.codec import pack
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import EndpointView, ItemKey, Kind, TaskAssignment
 from swarmlet.manager.packing import Packer
 from swarmlet.manager.scheduler import schedule
 from swarmlet.manager.sessions import Session
@@ -26,8 +26,8 @@ from swarmlet.model import (
     PortConfig,
     Replicated,
 )
-from swarmlet.session import EndpointView, ItemKey, Kind, TaskAssignment
 from swarmlet.transport import FrameStream
+from swarmlet.util.codec import pack
 from tests.manager.test_costs import calls_in
 from tests.manager.test_sessions import PEER
 from tests.manager.test_shapes import told

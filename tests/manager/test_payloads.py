@@ -7,6 +7,8 @@ import random
 
 import pytest
 
+from swarmlet.cluster.session import FILE_KINDS, RECORDS_BYTES_MAX, RECORDS_MAX, Kind, in_pieces
+from swarmlet.cluster.state import Draft
 from swarmlet.daemon.happenings import between
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels, payloads
@@ -26,8 +28,6 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.session import FILE_KINDS, RECORDS_BYTES_MAX, RECORDS_MAX, Kind, in_pieces
-from swarmlet.state import Draft
 from tests.manager.leading import lead
 from tests.manager.test_assignments import of_kind, told
 from tests.manager.test_control import control_of

@@ -18,14 +18,14 @@ from swarmlet.api.convert.network import (
     write_network,
 )
 from swarmlet.api.convert.standalone_network import read_local_network
-from swarmlet.codec import unpack_untrusted
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import ControlError, Denied, Exhausted
 from swarmlet.model import Endpoint, Network, OfflinePolicy, Task
 from swarmlet.model.validation import MTU_OPTION
-from swarmlet.state import SCHEMA
+from swarmlet.util.codec import unpack_untrusted
 from tests.manager.test_containerendpoints import CACHE, DB, join
 from tests.manager.test_levels import create_network, give_worker, world_of
 from tests.manager.world import World, on_network, service_spec

@@ -9,10 +9,10 @@ import pytest
 from swarmlet.agent.assignment import Assignment, Receiver, load
 from swarmlet.agent.storing import NOTHING
 from swarmlet.agent.unready import UnreadyNote
+from swarmlet.cluster.session import Assign, EndpointView, Item, Kind
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.view import View
 from swarmlet.model import Desired, NodeId, TaskState
-from swarmlet.session import Assign, EndpointView, Item, Kind
 from tests.manager.world import World, on_network, service_spec
 
 

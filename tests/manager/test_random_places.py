@@ -12,6 +12,8 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cluster.session import HeldPort, HostView
+from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.manager import scheduler
 from swarmlet.manager.candidates import FAILURES_MAX, Candidates
 from swarmlet.manager.decisions import at_once, straight
@@ -54,8 +56,6 @@ from swarmlet.model import (
     revision_id,
 )
 from swarmlet.model.specs import Subnet
-from swarmlet.session import HeldPort, HostView
-from swarmlet.state import SCHEMA, ClusterState
 from tests.seeds import fresh
 
 NOW = 1000.0

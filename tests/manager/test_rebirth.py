@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.manager.membership import AddLearner, next_change
 from swarmlet.manager.rebirth import (
     PAST_EPOCHS_MAX,
@@ -20,7 +21,6 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
-from swarmlet.state import Applied, ClusterState, Draft, apply
 
 A, B, C, W = (NodeId(name) for name in "abcw")
 

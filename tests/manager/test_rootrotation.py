@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.identity import CertificateAuthority, Role, TrustBundle
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import GRACE, PATIENCE, PATIENCE_OF_NEW_LEADER, RotationRefused
@@ -28,7 +29,6 @@ from swarmlet.manager.rootrotation import (
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, ClusterId, Node, NodeId, NodeSpec, NodeState, Table
 from swarmlet.model import Role as NodeRole
-from swarmlet.state import SCHEMA, ClusterState
 from tests.identity.makers import NOW, key_pair
 from tests.manager.leading import lead
 from tests.manager.world import World

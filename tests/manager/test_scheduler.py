@@ -8,6 +8,8 @@ from ipaddress import ip_network
 import pytest
 
 from swarmlet.agent.surroundings import Surroundings
+from swarmlet.cluster.session import HostView
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.manager.hosts import usable_host
 from swarmlet.model import (
     HOST_NETWORK,
@@ -31,8 +33,6 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
-from swarmlet.session import HostView
-from swarmlet.state import SCHEMA
 from tests.manager.world import World, service_spec, with_task
 
 

@@ -7,17 +7,17 @@ from unittest.mock import Mock
 import pytest
 from trio.testing import memory_stream_pair
 
-from swarmlet import wire
 from swarmlet.agent.assignment import Assignment, Receiver
-from swarmlet.codec import BadMessage, pack_columns
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import RECORDS_MAX, Assign, Item, ItemKey, Kind
+from swarmlet.cluster.state import Draft
 from swarmlet.manager import parcels, payloads
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.parcels import Post
 from swarmlet.manager.sessions import Session
 from swarmlet.model import Config, ContainerTemplate, FileReference, NodeId
-from swarmlet.session import RECORDS_MAX, Assign, Item, ItemKey, Kind
-from swarmlet.state import Draft
 from swarmlet.transport import FrameStream, Peer, Protocol
+from swarmlet.util.codec import BadMessage, pack_columns
 from tests.manager.test_census import lines_in
 from tests.manager.test_simulation import act
 from tests.manager.world import World, on_network, service_spec, with_task

@@ -11,6 +11,7 @@ from collections import Counter
 
 import pytest
 
+from swarmlet.cluster.state import decode_snapshot_untrusted, encode_snapshot
 from swarmlet.manager import orchestrator
 from swarmlet.manager.resting import Resting
 from swarmlet.model import (
@@ -28,7 +29,6 @@ from swarmlet.model import (
     UpdateOrder,
 )
 from swarmlet.model.specs import EndpointSpec
-from swarmlet.state import decode_snapshot_untrusted, encode_snapshot
 from tests.manager.world import World, addresses, on_network, service_spec, with_task
 from tests.seeds import fresh, in_turns
 

@@ -4,8 +4,8 @@ import dataclasses
 
 import pytest
 
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.model import Companion, Desired
-from swarmlet.state import SCHEMA
 from tests.manager.world import World, service_spec, with_task
 
 

@@ -12,11 +12,11 @@ import pytest
 import trio
 
 from swarmlet.agent import surroundings
-from swarmlet.boundary import UNMARKED
+from swarmlet.cluster.session import HostView
 from swarmlet.manager.hosts import usable_host
 from swarmlet.manager.survey import AGAIN, PATIENCE, LookUp, Survey
 from swarmlet.model import NodeId, Placement, ServiceId
-from swarmlet.session import HostView
+from swarmlet.util.boundary import UNMARKED
 from tests.lab import eventually
 from tests.manager.world import World, service_spec, with_task
 

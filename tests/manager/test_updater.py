@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from swarmlet.cluster.state import Draft
 from swarmlet.model import (
     Availability,
     End,
@@ -27,7 +28,6 @@ from swarmlet.model import (
 )
 from swarmlet.model.specs import EndpointSpec
 from swarmlet.model.validation import check_service
-from swarmlet.state import Draft
 from tests.manager.world import World, on_network, service_spec, with_task
 
 

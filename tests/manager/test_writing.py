@@ -10,11 +10,11 @@ import pytest
 import trio
 
 from raft.machine import Committed, Dropped, Unknown
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.manager.errors import ControlError, Unclear
 from swarmlet.manager.leadership import Leadership
 from swarmlet.manager.writing import FORGOTTEN_MAX, REQUEST_LIFE, REQUESTS_MAX, Writer
 from swarmlet.model import Config, Table
-from swarmlet.state import ClusterState, Draft
 from tests.manager.leading import LogOfOne, lead
 from tests.manager.world import World
 

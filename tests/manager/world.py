@@ -9,6 +9,8 @@ import dataclasses
 import random
 from collections.abc import Iterable, Sequence
 
+from swarmlet.cluster.session import HostView, Report
+from swarmlet.cluster.state import SCHEMA, Applied, Change, ClusterState, Draft, apply
 from swarmlet.manager import bindings, orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.census import Census
@@ -48,8 +50,6 @@ from swarmlet.model import (
     UpdateStatus,
 )
 from swarmlet.model.replicas import Replica
-from swarmlet.session import HostView, Report
-from swarmlet.state import SCHEMA, Applied, Change, ClusterState, Draft, apply
 
 TERM = 1
 GIB = 1 << 30

@@ -28,16 +28,16 @@ from raft.machine import ChangeRefused, Committed, Dropped, NotLeader, ReadTimed
 from raft.messages import ServerId
 from raft.replica import Replica
 from raft.walframes import Keys
-from swarmlet.codec import pack
+from swarmlet.cluster.session import ManagerView
 from swarmlet.daemon import malloc
 from swarmlet.daemon.raftlink import RaftLink
 from swarmlet.identity import ClusterClock, Credentials, Gate, KeyPair, KnownNode, TrustBundle
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.model import NodeId
-from swarmlet.session import ManagerView
 from swarmlet.streams.accepting import accept_all
 from swarmlet.transport import Framed, Protocol, Transport
-from swarmlet.waiting import limit_unsent
+from swarmlet.util.codec import pack
+from swarmlet.util.waiting import limit_unsent
 from tests.raft import kv
 
 CONFIGS = {"default": Config(), "lan": LAN, "wan": WAN, "edge": EDGE}

@@ -16,8 +16,8 @@ from typing import Any
 
 import msgpack
 
-from swarmlet import wire
-from swarmlet.codec import BadMessage
+from swarmlet.cluster import wire
+from swarmlet.util.codec import BadMessage
 
 FIRST = Path(__file__).parent / "golden" / "release-1"
 

@@ -17,11 +17,11 @@ from trio.testing import MockClock, memory_stream_pair
 from raft.config import Config
 from raft.machine import Committed
 from raft.messages import ServerId
-from swarmlet import wire
+from swarmlet.cluster import wire
+from swarmlet.cluster.session import ManagerView, RaftHello
 from swarmlet.daemon import raftlink
 from swarmlet.daemon.raftlink import SILENCE, RaftLink
 from swarmlet.model import NodeId
-from swarmlet.session import ManagerView, RaftHello
 from swarmlet.streams import tcpinfo
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.lab import eventually

@@ -9,7 +9,7 @@ from raft.driver import HOLD
 from raft.messages import NUMBER_MAX, AppendEntries, Entry, Heartbeat, Message, ReadReply, ServerId
 from raft.outbox import Outbox
 from raft.proposals import COMMAND_BYTES_MAX, pack_commands
-from swarmlet import wire
+from swarmlet.cluster import wire
 from swarmlet.transport.protocols import RULES, Protocol
 from tests.raft.cluster import LATENCY, Cluster, Member, cluster
 

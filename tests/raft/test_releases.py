@@ -15,8 +15,8 @@ from raft.machine import Committed
 from raft.messages import Entry, HardState, ServerId
 from raft.proposals import pack_commands, unpack_commands
 from raft.records import Write
-from swarmlet import wire
-from swarmlet.store import Store
+from swarmlet.cluster import wire
+from swarmlet.cluster.store import Store
 from tests.lab import eventually
 from tests.raft import kv, node, nodes
 from tests.raft.cluster import CLUSTER, KEY

@@ -20,7 +20,7 @@ from swarmlet.runtime.logentries import parse_entries, parse_entry
 from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
 from swarmlet.runtime.logreader import READ_BYTES
 from swarmlet.runtime.logs import BULK_BYTES, read_pieces, wait_for_turn
-from swarmlet.waiting import CROWD_AT_ONCE
+from swarmlet.util.waiting import CROWD_AT_ONCE
 from tests.lab import eventually
 from tests.runtime.lab import lines_in
 

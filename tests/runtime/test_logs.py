@@ -31,7 +31,7 @@ from swarmlet.runtime.logrequest import found_address
 from swarmlet.runtime.logs import parse_time, read_pieces
 from swarmlet.runtime.pump import Poller
 from swarmlet.runtime.spec import LogConfig, LogServer
-from swarmlet.waiting import Stopped
+from swarmlet.util.waiting import Stopped
 from tests.lab import eventually
 from tests.runtime.lab import Lab, lines_in, lines_of, output, wait_for_output
 

@@ -7,10 +7,10 @@ from dataclasses import replace
 from swarmlet.agent import container
 from swarmlet.agent.hostfiles import HostFiles
 from swarmlet.agent.templates import Place, fill_in
+from swarmlet.cluster.session import TaskAssignment
 from swarmlet.images.config import ImageConfig
 from swarmlet.runtime.seccomp import Filters
 from swarmlet.runtime.spec import ContainerSpec
-from swarmlet.session import TaskAssignment
 from tests.runtime.recorder import UNIFIED, make
 
 HOST = replace(UNIFIED, landlock=6, apparmor=True)

@@ -17,7 +17,8 @@ from typing import Any, cast
 import trio
 
 from swarmlet.api.calls.exchange import Body, Peer, Query, Request, Response, Streamed, gathered
-from swarmlet.codec import unpack_untrusted
+from swarmlet.cluster.session import Kind, Report, TaskAssignment
+from swarmlet.cluster.state import SCHEMA
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
@@ -25,9 +26,8 @@ from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.control import Control
 from swarmlet.manager.pins import Pinned
 from swarmlet.model import Cluster, ClusterId, NodeId, Observation, Role, TaskState
-from swarmlet.session import Kind, Report, TaskAssignment
-from swarmlet.state import SCHEMA
 from swarmlet.swim.knobs import read_settings
+from swarmlet.util.codec import unpack_untrusted
 from tests.api.fake import H1, Fake
 from tests.manager.leading import lead
 from tests.manager.world import World

@@ -19,12 +19,12 @@ import pytest
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import read_node_spec
 from swarmlet.api.convert.service import read_service_spec
-from swarmlet.codec import pack
+from swarmlet.cluster.state import Change, Guard, Put
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Network, NetworkId, Node, NodeId, Service, ServiceId, Table
 from swarmlet.model.networkchecks import check_network_spec
 from swarmlet.model.validation import check_node, check_service
-from swarmlet.state import Change, Guard, Put
+from swarmlet.util.codec import pack
 from tests.seeds import IS_LONG, fresh
 from tests.specs import documents
 from tests.specs.leader import Leader, leader

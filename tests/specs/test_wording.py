@@ -12,8 +12,8 @@ import pytest
 from swarmlet.agent.standalone.records import Pool
 from swarmlet.api.convert.network import write_unused
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
+from swarmlet.cluster.state import Draft
 from swarmlet.manager import levels
-from swarmlet.state import Draft
 from tests.specs.leader import Leader, leader
 
 BARE: dict[str, Any] = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "a"}}}

@@ -17,9 +17,9 @@ from swarmlet.api.convert.node import read_node_spec
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.api.convert.swarm import read_cluster_spec
-from swarmlet.codec import pack, unpack_untrusted
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import ClusterSpec
+from swarmlet.util.codec import pack, unpack_untrusted
 from tests.specs import documents
 from tests.specs.hosting import build
 from tests.specs.leader import Leader

@@ -19,7 +19,7 @@ from swarmlet.stack.payloads import Earlier, read_earlier
 from swarmlet.stack.probes import write_probe
 from swarmlet.stack.tree import Findings
 from swarmlet.stack.yamltext import read_documents
-from tests.ingress.pairs import pair
+from tests.addons.ingress.pairs import pair
 
 
 def read(text: str, earlier: Earlier | None = None) -> tuple[list[Stack], list[str]]:

@@ -11,8 +11,8 @@ import trio
 
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.engine import Engine
-from swarmlet.boundary import Boundary
 from swarmlet.images.store import ImageStore
+from swarmlet.util.boundary import Boundary
 from tests.doubles import no_swarm
 from tests.images.busybox import busybox_rootfs
 from tests.runtime.lab import Lab, make_layer

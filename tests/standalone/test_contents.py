@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from swarmlet.images.manifest import OCI_INDEX
+from tests.addons.scan.test_osv import record, since
 from tests.images.making import docker_archive, make_image, make_index, oci_archive, tar_of
-from tests.inventory.test_osv import record, since
 from tests.standalone.box import box
 
 pytestmark = pytest.mark.level5

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from swarmlet.agent.standalone import copier
-from swarmlet.waiting import Stopped
+from swarmlet.util.waiting import Stopped
 
 
 def test_after_an_upgrade_the_daemon_copies_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,7 +32,7 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import run_stoppable
+from swarmlet.util.waiting import run_stoppable
 from tests.lab import eventually
 from tests.standalone.engines import open_engine
 

@@ -10,8 +10,8 @@ import trio
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.standalone import latedisks
 from swarmlet.daemon.ground import wait_for_state_disks
+from tests.e2e.cluster import swarm
 from tests.lab import eventually
-from tests.swarm.cluster import swarm
 
 
 def test_what_is_mounted_at_boot():

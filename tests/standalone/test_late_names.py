@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarmlet.agent.latenames import completed
+from tests.e2e.cluster import swarm
 from tests.lab import eventually
-from tests.swarm.cluster import swarm
 
 LEASE = "search shop.lan\nnameserver 127.0.0.7\n"
 

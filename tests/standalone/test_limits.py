@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from swarmlet.runtime.host import probe
+from tests.e2e.cluster import swarm
 from tests.lab import Host, eventually
 from tests.standalone.box import both_clients, box
-from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
 

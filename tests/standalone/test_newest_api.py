@@ -10,9 +10,9 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.e2e.cluster import swarm
 from tests.lab import Host, eventually
 from tests.standalone.box import Box, box
-from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
 

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
+from tests.e2e.cluster import swarm
 from tests.lab import eventually
 from tests.standalone.box import both_clients, box
-from tests.swarm.cluster import swarm
 
 pytestmark = pytest.mark.level5
 

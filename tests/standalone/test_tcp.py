@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.cluster import wait_listening
 from tests.lab import Lab
 from tests.standalone.box import Box
-from tests.swarm.cluster import wait_listening
 
 pytestmark = pytest.mark.level5
 #: Makes a CA, and certificates of it for $1 as server and for a client; and a stranger's.

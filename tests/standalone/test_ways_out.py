@@ -15,7 +15,6 @@ from overlay.desired import desired
 from overlay.naming import Naming
 from overlay.resources import Route
 from overlay.topology import Topology, Underlay
-from swarmlet import codec
 from swarmlet.agent.localtopology import local_sandbox
 from swarmlet.agent.standalone import networks as nets
 from swarmlet.agent.standalone import ports, routing
@@ -27,6 +26,7 @@ from swarmlet.agent.standalone.records import Attachment, LocalNetwork, PortRequ
 from swarmlet.api.convert.create import read_create, read_endpoint
 from swarmlet.cli.parsing import parse_endpoint
 from swarmlet.fields.reader import Fields
+from swarmlet.util import codec
 from tests.api.fake import FakeSupervisor, engine_of
 from tests.standalone.test_networks import YARD, record
 

@@ -20,19 +20,20 @@ from typing import get_args
 
 import trio
 
+from swarmlet.cluster.wire import Kinds
 from swarmlet.swim.config import PRESETS
 from swarmlet.swim.gossip import Gossip
 from swarmlet.swim.messages import Address, MemberId, Message, StreamMessage
 from swarmlet.swim.sealing import Keyring
 from swarmlet.swim.streams import STREAM_ERRORS
 from swarmlet.swim.views import Transition
-from swarmlet.wire import Kinds
 
 KEYS = Keyring(b"group", {1: bytes(range(32))}, 1)
 FRAME_BYTES_MAX = 1 << 20
 
 
-#: The daemon's table (swarmlet/wire.py) has those of all protocols, and would bring their code.
+#: The daemon's table (swarmlet/cluster/wire.py) has those of all protocols, and would bring their
+#: code.
 WIRE = Kinds(dict(enumerate(dict.fromkeys((*get_args(Message), *get_args(StreamMessage))), 32)))
 
 

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 
 import trio
 
-from swarmlet.codec import pack, unpack_untrusted
 from swarmlet.swim.config import LAN, TICK, Config
 from swarmlet.swim.gossip import Gossip
 from swarmlet.swim.messages import Address, Codec, MemberId, Message, State, StreamMessage
 from swarmlet.swim.sealing import Keyring
 from swarmlet.swim.streams import STREAM_ERRORS
+from swarmlet.util.codec import pack, unpack_untrusted
 
 KEYS = {epoch: bytes([epoch]) * 32 for epoch in range(1, 10)}
 

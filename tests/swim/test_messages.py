@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet import wire
-from swarmlet.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.cluster import wire
 from swarmlet.swim.messages import (
     ACCUSERS_MAX,
     ANYBODY,
@@ -39,6 +38,7 @@ from swarmlet.swim.messages import (
     first_incarnation,
     size_of,
 )
+from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 from tests.swim.group import Frame, PlainCodec
 
 CODEC = PlainCodec()

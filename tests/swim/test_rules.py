@@ -313,7 +313,7 @@ def fails(script: str, place: Path) -> bool:
 def place(tmp_path: Path) -> Path:
     """A copy of the protocol, beside the tests as they are."""
     shutil.copytree(ROOT / "swarmlet" / "swim", tmp_path / "swarmlet" / "swim")
-    for file in ("__init__.py", "quickclass.py", "sixaddresses.py"):
+    for file in ("__init__.py", "records.py", "ipv6.py"):
         shutil.copy(ROOT / "swarmlet" / file, tmp_path / "swarmlet")
     (tmp_path / "tests").symlink_to(ROOT / "tests")
     return tmp_path

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 
 import trio.testing
 
-from swarmlet.quickclass import dataclass
+from swarmlet.cluster.wire import Kinds, all_types
 from swarmlet.swim.messages import Message, Ping, State
-from swarmlet.wire import Kinds, all_types
+from swarmlet.util.records import dataclass
 from tests.swim.group import eventually, group
 
 PING = next(kind for kind, cls in all_types().items() if cls is Ping)

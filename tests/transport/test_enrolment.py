@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 import trio
 
-from swarmlet import wire
+from swarmlet.cluster import wire
 from swarmlet.identity import (
     CertificateAuthority,
     Credentials,

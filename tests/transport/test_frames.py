@@ -11,13 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, memory_stream_pair, wait_all_tasks_blocked
 
-from swarmlet import wire
-from swarmlet.codec import BadMessage
+from swarmlet.cluster import wire
 from swarmlet.identity import Issued, JoinPending, JoinRefused, TrustBundle, TrustRequest
 from swarmlet.identity.messages import JoinFault
 from swarmlet.transport import EndOfStream, FrameStream, Peer, Protocol, StreamBroken
 from swarmlet.transport.framing import AT_ONCE_MAX
 from swarmlet.transport.protocols import PROGRESS_BYTES, QUEUE_BYTES_MAX, RULES
+from swarmlet.util.codec import BadMessage
 from tests.identity.test_certificates import mutated
 
 PEER = Peer(protocol=Protocol.SESSION, address=("192.0.2.7", 7947), node="n" * 26)

@@ -1,4 +1,4 @@
-"""A connection has the round trips that its line needs; tests/swarm has a real one."""
+"""A connection has the round trips that its line needs; tests/e2e has a real one."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 import trio
 
-from swarmlet.session import Heartbeat
+from swarmlet.cluster.session import Heartbeat
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import Protocol, Raw
 from tests.identity.makers import Cluster

@@ -34,12 +34,12 @@ from swarmlet.agent.standalone.records import (
     Limits,
 )
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.model import Desired
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import Kind, TaskAssignment
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -58,9 +58,9 @@ from swarmlet.agent.standalone.volumemounts import DEATH_SECONDS
 from swarmlet.files.durable import sync_folder
 from swarmlet.files.heap import moving_files
 from swarmlet.images.files import open_pipe
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
-from swarmlet.waiting import run_long
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import run_long
 
 #: Archives in the making at once; each has a thread, also while its client does not read.
 ARCHIVES_MAX = 64

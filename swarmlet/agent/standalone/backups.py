@@ -25,7 +25,7 @@ from swarmlet.files.trees import remove_all
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.stillness import standing_still
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import run_long, run_until
+from swarmlet.util.waiting import run_long, run_until
 
 #: Seconds without progress after which paused containers are resumed and the backup fails. The
 #: kernel takes 45 to break the lease that a paused file server has on a file.

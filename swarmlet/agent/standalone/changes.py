@@ -23,8 +23,8 @@ from swarmlet.agent.standalone.tarout import TarOut, check_depth, header_of, ope
 from swarmlet.files.trees import sorted_names
 from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.images.tarstream import DEPTH_MAX
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.rootfs import MTAB
+from swarmlet.util.records import dataclass
 
 #: Changes that are listed at most; the rest is left out.
 CHANGES_MAX = 200_000

@@ -22,7 +22,7 @@ from swarmlet.images.config import History, ImageConfig
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.store import ImageStore
 from swarmlet.runtime.rootfs import MTAB
-from swarmlet.waiting import run_stoppable
+from swarmlet.util.waiting import run_stoppable
 
 
 async def commit(

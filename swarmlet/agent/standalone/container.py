@@ -16,7 +16,7 @@ from swarmlet.agent.standalone.records import ContainerRecord, PublishedPort
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import File
 from swarmlet.runtime.state import ContainerState
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 #: Seconds that a stop waits for a start, before it ends that start.
 START_PATIENCE = 5.0

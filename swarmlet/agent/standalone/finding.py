@@ -13,9 +13,9 @@ from swarmlet.agent.standalone.holdings import Holdings
 from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.records import NO_NETWORK, ContainerConfig, ContainerRecord, Ended
 from swarmlet.agent.standalone.store import DamagedRecord
-from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.validation import is_container_id
+from swarmlet.util.numerals import SHORT_ID
 
 logger = logging.getLogger(__name__)
 

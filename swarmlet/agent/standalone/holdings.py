@@ -44,19 +44,19 @@ from swarmlet.agent.standalone.sandboxes import Sandboxes
 from swarmlet.agent.standalone.starting import Starter
 from swarmlet.agent.standalone.table import Table, VolumeUsers
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.boundary import UNMARKED, Boundary
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.files.spares import Spares
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.model import Desired
 from swarmlet.model.attachments import takes_ipv6
+from swarmlet.runtime.diskusage import measure_usage
 from swarmlet.runtime.rootfs import MOUNTS
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.session import Kind, TaskAssignment
-from swarmlet.treesizes import measure_usage
-from swarmlet.waiting import Bell, run_long
+from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 

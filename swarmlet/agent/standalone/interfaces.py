@@ -28,7 +28,7 @@ from swarmlet.agent.standalone.store import DamagedRecord, read_record
 from swarmlet.agent.surroundings import NAMING
 from swarmlet.docker.switches import NO, YES
 from swarmlet.model.lans import PARENT_OPTION, card_of
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 logger = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 from swarmlet.agent.standalone.records import OF_CONTAINER, ContainerRecord, Restart, RestartPolicy
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 PAUSE_MIN, PAUSE_MAX = 0.1, 60.0
 #: A run of so many seconds was no crash at the start.

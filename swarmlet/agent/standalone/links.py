@@ -9,8 +9,8 @@ from swarmlet.agent.standalone.errors import Conflict, NoSuch
 from swarmlet.agent.standalone.ports import expand_exposed
 from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerRecord
 from swarmlet.agent.standalone.table import Table
-from swarmlet.numerals import SHORT_ID
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.records import dataclass
 
 #: Variables of the other container that say nothing about it.
 _NOT_TOLD = ("HOME", "PATH")

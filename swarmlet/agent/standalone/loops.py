@@ -48,7 +48,7 @@ from swarmlet.agent.standalone.startfailures import start_failure
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import Status
 from swarmlet.runtime.values import changed
-from swarmlet.waiting import wait_any
+from swarmlet.util.waiting import wait_any
 
 logger = logging.getLogger(__name__)
 

@@ -34,7 +34,7 @@ from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.runtime.mounttable import is_shared, mounts_around, read_mountinfo
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
-from swarmlet.waiting import Bell, run_long
+from swarmlet.util.waiting import Bell, run_long
 
 logger = logging.getLogger(__name__)
 

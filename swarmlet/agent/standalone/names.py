@@ -9,7 +9,7 @@ import random
 import re
 from collections.abc import Collection
 
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 #: Docker's rule (daemon/names/names.go); volumes have the same.
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+\Z")

@@ -57,12 +57,12 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.standalone.unstored import Store
+from swarmlet.cluster.session import HostView, Kind, NetworkView
 from swarmlet.files.durable import is_disk_full
 from swarmlet.files.spares import Spares
 from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION
 from swarmlet.model.overlaps import BySubnet
 from swarmlet.model.subnets import hides, size_in
-from swarmlet.session import HostView, Kind, NetworkView
 
 logger = logging.getLogger(__name__)
 

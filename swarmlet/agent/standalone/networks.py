@@ -55,7 +55,7 @@ from swarmlet.docker.switches import NO
 from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, needs_ipv6, takes_ipv6
 from swarmlet.model.lans import flag_of
 from swarmlet.model.subnets import ends_of, free_subnet
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 #: A range of addresses, and the length of the subnets that new networks get of it.
 SubnetPool: TypeAlias = tuple[IPNetwork, int]

@@ -31,9 +31,9 @@ from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.agent.standalone.networks import FULL_ID, names_of
 from swarmlet.agent.standalone.records import Attachment, ContainerRecord
 from swarmlet.agent.standalone.table import Table
+from swarmlet.cluster.session import EndpointView
 from swarmlet.model import endpoint_id
 from swarmlet.model.subnets import ipv6_beside
-from swarmlet.session import EndpointView
 
 logger = logging.getLogger(__name__)
 

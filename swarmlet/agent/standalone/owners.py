@@ -6,7 +6,7 @@ numbers (user_namespaces(7)). Archives carry the container's. Pure.
 
 from __future__ import annotations
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: What the kernel shows for an owner who has no number (/proc/sys/kernel/overflowuid).
 NOBODY = 65534

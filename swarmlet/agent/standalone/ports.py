@@ -18,7 +18,7 @@ from swarmlet.agent.standalone.records import (
     PortRequest,
     PublishedPort,
 )
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 ANY_IPV4, ANY_IPV6 = routing.ANY[4], routing.ANY[6]
 #: Docker's option of a network: the address of the host that its ports are published on.

@@ -14,7 +14,7 @@ from pathlib import Path
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.files.spares import Spares
-from swarmlet.texts import shared_labels, shared_texts
+from swarmlet.util.texts import shared_labels, shared_texts
 
 #: Files in the folder of a container, which has one of them.
 KEPT, FLEETING = "record", "fleeting"

@@ -1,8 +1,8 @@
 """Containers, networks and volumes of this host alone, as they stand on its disk.
 
 Pure. What a user asked for is a `ContainerConfig`, with the image's own words already merged in; it
-never changes but by `update` and `rename`. These records are stored (swarmlet.codec): fields are
-append-only. Sizes are bytes, times seconds since 1970, durations seconds.
+never changes but by `update` and `rename`. These records are stored (swarmlet.util.codec): fields
+are append-only. Sizes are bytes, times seconds since 1970, durations seconds.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
 from swarmlet.model import Healthcheck, Ulimit
 from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of, wire_of
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Where LocalNetworks is, in the state folder.
 NETWORKS_FILE = "local/networks"

@@ -26,11 +26,11 @@ from pathlib import Path
 from typing import TypeAlias
 
 from swarmlet.agent.standalone.owners import HOST_OWNERS, Owners
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.overlayfs import VOLATILE_MARK, mount_options
 from swarmlet.runtime.pids import is_same_process
 from swarmlet.runtime.rootfs import MOUNTS, MTAB
 from swarmlet.runtime.subpath import LINKS_MAX, part_of
+from swarmlet.util.records import dataclass
 
 # asm-generic/unistd.h; linux/openat2.h; linux/sched.h; linux/mount.h
 SYS_OPENAT2 = 437

@@ -21,7 +21,7 @@ import trio
 from swarmlet.agent.standalone import volumemounts
 from swarmlet.runtime.mounttable import Line, mount_of, mounts_around, read_mountinfo
 from swarmlet.runtime.subpath import LINKS_MAX
-from swarmlet.waiting import Together, run_until
+from swarmlet.util.waiting import Together, run_until
 
 logger = logging.getLogger(__name__)
 

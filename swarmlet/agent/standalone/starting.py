@@ -85,14 +85,14 @@ from swarmlet.images.errors import BlobNotFound, ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.whole import complete_image
-from swarmlet.numerals import SHORT_ID
 from swarmlet.runtime import quota
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import MACHINE_IMAGE
 from swarmlet.runtime.failures import QUOTA_ADVICE
 from swarmlet.runtime.rootfs import Place, texts, upper_of
 from swarmlet.runtime.state import ContainerState
-from swarmlet.waiting import run_stoppable
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.waiting import run_stoppable
 
 logger = logging.getLogger(__name__)
 

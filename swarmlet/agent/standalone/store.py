@@ -1,17 +1,17 @@
 """Records of this host alone, each in a file of its own.
 
-Sync: call it in a worker thread. A file is magic, version and the record (swarmlet.codec). Only the
-daemon's user can read it: an environment may hold passwords.
+Sync: call it in a worker thread. A file is magic, version and the record (swarmlet.util.codec).
+Only the daemon's user can read it: an environment may hold passwords.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from swarmlet.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.files.durable import is_damage, write_atomically
 from swarmlet.files.spares import Spares
 from swarmlet.files.trees import remove_all
+from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 
 MAGIC = b"SWLL"
 VERSION = 1

@@ -10,9 +10,9 @@ from swarmlet.agent.standalone.container import Container
 from swarmlet.agent.standalone.errors import Invalid, NoSuch
 from swarmlet.agent.standalone.records import ContainerRecord, MountKind
 from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.prefixes import ByPrefix
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.prefixes import ByPrefix
 
 
 class Table(ByPrefix[Container]):

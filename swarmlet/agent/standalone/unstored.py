@@ -17,7 +17,7 @@ import trio
 
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.agent.standalone.table import Table
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
 

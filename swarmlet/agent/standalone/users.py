@@ -8,8 +8,8 @@ from contextlib import suppress
 from swarmlet.agent.standalone.errors import Invalid
 from swarmlet.agent.standalone.rootfs import open_in
 from swarmlet.fields.users import split_user
-from swarmlet.numerals import is_number
 from swarmlet.runtime.accounts import GROUP, PASSWD, entries_of
+from swarmlet.util.numerals import is_number
 
 #: Of an /etc/passwd: it may be anything.
 USERS_BYTES_MAX = 1 << 20

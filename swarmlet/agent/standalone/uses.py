@@ -7,8 +7,8 @@ from collections.abc import Container, Iterable, Iterator
 from overlay.topology import Listener
 from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.standalone.ports import Use
+from swarmlet.cluster.session import ClusterView, Kind, ServiceView, TaskAssignment
 from swarmlet.model import Desired
-from swarmlet.session import ClusterView, Kind, ServiceView, TaskAssignment
 
 
 def uses_of_assignment(

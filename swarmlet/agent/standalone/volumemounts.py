@@ -22,7 +22,7 @@ import trio
 from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.volumeoptions import FileSystem
 from swarmlet.runtime.mounttable import mounts_below, read_mountinfo
-from swarmlet.waiting import Together
+from swarmlet.util.waiting import Together
 
 #: Seconds that a server has to answer, and that the kernel has to let go of one.
 PATIENCE = 30.0

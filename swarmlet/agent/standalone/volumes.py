@@ -33,8 +33,8 @@ from swarmlet.agent.volumeoptions import FileSystem, is_masked, masked, read_opt
 from swarmlet.files.durable import sync_folder
 from swarmlet.files.trees import remove_all, size_of
 from swarmlet.runtime import quota
-from swarmlet.texts import shared_labels
-from swarmlet.waiting import Turns
+from swarmlet.util.texts import shared_labels
+from swarmlet.util.waiting import Turns
 
 RECORD, DATA = "volume", "_data"
 NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}\Z")

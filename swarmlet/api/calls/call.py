@@ -15,8 +15,8 @@ from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.exectable import ExecTable
 from swarmlet.api.containers.projects import Projects
 from swarmlet.manager.errors import Unavailable
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.util.records import dataclass
 
 if TYPE_CHECKING:
     from swarmlet.manager.view import View

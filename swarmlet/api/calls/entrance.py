@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from swarmlet.api.calls.clients import CLIENTS_MAX
-from swarmlet.waiting import FairTurns
+from swarmlet.util.waiting import FairTurns
 
 #: Connections that begin in one turn of the loop.
 AT_ONCE: Final = 2

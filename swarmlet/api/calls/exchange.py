@@ -29,10 +29,10 @@ from swarmlet.docker.times import parse_nanoseconds, parse_timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.model import NodeId, Role
-from swarmlet.numerals import is_number
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.hangups import wait_hung_up
-from swarmlet.waiting import Stopped, run_until
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Stopped, run_until
 
 #: For the rest of an upload whose client has sent all of it, and waits for no answer.
 LEFT_SECONDS = 2.0

@@ -43,7 +43,7 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     error_response,
 )
-from swarmlet.h11stream import read_headers, write_headers
+from swarmlet.util.httpstream import read_headers, write_headers
 
 logger = logging.getLogger(__name__)
 

@@ -21,12 +21,12 @@ from swarmlet.api.calls.exchange import RawStream
 from swarmlet.api.calls.upstream import Broken, Reusable, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
-from swarmlet.quickclass import dataclass
 from swarmlet.streams.keepalive import allow_pause
 from swarmlet.streams.tcpinfo import has_arrived, round_trip
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.errors import BROKEN
-from swarmlet.waiting import Bell, Stopped, run_unless, wait_any
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell, Stopped, run_unless, wait_any
 
 #: In all, and to one node: a leader holds those of all its workers.
 KEPT_MAX, KEPT_PER_NODE_MAX = 16, 2

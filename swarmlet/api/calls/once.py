@@ -27,7 +27,7 @@ from swarmlet.api.calls.exchange import (
     json_response,
 )
 from swarmlet.manager.errors import ControlError, SpecError
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 REPEATED_HEADER: Final = "swarmlet-repeated"
 AFTER_HEADER: Final = "swarmlet-after"

@@ -39,9 +39,9 @@ from swarmlet.api.calls.upstream import (
 )
 from swarmlet.manager.errors import ControlError, Unavailable, Unclear
 from swarmlet.model import NodeId, Role
-from swarmlet.numerals import is_number
 from swarmlet.streams.splicing import splice
-from swarmlet.waiting import Stopped, run_unless, wait_any
+from swarmlet.util.numerals import is_number
+from swarmlet.util.waiting import Stopped, run_unless, wait_any
 
 #: How long a leader is waited for where no majority is known to elect one, and
 #: the pause between two tries.

@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.api.calls.exchange import Begin, Headers, Request, values_of
 from swarmlet.api.calls.upstream import Broken, Head, Upstream, end_to_end
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 
 
 async def relay(

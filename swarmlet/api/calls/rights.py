@@ -27,7 +27,7 @@ from typing import TypeAlias
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.model import Role
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 class Right(enum.Enum):

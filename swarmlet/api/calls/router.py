@@ -64,7 +64,7 @@ from swarmlet.images.errors import (
 )
 from swarmlet.manager.errors import ControlError, NotFound, SpecError, Unavailable, Unclear
 from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, explained
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 
 if TYPE_CHECKING:
     from swarmlet.manager.view import View

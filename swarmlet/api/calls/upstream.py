@@ -15,8 +15,8 @@ import trio
 
 from swarmlet.api.calls.exchange import Body, Headers, RawStream, values_of
 from swarmlet.fields.jsontext import parse_json
-from swarmlet.h11stream import FAULTS, ClientStream, read_headers, write_headers
-from swarmlet.quickclass import dataclass
+from swarmlet.util.httpstream import FAULTS, ClientStream, read_headers, write_headers
+from swarmlet.util.records import dataclass
 
 #: The header of a forwarded request: the id of the node that forwarded it.
 FORWARDED = "swarmlet-forwarded"

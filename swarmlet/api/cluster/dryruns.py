@@ -17,6 +17,7 @@ from swarmlet.api.cluster.services import check_spec, preview_images
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.service import read_service_spec
+from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.reader import Fields
 from swarmlet.manager import levels, payloads
 from swarmlet.manager.placement import first_unmet
@@ -24,7 +25,6 @@ from swarmlet.manager.ports import Ports
 from swarmlet.model import Config, Secret, Service, Table
 from swarmlet.model.networkchecks import check_network_spec
 from swarmlet.model.validation import check_service
-from swarmlet.state import ClusterState, Draft
 
 
 async def service(call: Call) -> Answer:

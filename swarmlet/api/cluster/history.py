@@ -33,7 +33,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.identifiers import row_id
 from swarmlet.model.localvolumes import is_bound, is_replaced_when_lost
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Ends in a row that make a loop.
 LOOP_ENDS = 3

@@ -39,6 +39,7 @@ from swarmlet.api.containers.logoptions import (
 )
 from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
+from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.loglines import (
     CONTAINER,
     LEFT_OUT,
@@ -65,8 +66,7 @@ from swarmlet.model import (
     TaskTemplate,
 )
 from swarmlet.runtime.logentries import Entries
-from swarmlet.state import ClusterState
-from swarmlet.waiting import wait_in_crowd
+from swarmlet.util.waiting import wait_in_crowd
 
 #: A node's time to answer, and to say anything more when its logs are not followed.
 NODE_SECONDS = 5.0

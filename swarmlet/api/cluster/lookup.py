@@ -11,11 +11,11 @@ from typing import Any
 
 from swarmlet.api.cluster.history import Row, ids_beginning, in_places_of, rows_of
 from swarmlet.api.convert.task import task_name
+from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.payloads import listed
 from swarmlet.manager.view import View
 from swarmlet.model import Config, JoinToken, Network, Node, Object, Secret, Service
-from swarmlet.state import ClusterState
 
 
 def find_service(state: ClusterState, reference: str) -> Service:

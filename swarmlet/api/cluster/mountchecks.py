@@ -33,7 +33,7 @@ from swarmlet.model import (
     ServiceSpec,
     TaskState,
 )
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 #: Seconds that a node has for its answer, besides the time on the wire.
 ANSWER_SECONDS = 3.0

@@ -42,8 +42,8 @@ from swarmlet.manager.hosts import AllUsed, address_faults
 from swarmlet.manager.networks import default_ingress
 from swarmlet.manager.view import View
 from swarmlet.model import Network, NetworkId, Table, Task, TaskState
-from swarmlet.numerals import SHORT_ID
-from swarmlet.waiting import run_long
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.waiting import run_long
 
 
 async def list_networks(call: Call) -> Answer:

@@ -41,6 +41,7 @@ from swarmlet.api.convert.resources import discarded_of_service, with_swap_of
 from swarmlet.api.convert.service import read_service_spec, write_service
 from swarmlet.api.convert.task import state_of
 from swarmlet.api.convert.wording import with_wording, write_as_written
+from swarmlet.cluster.state import by_service
 from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.bindings import Bindings
@@ -65,7 +66,6 @@ from swarmlet.model import (
     TaskState,
 )
 from swarmlet.model.localvolumes import is_replaced_when_lost
-from swarmlet.state import by_service
 
 FILTERS = ("id", "label", "mode", "name", "runtime")
 MODES: Mapping[type, str] = {

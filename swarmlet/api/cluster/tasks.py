@@ -30,12 +30,12 @@ from swarmlet.api.convert.network import write_network_brief
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
 from swarmlet.api.host.turns import in_turns
+from swarmlet.cluster.state import ClusterState, by_service
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.fitting import version_id
 from swarmlet.manager.hosts import faults_by_task, holders_in
 from swarmlet.manager.view import View
 from swarmlet.model import Network, NetworkId, Replicated, Task, TaskId, TaskState
-from swarmlet.state import ClusterState, by_service
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
 #: As with Docker, also those that are wanted of no task.

@@ -12,7 +12,7 @@ from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Service, Task, TaskId, TaskState
 from swarmlet.model.identifiers import ID_CHARACTERS, is_row_of
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 #: A match of so many characters of an id is not by chance.
 PREFIX_MIN = 4

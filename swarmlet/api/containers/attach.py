@@ -24,7 +24,7 @@ from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logreader import LogEnd, end_of
 from swarmlet.runtime.logs import read_pieces
 from swarmlet.runtime.sessions import Session
-from swarmlet.waiting import wait_any
+from swarmlet.util.waiting import wait_any
 
 
 async def attach_websocket(call: Call) -> Answer:
@@ -63,7 +63,7 @@ async def attach_container(call: Call, *, framed: bool = True, everything: bool 
         stderr=stderr,
         # Others may go on typing, unless it was said that one input is all there is.
         ends_input=once and stdin,
-        detaches_at_end=query.flag("detachAtEnd"),  # our own, for swarmlet/cri
+        detaches_at_end=query.flag("detachAtEnd"),  # our own, for swarmlet/addons/cri
         keys=keys if found.config.tty else b"",
         framed=framed and not found.config.tty,
         only_watches=found.runs,

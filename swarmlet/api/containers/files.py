@@ -41,7 +41,7 @@ from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.whole import complete_image
-from swarmlet.waiting import Stopped, run_unless
+from swarmlet.util.waiting import Stopped, run_unless
 
 if TYPE_CHECKING:
     from swarmlet.agent.standalone.archives import PathStat

@@ -22,13 +22,13 @@ from swarmlet.agent.standalone.records import (
 )
 from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
 from swarmlet.api.host.turns import in_turns
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous
 from swarmlet.model.identifiers import digest_in
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.state import ContainerState, Status
-from swarmlet.session import Kind, TaskAssignment
+from swarmlet.util.records import dataclass
 
 PHASES = {
     Status.CREATING: Phase.CREATED,

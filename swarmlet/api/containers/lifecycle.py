@@ -54,7 +54,7 @@ from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.runtime.others.programs import notices
 from swarmlet.runtime.spec import signal_number
-from swarmlet.waiting import Turns
+from swarmlet.util.waiting import Turns
 
 #: Longest that `stop` may wait for a container: more is for ever.
 GRACE_MAX = 100_000_000

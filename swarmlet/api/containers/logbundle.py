@@ -21,7 +21,7 @@ from swarmlet.api.calls.call import ENDED
 from swarmlet.api.calls.exchange import ApiError, Query, Request
 from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.containers.logoptions import LogOptions, parse_log_options
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 #: Kind, number of the log, and the length of what follows.
 HEAD = struct.Struct(">BII")

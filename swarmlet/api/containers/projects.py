@@ -13,7 +13,7 @@ from contextlib import contextmanager
 import trio
 
 from swarmlet.agent.standalone.records import PROJECT
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 ONE_OFF = "com.docker.compose.oneoff"
 #: Longest that a start waits for a listener.

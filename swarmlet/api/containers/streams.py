@@ -13,10 +13,10 @@ from swarmlet.api.calls.exchange import ApiError, RawStream
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 from swarmlet.docker.multiplexing import HEADER, STDERR, STDOUT
 from swarmlet.files.heap import give_back_gaps
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
-from swarmlet.waiting import Bell
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
 
 #: How long a terminal is waited for after the process has ended, and how much is taken then: a
 #: child of it may hold it open, and write on. It is far more than pipes hold.

@@ -37,9 +37,9 @@ from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
 from swarmlet.fields.reader import without_empty
 from swarmlet.model.lans import IPVLAN
 from swarmlet.model.subnets import length_of
-from swarmlet.numerals import SHORT_ID
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.records import dataclass
 
 #: The order of Docker's fields.
 _CONFIG = (

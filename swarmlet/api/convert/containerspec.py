@@ -23,8 +23,8 @@ from swarmlet.model import (
     Mount,
     MountType,
 )
-from swarmlet.numerals import is_number
 from swarmlet.runtime.validation import ID_MAX
+from swarmlet.util.numerals import is_number
 
 #: Docker's default for StopGracePeriod, which its client leaves out.
 STOP_GRACE_DEFAULT = 10.0

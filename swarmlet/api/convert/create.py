@@ -48,8 +48,8 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import HOST_GATEWAY, Healthcheck, Ulimit
 from swarmlet.model.validation import check_line
-from swarmlet.numerals import is_number
 from swarmlet.runtime.spec import RLIMITS
+from swarmlet.util.numerals import is_number
 
 PORTS_MAX = 65_535
 USERS = ("", "private", "host")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 Row: TypeAlias = dict[str, Any]
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from swarmlet.agent.standalone.records import Pool
+from swarmlet.cluster.session import NetworkView
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -31,8 +32,7 @@ from swarmlet.model.lans import LAN_MODES
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ends_of, ipv6_beside, length_of, size_in
 from swarmlet.model.validation import MTU_OPTION, SWARM_DRIVERS, VXLAN_OPTION, read_mtu
-from swarmlet.quickclass import dataclass
-from swarmlet.session import NetworkView
+from swarmlet.util.records import dataclass
 
 IPV6_MTU_MIN = 1280  # RFC 8200
 COUNT_MAX = 2**64 - 1  # of addresses: clients read it as a uint64

@@ -12,7 +12,7 @@ from typing import Any
 
 from swarmlet.fields.reader import Fields
 from swarmlet.model import Ulimit
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,8 +50,8 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.lans import FLAG_OPTION, FLAGS, LAN_MODES, PARENT_OPTION
 from swarmlet.model.validation import MTU_OPTION, read_mtu
-from swarmlet.numerals import SHORT_ID
-from swarmlet.quickclass import dataclass
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.records import dataclass
 
 BRIDGE, OVERLAY = "bridge", "overlay"
 NAME_CHARACTERS_MAX = 255

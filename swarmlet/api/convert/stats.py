@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from swarmlet.docker.times import timestamp
-from swarmlet.quickclass import dataclass
 from swarmlet.runtime.statistics import ContainerStats
+from swarmlet.util.records import dataclass
 
 MICROSECOND_NS = 1000
 

@@ -26,7 +26,7 @@ from swarmlet.model import (
     TaskState,
     last_words,
 )
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 #: What the log says of a task's end is shown behind its error, up to so many characters.
 ERROR_LINE_CHARACTERS = 200

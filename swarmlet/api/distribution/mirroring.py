@@ -21,7 +21,7 @@ from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.images.whole import find_image
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from typing import Protocol
 
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.transfer import BlobSource
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,7 +36,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import SOURCE_FAULTS, BlobSource, BlobStream
 from swarmlet.images.uploads import OutOfOrder, Upload, UploadNotFound
 from swarmlet.images.whole import fetch_named
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -10,7 +10,7 @@ from swarmlet.api.calls.exchange import Send
 from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.containers.streams import ClientLeft
 from swarmlet.api.host.images import registry_host, tell_of_image
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 
 if TYPE_CHECKING:
     from swarmlet.build.request import BuildRequest

@@ -13,9 +13,9 @@ import trio
 
 from swarmlet.agent.container import TASK_ID
 from swarmlet.api.backend import LocalNode
+from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.model import Desired
 from swarmlet.runtime.state import ContainerState
-from swarmlet.session import Kind, TaskAssignment
 
 #: Seconds after its end for which such a container is waited for, and between two looks.
 GONE_WITHIN, LOOK_EVERY = 5.0, 0.02

@@ -9,7 +9,7 @@ from swarmlet.api.containers.found import Found, users_of_images
 from swarmlet.images.catalog import is_pinned
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 
 async def users_in_the_way(

@@ -25,7 +25,7 @@ from swarmlet.build.kit.control import Control, Solving
 from swarmlet.build.kit.exporters import read_exporter
 from swarmlet.build.request import BuildRequest
 from swarmlet.grpc.connection import Status
-from swarmlet.waiting import wait_any
+from swarmlet.util.waiting import wait_any
 
 
 async def build_by_kit(call: Call, kit: Control) -> Answer:

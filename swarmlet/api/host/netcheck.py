@@ -23,7 +23,7 @@ from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.model import NodeId
-from swarmlet.waiting import Stopped, run_unless
+from swarmlet.util.waiting import Stopped, run_unless
 
 #: Seconds that a node has for its answer whatever gossip says, and between two looks at that.
 ANSWER_SECONDS, LOOK_SECONDS = 20.0, 1.0

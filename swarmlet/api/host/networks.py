@@ -68,13 +68,13 @@ from swarmlet.api.convert.standalone_network import (
     write_local_network,
 )
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
+from swarmlet.cluster.session import Kind, NetworkView
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import Conflicting, ControlError, NotFound, Unavailable
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
-from swarmlet.numerals import SHORT_ID
-from swarmlet.session import Kind, NetworkView
-from swarmlet.waiting import Turns
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.waiting import Turns
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 VALUES = {"type": "builtin|custom"}

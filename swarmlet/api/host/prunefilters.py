@@ -11,7 +11,7 @@ from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.api.calls.filters import Filters, matches_labels, parse_filters
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
-from swarmlet.numerals import parse_duration
+from swarmlet.util.numerals import parse_duration
 
 PRUNE_FILTERS = ("label", "label!", "until")
 

@@ -6,7 +6,7 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.filters import parse_filters, wants_true
 from swarmlet.api.calls.rights import Right
-from swarmlet.numerals import is_number
+from swarmlet.util.numerals import is_number
 
 SEARCH_MAX = 100
 

@@ -50,7 +50,7 @@ from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.model import ARCHITECTURES, Role
 from swarmlet.runtime import mounttable
 from swarmlet.runtime.mounttable import read_mountinfo
-from swarmlet.waiting import wait_in_crowd
+from swarmlet.util.waiting import wait_in_crowd
 
 #: The leader's time to send its counts for `info`, which must answer also without a leader.
 SUMMARY_SECONDS = 2.0

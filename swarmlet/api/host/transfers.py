@@ -30,7 +30,7 @@ from swarmlet.images.reference import (
 )
 from swarmlet.images.store import ImageStore
 from swarmlet.images.whole import complete_image
-from swarmlet.numerals import SHORT_ID
+from swarmlet.util.numerals import SHORT_ID
 
 if TYPE_CHECKING:
     from swarmlet.images.pushing import Departure

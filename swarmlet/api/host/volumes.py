@@ -44,7 +44,7 @@ from swarmlet.api.host.prunefilters import may_prune, tell_prune
 from swarmlet.api.host.turns import in_turns
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import Fields
-from swarmlet.treesizes import measure_trees
+from swarmlet.runtime.diskusage import measure_trees
 
 FILTERS = ("dangling", "driver", "label", "name")
 #: The label by which Docker marks a volume that nobody has named.

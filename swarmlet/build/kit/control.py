@@ -40,7 +40,7 @@ from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.results import Claim, no_claim
 from swarmlet.runtime.failures import explained
-from swarmlet.waiting import Bell
+from swarmlet.util.waiting import Bell
 
 if TYPE_CHECKING:
     from swarmlet.build.builder import Builder

@@ -24,7 +24,7 @@ from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.images.tarstream import XATTR_PREFIX
-from swarmlet.waiting import leaf_of
+from swarmlet.util.waiting import leaf_of
 
 DIFF_COPY = "/moby.filesync.v1.FileSend/DiffCopy"
 PIECE_BYTES = 32 * 1024

@@ -1,4 +1,4 @@
-"""BuildKit's messages, as far as they are used: numbers, names and kinds of their fields."""
+"""BuildKit's messages, as far as they are used: numbers, names and kinds of their fields. Pure."""
 
 from __future__ import annotations
 

@@ -15,8 +15,6 @@ import sys
 from swarmlet import VERSION as SWARMLET_VERSION
 from swarmlet.fields.errors import SpecError
 from swarmlet.files import trees
-from swarmlet.numerals import is_number
-from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.host import HostError
@@ -25,6 +23,8 @@ from swarmlet.runtime.oci.arguments import Options, UsageError, parse
 from swarmlet.runtime.oci.lifecycle import Runtime, now
 from swarmlet.runtime.oci.records import VERSION, Store
 from swarmlet.runtime.validation import is_container_id, signal_number
+from swarmlet.util.numerals import is_number
+from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import AnyCase, Field
-from swarmlet.plainjson import dumps
 from swarmlet.runtime import defaults
 from swarmlet.runtime.mounts import PROPAGATION, MountPoint
 from swarmlet.runtime.oci.mounts import read_id, read_mappings, read_mount
@@ -36,6 +35,7 @@ from swarmlet.runtime.validation import (
     validate_sysctls,
 )
 from swarmlet.runtime.values import field, named_value, value
+from swarmlet.util.plainjson import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,7 +13,6 @@ import stat
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.memory import memory_file
-from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import STREAM, Channel, recv_fd, send_fds
 from swarmlet.runtime.child import MASTER, READY
@@ -49,6 +48,7 @@ from swarmlet.runtime.plan import Clone, map_text
 from swarmlet.runtime.rootfs import KINDS
 from swarmlet.runtime.steps import JoinCgroup, wire
 from swarmlet.runtime.values import changed, named_value
+from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

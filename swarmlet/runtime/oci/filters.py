@@ -10,8 +10,8 @@ from __future__ import annotations
 import os
 
 from swarmlet import VERSION
-from swarmlet.plainjson import dumps
 from swarmlet.runtime.light import suppress
+from swarmlet.util.plainjson import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -12,13 +12,13 @@ import sys
 import time
 
 from swarmlet.files.trees import remove_tree
-from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import Channel
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
 from swarmlet.runtime.light import contextmanager, signal, suppress
 from swarmlet.runtime.oci.records import DEFAULT_PARENT, GO, START, Record, Store, state_of
 from swarmlet.runtime.steps import KillCgroup, RemoveCgroup, RemoveTree
+from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -16,11 +16,11 @@ from __future__ import annotations
 import fcntl
 import os
 
-from swarmlet.plainjson import dumps, loads
 from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.light import contextmanager, suppress
 from swarmlet.runtime.pids import read_stat
 from swarmlet.runtime.values import named_value
+from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

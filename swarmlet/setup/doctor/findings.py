@@ -7,7 +7,7 @@ from dataclasses import asdict
 from enum import Enum
 from typing import Any
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 
 class Status(Enum):

@@ -20,9 +20,9 @@ from overlay.nftables import LEGACY_TABLES, Nft, open_nft
 from overlay.passage import dropping
 from overlay.rtnetlink import NetlinkSocket
 from swarmlet.agent.cards import source_toward
-from swarmlet.quickclass import dataclass
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
 from swarmlet.setup.doctor.iptables import Packet, Table
+from swarmlet.util.records import dataclass
 
 WHY = "the traffic between nodes, from containers to the outside, and to published ports"
 #: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.

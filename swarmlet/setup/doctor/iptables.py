@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from swarmlet.quickclass import dataclass
+from swarmlet.util.records import dataclass
 
 STOPS = "DROP", "REJECT"
 #: A word, a text in quotes as comments are, or the two words that name flags of TCP.

@@ -10,8 +10,8 @@ from overlay import netlink, netns
 from overlay.naming import VXLAN, holds_bridge
 from overlay.rtnetlink import NetlinkSocket
 from swarmlet.api.client import Client, ClientError
-from swarmlet.quickclass import dataclass
 from swarmlet.setup.doctor.findings import NOT_TRIED
+from swarmlet.util.records import dataclass
 
 #: For an answer. The daemon itself waits a few for a leader that is away.
 ANSWER_SECONDS = 10.0

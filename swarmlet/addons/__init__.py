@@ -1,0 +1,7 @@
+"""Optional products. Each runs as a process of its own, and costs nothing while it is off.
+
+ingress/      an HTTP and HTTPS reverse proxy in front of services
+functions/    a gateway with the API of OpenFaaS
+cri/          the Container Runtime Interface, for a kubelet
+scan/         the packages in an image, and their known vulnerabilities
+"""

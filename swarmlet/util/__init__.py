@@ -1,0 +1,1 @@
+"""Small helpers that know nothing of containers or swarms, and that any package may import."""

@@ -1,0 +1,157 @@
+"""TLS for many hosts at one port, with certificates that come, change and are broken."""
+
+from __future__ import annotations
+
+import base64
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from unittest.mock import patch
+
+import pytest
+import trio
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from swarmlet.addons.ingress.certificates import read_hosts
+from swarmlet.addons.ingress.handshakes import Handshakes
+from swarmlet.api.calls.exchange import Request, Response
+from swarmlet.api.calls.listening import serve_http
+from tests.addons.ingress.pairs import pair, pair_of
+from tests.identity.damage import each_damaged
+
+
+@pytest.fixture
+async def server(nursery: trio.Nursery) -> tuple[Handshakes, int]:
+    async def respond(_: Request) -> Response:
+        return Response(200, b"hello")
+
+    handshakes = Handshakes()
+    port = await nursery.start(serve_http, "127.0.0.1", 0, respond, handshakes.context)
+    return handshakes, port
+
+
+@asynccontextmanager
+async def connect(port: int, host: str) -> AsyncIterator[trio.SSLStream[trio.SocketStream]]:
+    """As a client that shows what it gets, and trusts anyone."""
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+        secured = trio.SSLStream(stream, context, server_hostname=host)
+        await secured.do_handshake()
+        yield secured
+
+
+async def greet(port: int, host: str) -> tuple[list[str], int]:
+    async with connect(port, host) as stream:
+        return shown(stream)
+
+
+def shown(stream: trio.SSLStream[trio.SocketStream]) -> tuple[list[str], int]:
+    certificate = x509.load_der_x509_certificate(stream.getpeercert(binary_form=True))
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return names.get_values_for_type(x509.DNSName), certificate.serial_number - 1
+
+
+async def test_each_host_has_its_certificate_and_a_broken_one_is_its_own_harm(
+    server: tuple[Handshakes, int], caplog: pytest.LogCaptureFixture
+) -> None:
+    handshakes, port = server
+    shop, all_ = pair("shop.example.com"), pair("*.example.com", "example.com")
+    broken = pair("broken.example.org")[0] + pair("other")[1]
+    handshakes.take([("bad", broken), ("shop", b"".join(shop)), ("all", b"".join(all_[::-1]))])
+    assert "secret=bad: it has a private key that is not the one of its first cert" in caplog.text
+    for host, names in (
+        ("shop.example.com", ["shop.example.com"]),
+        ("WWW.example.com", ["*.example.com", "example.com"]),
+        ("example.com", ["*.example.com", "example.com"]),
+    ):
+        assert (await greet(port, host))[0] == names
+        assert handshakes.has_certificate(host.lower())
+    for host in ("broken.example.org", "a.www.example.com"):
+        assert not handshakes.has_certificate(host)
+        with pytest.raises(trio.BrokenResourceError) as refusal:
+            await greet(port, host)
+        assert "unrecognized name" in str(refusal.value.__cause__).lower().replace("_", " ")
+
+
+@pytest.mark.parametrize(
+    ("own", "wide", "name"), [(1, 1, "a.example"), (-1, 1, "*.example"), (-1, -1, "a.example")]
+)
+async def test_a_wildcard_stands_in_for_a_certificate_that_has_ended(
+    server: tuple[Handshakes, int], own: int, wide: int, name: str
+) -> None:
+    handshakes, port = server
+    new, old = pair("*.example", days=wide), pair("a.example", days=own)
+    handshakes.take([("new", b"".join(new)), ("old", b"".join(old))])
+    assert (await greet(port, "a.example"))[0] == [name]
+
+
+async def test_a_changed_certificate_ends_no_connection(server: tuple[Handshakes, int]) -> None:
+    handshakes, port = server
+    old, new = (b"".join(pair("a.example", number=number)) for number in (1, 2))
+    handshakes.take([("a", old)])
+    async with connect(port, "a.example") as before:
+        handshakes.take([("a.2", new), ("a", old)])
+        assert (await greet(port, "a.example"))[1] == 2, "the newest comes first"
+        await before.send_all(b"GET / HTTP/1.1\r\nHost: a.example\r\n\r\n")
+        assert b"200" in await before.receive_some()
+        assert shown(before)[1] == 1
+    handshakes.take([("a.3", new[:200]), ("a", old)])
+    assert (await greet(port, "a.example"))[1] == 1, "a broken new one changes nothing"
+
+
+@pytest.mark.parametrize(
+    ("pem", "reason"),
+    [
+        (b"", "no certificate"),
+        (pair("a")[0], "no private key"),
+        (pair("a")[1], "no certificate"),
+        (pair("a")[0] + pair("b")[1], "not the one of its first certificate"),
+        (b"0\x82\x01\x02", "not in PEM"),
+    ],
+)
+def test_what_is_wrong_with_a_certificate_is_said(pem: bytes, reason: str) -> None:
+    with pytest.raises(ValueError, match=reason):
+        read_hosts(pem)
+
+
+def test_files_of_windows_are_read() -> None:
+    text = b"".join(pair("A.example")).replace(b"\n", b"\r\n")
+    assert read_hosts(b"\xef\xbb\xbf" + text) == ("a.example",)
+
+
+def test_a_damaged_certificate_is_read_or_refused_in_words() -> None:
+    certificate, key = pair("a.example")
+    for der in each_damaged(ssl.PEM_cert_to_DER_cert(certificate.decode())):
+        with suppress(ValueError):
+            assert read_hosts(ssl.DER_cert_to_PEM_cert(der).encode() + key)
+
+
+def test_the_serial_number_0_is_taken() -> None:
+    certificate, key = pair("a.example")
+    der = ssl.PEM_cert_to_DER_cert(certificate.decode())
+    changed = der.replace(b"\2\1\2\2\1\1", b"\2\1\2\2\1\0", 1)  # version 3, then the serial
+    assert changed != der
+    assert read_hosts(ssl.DER_cert_to_PEM_cert(changed).encode() + key) == ("a.example",)
+
+
+def test_a_new_certificate_is_the_only_one_that_is_read() -> None:
+    handshakes = Handshakes()
+    old, kept, new = ((host, b"".join(pair(host))) for host in ("old", "kept", "new"))
+    handshakes.take([old, kept])
+    with patch("swarmlet.addons.ingress.handshakes.load_text") as load:
+        handshakes.take([new, kept])
+    assert load.call_count == 1
+    assert list(filter(handshakes.has_certificate, ("old", "kept", "new"))) == ["kept", "new"]
+
+
+def test_an_rsa_key_is_judged_by_a_signature_and_not_by_its_primes() -> None:
+    key = rsa.generate_private_key(65537, 2048)
+    certificate, secret = pair_of(key, "a.example")
+    assert read_hosts(certificate + secret) == ("a.example",)
+    first, *lines, last = secret.splitlines(keepends=True)
+    der, prime = base64.b64decode(b"".join(lines)), key.private_numbers().p
+    der = der.replace(prime.to_bytes(128), (prime - 1).to_bytes(128))
+    with pytest.raises(ValueError, match="private key that is damaged"):
+        read_hosts(certificate + first + base64.encodebytes(der) + last)

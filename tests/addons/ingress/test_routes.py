@@ -1,0 +1,44 @@
+"""Which route a request takes."""
+
+from __future__ import annotations
+
+import pytest
+
+from swarmlet.addons.ingress.routes import choose, read_routes
+from swarmlet.fields.errors import SpecError
+
+ROUTES = [
+    *read_routes("any", "/ 9000"),
+    *read_routes("shop", "shop.example.com, *.example.com/static 81"),
+    *read_routes("api", "shop.example.com/api/ 82, shop.example.com=/api/health 83"),
+    *read_routes("files", "shop.example.com/my%20files 84, shop.example.com=/a%20b 85"),
+]
+
+
+@pytest.mark.parametrize(
+    ("host", "path", "port"),
+    [
+        ("shop.example.com", "/", 80),
+        ("shop.example.com", "/api", 82),
+        ("shop.example.com", "/api/v1", 82),
+        ("shop.example.com", "/apis", 80),
+        ("shop.example.com", "/api/health", 83),
+        ("shop.example.com", "/static/a.css", 80),
+        ("shop.example.com", "/my files/a", 84),
+        ("shop.example.com", "/a b", 85),
+        ("www.example.com", "/static/a.css", 81),
+        ("www.example.com", "/", 9000),
+        ("a.www.example.com", "/static/a.css", 9000),
+        ("example.com", "/static/", 9000),
+    ],
+)
+def test_the_nearest_host_and_then_the_longest_path_count(host: str, path: str, port: int) -> None:
+    assert [route.port for route in choose(ROUTES, host, path)] == [port]
+
+
+@pytest.mark.parametrize("text", ["shop.example.com 80 81", "a b", "x 70000", "*a.example", "a:80"])
+def test_what_is_no_route_is_refused(text: str) -> None:
+    with pytest.raises(
+        SpecError, match=r"is not a route; write for example shop.example.com/api 8080"
+    ):
+        read_routes("web", text)
