@@ -25,13 +25,13 @@ The life of a change
    by netlink.py (whose only library is rtnetlink.py), nftables.py and /proc/sys, into a set of the
    same resources. 3 and 4 are done from there, until nothing differs; or NotConverged says what
    does.
-6. retirement.py says which flows and neighbours the kernel should forget: a map decides the next
-   connection, but the kernel remembers those before. announcing.py does the same for a LAN.
+6. staleflows.py says which flows and neighbours the kernel should forget: a map decides the next
+   connection, but the kernel remembers those before. arp.py does the same for a LAN.
    Where hundreds of sandboxes get new rules or have to forget, they do so in steps (backlog.py).
-   forgetting.py looks only at those that have talked to what changed (contacts.py).
+   flush.py looks only at those that have talked to what changed (contacts.py).
 7. names.views(topology) goes to Resolver.update(), which answers 127.0.0.11 in each sandbox.
 
-The looks and changes run in a thread with file descriptors of its own (apart.py), because
+The looks and changes run in a thread with file descriptors of its own (fdthread.py), because
 libnftables cannot live among more than a thousand.
 
 Every 30 seconds the whole host is read so. No step is undone when a later one
@@ -42,13 +42,13 @@ The life of a packet
 ====================
 
 Task a on host 1 connects to `http://web/`. The resolver says 10.1.0.100, a virtual IP. In a's own
-namespace the nft table (rulesets.py) makes it the next backend's address (virtual.py): 10.1.0.12
-on host 2. a asks for its MAC by ARP; on host 1's bridge of the network, vx0 answers from its
-neighbour table. The frame goes to vx0, whose forwarding table knows the VTEP of the MAC, and over
-the underlay to host 2, where the bridge's static table knows the port. (Where the kernel can, a
-program of eBPF with the same table takes the frame past both bridges: shortcuts.py.) The
-backend sees a's own address, and its answer comes back the same way; a's namespace turns the source
-into the virtual IP.
+namespace the nft table (rulesets.py) makes it the next backend's address (loadbalancer.py):
+10.1.0.12 on host 2. a asks for its MAC by ARP; on host 1's bridge of the network, vx0 answers from
+its neighbour table. The frame goes to vx0, whose forwarding table knows the VTEP of the MAC, and
+over the underlay to host 2, where the bridge's static table knows the port. (Where the kernel can,
+a program of eBPF with the same table takes the frame past both bridges: fastpath.py.) The backend
+sees a's own address, and its answer comes back the same way; a's namespace turns the source into
+the virtual IP.
 
 A client outside connects to port 8080 of host 3. The host's table picks a backend's address on
 the ingress network and sends the packet there through `swl-ingress`, source unchanged. In the
@@ -66,7 +66,7 @@ Invariants
 - In the host's namespace only interfaces with our alias, an nft table of ours for IPv4 and one for
   IPv6, two rules in each of Docker's chains for others, and routes and rules with our protocol
   number are ever touched. In a sandbox the same: its task may have its own, and where it manages
-  its network, what it has made of ours stays (leeway.py).
+  its network, what it has made of ours stays (selfmanaged.py).
 - The host's namespace holds two interfaces of ours, however many tasks there are; the bridges
   have namespaces of their own (desired.py), where no firewall of the host meets our frames.
   A network of this host alone adds one (hostlinks.py); by an internal one's nothing is forwarded.
@@ -75,7 +75,7 @@ Invariants
 - A sandbox's port accepts its own MAC only; the mesh accepts entry hosts' MACs only; VXLAN frames
   of our networks are accepted from the cluster's VTEPs only, and no sandbox can send any, but one
   on a LAN by a packet socket (underlay.py); nothing on the wire reaches 127/8.
-- No sandbox begins a connection by its host under an address of another network (senders.py).
+- No sandbox begins a connection by its host under an address of another network (antispoofing.py).
 - No sandbox gets the packets of another network by claiming an address: where networks share a
   link, neighbours are set and not asked for.
 - A port or virtual IP without backends refuses at once; it never hangs.
@@ -93,7 +93,7 @@ Where we differ
   kernel rather than assumed.
 - From our design's first draft: netlink and DNS messages are our own few hundred lines. pyroute2
   costs 12 MB and ten times the time (rtnetlink.py), so only short processes use it (tunnel.py,
-  witness.py); dnslib can be brought down by one packet (dns.py).
+  crosscheck.py); dnslib can be brought down by one packet (dns.py).
 
 What is left out
 ================
@@ -103,8 +103,8 @@ interfaces of a sandbox together (each has its own token bucket, shaping.py: the
 ifb). Forwarding is switched on, as by Docker, that of IPv6 where a network needs it, and given back
 by remove_all() unless another program needs it; a host that did not forward before
 does not become a router (forwarding.py). Where a Docker has shut the FORWARD chain, our interfaces
-pass by its chain for others (passage.py); any other firewall that drops by default must be told to
-let them pass.
+pass by its chain for others (dockeruser.py); any other firewall that drops by default must be told
+to let them pass.
 
 Use
 ===
@@ -129,9 +129,8 @@ When a host leaves: stop run(), then `await reconciler.remove_all()`.
 """
 
 from overlay.names import NameView, views
-from overlay.reconciler import Reconciler, Statistics
+from overlay.reconciler import NotConverged, Reconciler, Statistics
 from overlay.resolver import Resolver, ResolverStatistics
-from overlay.steps import NotConverged
 
 __all__ = [
     "NameView",

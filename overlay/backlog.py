@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterator, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import batched
 
-from overlay.parts import LINKS, RULES, Parts
-from overlay.retirement import Survivors, bystanders, concerned_sandboxes, survivors
+from overlay.memo import LINKS, RULES, Parts
+from overlay.staleflows import Survivors, bystanders, concerned_sandboxes, survivors
 from overlay.topology import IPAddress, Topology
 
 #: Sandboxes that get new rules in one step. Each takes 1 to 20 ms, by the size of its maps.

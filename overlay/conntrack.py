@@ -15,9 +15,9 @@ from functools import cache
 from ipaddress import ip_address
 
 from overlay.naming import STRANDED_MARK
-from overlay.retirement import Datagrams, Flow, Survivors, Switch
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attribute, attributes, nested, u8
 from overlay.savedsettings import PROC_SYS_NET
+from overlay.staleflows import Datagrams, Flow, Survivors, Switch
 from overlay.topology import IPAddress
 
 # linux/netfilter/nfnetlink.h, nfnetlink_conntrack.h, nf_conntrack_common.h

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 from itertools import groupby
 
-from overlay import senders
-from overlay.drafts import Drafts
+from overlay import antispoofing
+from overlay.memo import Memo
 from overlay.tables import Chain
 from overlay.topology import GatewayPort, IPAddress, Topology
 
@@ -34,7 +34,7 @@ def passing(ports: Sequence[GatewayPort]) -> Iterator[Chain]:
     yield _for_each("from_bridge", "saddr", ports, "goto to_bridge")
 
 
-def copying(topology: Topology, ports: Sequence[GatewayPort], drafts: Drafts) -> Iterator[Chain]:
+def copying(topology: Topology, ports: Sequence[GatewayPort], drafts: Memo) -> Iterator[Chain]:
     """Return TO_ALL, and the chains that it leads to."""
     sharing = tuple(port.address for port in ports if port.shares_link)
     jumps = []
@@ -46,7 +46,7 @@ def copying(topology: Topology, ports: Sequence[GatewayPort], drafts: Drafts) ->
     yield _for_each("copied", "saddr", ports, "goto copies")
     # A copy keeps its destination: no other may lead to an address that a sandbox has elsewhere.
     everybody = "224.0.0.0/4", "255.255.255.255", topology.gateway.broadcast_address
-    rules = "meta l4proto igmp return", f"jump {senders.CHAIN}"
+    rules = "meta l4proto igmp return", f"jump {antispoofing.CHAIN}"
     yield Chain(TO_ALL, (*rules, *(f"ip daddr {one} goto copied" for one in everybody)))
 
 

@@ -33,12 +33,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 
-from overlay import contacts, crossing, hostlinks, internal, lans, naming, shutin, waysout, wiring
-from overlay.clashes import Care
-from overlay.drafts import Drafts
+from overlay import contacts, hostlinks, internal, lans, naming, notransit
+from overlay import links as waysout
+from overlay import links as wiring
+from overlay.fastpath import shortcuts_for
+from overlay.links import MAIN_TABLE as MAIN_TABLE
+from overlay.loadbalancer import BackendSubset, VirtualChains
+from overlay.memo import LINKS, RULES, Memo, Part, Parts, together
 from overlay.mesh import entry_chains, return_paths
 from overlay.naming import Naming
-from overlay.parts import LINKS, RULES, Part, Parts, together
+from overlay.portconflicts import Care
 from overlay.resources import (
     EVERYBODY,
     HOST,
@@ -65,7 +69,6 @@ from overlay.rulesets import (
     host_ruleset_6,
     not_a_router,
 )
-from overlay.shortcuts import shortcuts_for
 from overlay.tables import Chain
 from overlay.topology import (
     ETHERNET_MTU_BYTES,
@@ -81,8 +84,6 @@ from overlay.topology import (
     Topology,
 )
 from overlay.underlay import lan_chains
-from overlay.virtual import Circle, VirtualChains
-from overlay.waysout import MAIN_TABLE as MAIN_TABLE
 
 #: The routing table that is asked before the main one (RT_TABLE_LOCAL). Programs that read routes,
 #: or add one for multicast themselves, do not meet ours there.
@@ -108,13 +109,13 @@ class Designer:
 
     def __init__(self, names: Naming) -> None:
         self._names = names
-        self._drafts = Drafts()
+        self._drafts = Memo()
         self._last: tuple[object, Parts] | None = None
         #: What the kernel can do about connections that clash; to be set before the first design.
         self.care = Care.SAME_PORTS
         #: Whether its NAT undoes a wrong choice of tcp_early_demux (modules.UNDOES_EARLY_DEMUX).
         self.undoes_early_demux = False
-        #: Whether it can take frames past the bridges (shortcuts.py).
+        #: Whether it can take frames past the bridges (fastpath.py).
         self.has_shortcuts = False
         #: Whether the host has a firewall, which may ask for the state of VXLAN's packets.
         self.tracks_vxlan = True
@@ -187,7 +188,7 @@ class _Builder:
         topology: Topology,
         names: Naming,
         underlay_mtu_bytes: int,
-        drafts: Drafts,
+        drafts: Memo,
         care: Care,
         undoes_early_demux: bool,
         tracks_vxlan: bool,
@@ -463,7 +464,7 @@ class _Builder:
                     yield Sysctl(namespace, "ipv4/tcp_early_demux", "0")
         for version in topology.ingress_subnets:
             if way_in := self._only_way_in(sandbox, version):
-                yield shutin.route_to_clients(namespace, MAIN_TABLE, *way_in)
+                yield internal.route_to_clients(namespace, MAIN_TABLE, *way_in)
         if lans.has_host_ports(topology, sandbox, self._networks):
             yield from lans.way_back(topology, sandbox, self._networks)
         mtu_bytes = self._gateway_mtu_bytes
@@ -514,7 +515,7 @@ class _Builder:
     ) -> Iterator[Resource]:
         own = self._mesh_chains(sandbox, 4)
         own += gateway_resolver_chains(self._topology, sandbox)
-        own += crossing.chains(self._topology, sandbox)
+        own += notransit.chains(self._topology, sandbox)
         own += lans.chains(self._topology, sandbox, self._networks)
         own += lan_chains(self._topology, sandbox, 4)
         subnets = [s for a in sandbox.attachments for s in self._networks[a.network].subnets]
@@ -529,11 +530,11 @@ class _Builder:
         mtu_bytes = self._ingress_mtu_bytes
         chains = entry_chains(self._topology, sandbox, mtu_bytes, care=self._care, version=version)
         if way_in := self._only_way_in(sandbox, version):
-            chains.append(shutin.answers_only(*way_in))
+            chains.append(internal.answers_only(*way_in))
         return chains
 
     def _chains_on(
-        self, networks: tuple[NetworkId, ...], circles: tuple[Circle, ...], version: int = 4
+        self, networks: tuple[NetworkId, ...], circles: tuple[BackendSubset, ...], version: int = 4
     ) -> tuple[Chain, ...]:
         """Return the chains that all sandboxes on *networks* and in *circles* have."""
         key = networks, circles, version

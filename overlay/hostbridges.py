@@ -1,4 +1,4 @@
-"""Bridges in the host's own namespace that stay, with or without sandboxes.
+"""The permanent bridges in the host's namespace, and the indexes of new interfaces.
 
 Users put a card or a tunnel into one before the first container runs, so the reconciler neither
 makes nor removes them. Sync; works in the namespace of the calling thread.
@@ -7,16 +7,52 @@ makes nor removes them. Sync; works in the namespace of the calling thread.
 from __future__ import annotations
 
 import errno
+import re
+import secrets
+import socket
 from collections.abc import Mapping
 from dataclasses import replace
 
 from overlay import netlink, netlinkwrites
-from overlay.indexes import new_index
 from overlay.naming import Naming, derived_mac
 from overlay.resources import HOST, Bridge, InterfaceAddress, LinkSettings
 from overlay.rtnetlink import NetlinkSocket
 from overlay.savedsettings import PROC_SYS_NET
-from overlay.topology import ETHERNET_MTU_BYTES, IPAddress
+from overlay.topology import ETHERNET_MTU_BYTES, WAY_OUT, IPAddress
+
+# The indexes of new interfaces: random, so that they are known before the kernel answers, and an
+# end of a pair is not taken for that of an earlier one. One that is not free makes its link fail.
+
+
+#: Those that the kernel itself does not get to: it counts up from 1.
+INDEX_MIN, INDEX_MAX = 1 << 24, 1 << 30
+#: Places in a sandbox's list: of eth0, which follows lo; of names that users chose; of the way out.
+FIRST, NAMED, LAST = 2, 62, 63
+_NUMBERED = re.compile(r"eth([0-9]+)")
+
+
+def new_index() -> int:
+    return secrets.randbelow(INDEX_MAX - INDEX_MIN) + INDEX_MIN
+
+
+def is_of_others(name: str) -> bool:
+    """Whether the host has an interface of that *name*, with an index that we do not give."""
+    try:
+        return socket.if_nametoindex(name) < INDEX_MIN
+    except OSError:
+        return False
+
+
+def index_in_order(name: str) -> int:
+    """Return one with which a sandbox lists eth0, eth1 and so on, and its way out last.
+
+    Many programs advertise the first address that they find, and no other container reaches that
+    of the way out. Newer kernels list by the index, older ones by its lowest byte.
+    """
+    place = LAST if name == WAY_OUT else NAMED
+    if numbered := _NUMBERED.fullmatch(name):
+        place = min(FIRST + int(numbered[1]), NAMED)
+    return place * INDEX_MIN | secrets.randbits(16) << 8 | place
 
 
 def find(name: str) -> netlink.Link | None:

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_network
 from typing import NamedTuple
 
-from overlay import naming, wiring
+from overlay import links, naming
 from overlay.naming import Naming
 from overlay.resources import HOST, Neighbour, Resource, Route
 from overlay.topology import IPAddress, Network, NetworkId, Sandbox, Topology
@@ -43,17 +43,17 @@ def host_link(
         return
     bridge, link = naming.overlay_namespace(network.id), name_of(network, names)
     mac = naming.derived_mac(HOST, link)
-    yield from wiring.pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=6 in own)
-    yield wiring.answers_all(HOST, link)
+    yield from links.pair(bridge, naming.HOST_PORT, HOST, link, mac, mtu_bytes, has_ipv6=6 in own)
+    yield links.answers_all(HOST, link)
     if 6 in own:
-        yield wiring.sends_from_own(link)
+        yield links.sends_from_own(link)
     if forwarding:
-        yield wiring.forwards(link)
-        yield wiring.answers_loopback(HOST, link)
+        yield links.forwards(link)
+        yield links.answers_loopback(HOST, link)
     for address in own.values():
         is_ours = names.is_own(link)
         length = address.max_prefixlen if is_ours else network.subnet_of(address).prefixlen
-        yield wiring.host_address(link, address, length)
+        yield links.host_address(link, address, length)
         if forwarding and is_ours and address.version == 4:
             # Docker takes a subnet for free unless a route is in it.
             yield Route(HOST, table, ip_network(address), type(address)(0), link)

@@ -1,7 +1,7 @@
 """One pass over the namespaces of this host: read what is ours, or apply operations.
 
 Sync: a Pass lives in one thread that dies with it, because it wanders from namespace to
-namespace (visits.py).
+namespace (nshandles.py).
 """
 
 from __future__ import annotations
@@ -19,24 +19,25 @@ from typing import assert_never
 
 from overlay import (
     defaultbridge,
-    forgetting,
+    dockeruser,
+    flush,
     netlink,
     netlinkwrites,
     netns,
     nftables,
-    passage,
     shaping,
     sysctls,
 )
-from overlay.clashes import Care, example
+from overlay.fastpath import port_request
 from overlay.faults import Faults
-from overlay.handshakes import finish_zones, step_to_zones
-from overlay.hostbridges import named_links
-from overlay.indexes import index_in_order, new_index
+from overlay.flush import finish_zones, step_to_zones
+from overlay.hostaddresses import mark_lost
+from overlay.hostbridges import index_in_order, named_links, new_index
 from overlay.linklocal import follow_mac
-from overlay.localroutes import mark_lost
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming, holds_bridge
+from overlay.nshandles import NamespaceHandles
 from overlay.plan import Create, Delete, Operation, ends_of, leads_to_host, link_of
+from overlay.portconflicts import Care, example
 from overlay.resources import (
     HOST,
     Bridge,
@@ -63,15 +64,13 @@ from overlay.resources import (
     Veth,
     Vxlan,
 )
-from overlay.retirement import Survivors
 from overlay.rtnetlink import Message
 from overlay.rulesets import bridge_ruleset
 from overlay.savedsettings import PROC_SYS_NET, SavedSettings
-from overlay.shortcuts import port_request
+from overlay.staleflows import Survivors
 from overlay.sublinks import VETH, alias_of, create_sublink, plug_in, read_sublink
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Topology
-from overlay.visits import Visits
 
 logger = logging.getLogger(__name__)
 
@@ -107,7 +106,7 @@ class Memory:
     *given* are descriptors of existing namespaces, to be kept under these names.
     """
 
-    rulesets: forgetting.Tables = field(default_factory=dict)
+    rulesets: flush.Tables = field(default_factory=dict)
     given: dict[str, int] = field(default_factory=dict)
     faults: Faults = field(default_factory=Faults)
 
@@ -126,7 +125,7 @@ class Pass:
         self._saved = SavedSettings(directory.parent, naming)
         self._naming = naming
         self._memory = memory
-        self._visits = Visits(directory, host, naming)
+        self._visits = NamespaceHandles(directory, host, naming)
         self._tried: nftables.Tried = {}
         #: namespaces that the last read() could not read, and why
         self.unread: dict[str, str] = {}
@@ -315,9 +314,9 @@ class Pass:
         nft, links = nftables.open_nft(), self._naming.links
         wanted = next((one for one in desired if type(one) is Passage), None)
         if wanted is None:
-            if passage.has_rules(nft, links):
+            if dockeruser.has_rules(nft, links):
                 yield Passage(HOST, links)
-        elif passage.is_open(nft, links, wanted.named) is not False:
+        elif dockeruser.is_open(nft, links, wanted.named) is not False:
             yield wanted
 
     # Applying.
@@ -411,9 +410,9 @@ class Pass:
             case Passage(namespace, links, named):
                 self._visits.enter(namespace)
                 if create:
-                    passage.open_to(nftables.open_nft(), links, named)
+                    dockeruser.open_to(nftables.open_nft(), links, named)
                 else:
-                    passage.close_to(nftables.open_nft(), links)
+                    dockeruser.close_to(nftables.open_nft(), links)
             case Ruleset(namespace, table, chains):
                 self._change_ruleset(namespace, table, chains if create else None)
             case ShortcutProgram(namespace):
@@ -512,8 +511,8 @@ class Pass:
         is_ipv4 = table == self._naming.table  # no client came by IPv6 before there were zones
         first = step_to_zones(known, chains) if is_ipv4 else None
         made = nftables.replace(nft, table, first or chains, known, refill=refill)
-        made = forgetting.from_the_start(made)
-        forgetting.carry_over(self._visits, self._memory.rulesets, namespace, made.generation)
+        made = flush.from_the_start(made)
+        flush.carry_over(self._visits, self._memory.rulesets, namespace, made.generation)
         self._memory.rulesets[key] = made
         if first or made.generation == nftables.NEVER:
             self.doubted.add(namespace)  # one more change follows, or another program made one
@@ -569,9 +568,9 @@ class Pass:
         if where is None:
             where = {HOST, *(sandbox.id for sandbox in topology.sandboxes)}
         if HOST in where:
-            forgetting.announce_arrivals(self._visits, topology, survivors)
-        forgetting.end_flows(self._visits, self._memory.rulesets, topology, survivors, where)
-        forgetting.forget_neighbours(self._visits, topology, survivors, where)
+            flush.announce_arrivals(self._visits, topology, survivors)
+        flush.end_flows(self._visits, self._memory.rulesets, topology, survivors, where)
+        flush.forget_neighbours(self._visits, topology, survivors, where)
 
 
 def _index_for(namespace: str, name: str) -> int:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import socket
 
+from overlay.links import LINK_LOCAL_LENGTHS
 from overlay.naming import link_local_of
 from overlay.netlink import IFA_LOCAL, IFADDR, RT_SCOPE_LINK, RTM_DELADDR, RTM_NEWADDR, Link
 from overlay.rtnetlink import NLM_F_CREATE, Message, NetlinkSocket, attribute
-from overlay.wiring import LINK_LOCAL_LENGTHS
 
 
 def follow_mac(sock: NetlinkSocket, link: Link, mac: str) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from overlay import clashes
+from overlay import portconflicts
 from overlay.balancing import REFUSAL
-from overlay.clashes import Care
 from overlay.naming import MARK_BASE, MARK_MASK, Naming, return_mark
+from overlay.portconflicts import Care
 from overlay.publishing import PortRange
 from overlay.resources import Neighbour, Resource, Route, Rule, Sysctl
 from overlay.tables import FAMILY, Chain
@@ -91,7 +91,7 @@ def _refusals(ports: Iterable[PortRange], version: int) -> Chain:
 
     A SYN that is repeated after a loss goes where the first one went. The refusal ends that flow
     for conntrack, so the client's next SYN finds a backend that lives. If an answer has passed this
-    host and was lost beyond it, the flow ends only with the task (retirement.py).
+    host and was lost beyond it, the flow ends only with the task (staleflows.py).
     """
     live = sorted({backend.address for port in ports for backend in port.backends}, key=int)
     verdicts = tuple((str(address), "return") for address in live)
@@ -135,7 +135,7 @@ def entry_chains(
     if marks:
         elements = ", ".join(f"{mac} : {mark:#x}" for mac, mark in marks.items())
         entries = [f"ct direction original ct mark set ether saddr map {{ {elements} }}"]
-    apart = clashes.rules(f'"{interface}"', care if marks else Care.NONE, version)
+    apart = portconflicts.rules(f'"{interface}"', care if marks else Care.NONE, version)
     # Services that share nothing but having a published port must not meet here.
     strangers = f"{marked} != {MARK_BASE:#x} drop"
     # No router cuts a datagram of IPv6 into fragments, so the route that answers really take has to

@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from overlay.tables import FAMILY, Chain
-from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId
-from overlay.values import packed_mac
+from overlay.topology import IPAddress, IPNetwork, NetworkId, SandboxId, packed_mac
 
 #: Interfaces within the namespaces that hold our bridges: no other program makes any there.
 BRIDGE = "br0"
@@ -47,7 +46,7 @@ MARK_BASE = 0x53000000
 MARK_MASK = 0xFF000000
 #: No host has the first place. It stands for a sandbox's own host, by its way out (lans.py).
 HOST_MARK = MARK_BASE
-#: Of a sandbox's connection whose backend has left before it answered (retirement.py).
+#: Of a sandbox's connection whose backend has left before it answered (staleflows.py).
 STRANDED_MARK = 0x52000000
 #: The ingress subnet must fit below the top byte.
 INGRESS_PREFIX_LENGTH_MIN = 8

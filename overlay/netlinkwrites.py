@@ -113,8 +113,7 @@ from overlay.rtnetlink import (
     u8,
     u32,
 )
-from overlay.topology import IPAddress
-from overlay.values import packed_mac
+from overlay.topology import IPAddress, packed_mac
 
 #: From which ports VXLAN's packets come, without the last: enough to spread them over links and
 #: queues. With all ports each connection of a task would be two more flows for both hosts to track.

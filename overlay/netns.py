@@ -96,7 +96,7 @@ def create(path: Path, descriptor: int | None = None) -> None:
     if descriptor is None:
         enter_new()
     else:
-        # By its path: the calling thread may have descriptors of its own (apart.py).
+        # By its path: the calling thread may have descriptors of its own (fdthread.py).
         enter(Path(f"/proc/self/fd/{descriptor}"))
     own = f"/proc/self/task/{threading.get_native_id()}/ns/net".encode()
     if _libc.mount(own, os.fsencode(path), b"none", MS_BIND, None) < 0:

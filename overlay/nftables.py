@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Protocol, TypeAlias
 
 from overlay import contacts, modules, netns, tables
-from overlay.apart import apart, own_descriptors
+from overlay.fdthread import apart, own_descriptors
 from overlay.rtnetlink import NETFILTER, Message, NetlinkSocket, attributes, listed, string, text
 from overlay.tables import Chain
 

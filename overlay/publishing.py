@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import TypeAlias
 
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, Backend, translations
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.naming import short_digest
 from overlay.tables import FAMILY
 from overlay.topology import (
@@ -112,14 +112,14 @@ class PortRange:
         return f"{to_address[0]} : th dport map {{ {', '.join(pairs)} }}", "drop"
 
 
-def port_ranges(topology: Topology, drafts: Drafts | None = None) -> list[PortRange]:
+def port_ranges(topology: Topology, drafts: Memo | None = None) -> list[PortRange]:
     """Return the published ports of both modes; those of one port and place are one.
 
     The tables are IPv4's: a host's own port at an IPv6 address is left out, the mesh's is at RELAY.
     """
     mesh = [(mesh_backends(topology, pool), some) for pool, some in topology.ports_by_pool.items()]
     found: list[PortRange] = []
-    drafts = drafts or Drafts()
+    drafts = drafts or Memo()
     # Most changes leave the ports alone, and one of TCP leaves a telephone exchange's of UDP.
     for protocol in sorted(Protocol, key=attrgetter("value")):
         pools = [(some, own) for some, ports in mesh if (own := of_protocol(ports, protocol))]

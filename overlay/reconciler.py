@@ -1,8 +1,8 @@
-"""The Trio shell: keeps this host's kernel as the topology wants it.
+"""The reconciler keeps this host's kernel as the topology wants it.
 
 One loop (run) owns the kernel. converge() hands it a topology and waits; the loop reads what is
 there, plans, applies, and reads again until nothing differs. Every 30 seconds, when poked, and
-when the kernel tells of another program's changes (notices.py), it reads and mends everything;
+when the kernel tells of another program's changes (monitor.py), it reads and mends everything;
 after changes of rules alone, the host's own namespace.
 
 A change of topology costs that change. What the kernel has is known from the change before: what
@@ -16,42 +16,194 @@ from __future__ import annotations
 import logging
 import os
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
 import trio
 
-from overlay.announcing import Announcer
-from overlay.apart import run_apart
+from overlay.arp import Announcer
 from overlay.backlog import RULES_A_STEP, Backlog, Step
 from overlay.defaultbridge import members
 from overlay.desired import Designer
+from overlay.fastpath import can_cut_short
+from overlay.fdthread import run_apart
 from overlay.kernel import Failure, Memory, Pass
-from overlay.leeway import Leeway
+from overlay.linkup import LinkUpWatcher
+from overlay.memo import Parts, bridges_of_host, changes, links_of, within
 from overlay.modules import UNDOES_EARLY_DEMUX, is_since
-from overlay.naming import Naming
+from overlay.monitor import Monitor, OwnChanges
+from overlay.naming import Naming, sandbox_port
 from overlay.netns import run_in_netns
 from overlay.nftables import has_legacy_tables, has_others
-from overlay.notices import Notices, OwnChanges
-from overlay.parts import Parts, bridges_of_host, changes, links_of, within
-from overlay.plan import Operation, doubtful, plan
-from overlay.reopening import Reopenings
-from overlay.resources import HOST, Resource
-from overlay.shortcuts import can_cut_short
-from overlay.steps import NotConverged, apply_blindly, describe, forget, look_and_mend
+from overlay.plan import Create, Operation, doubtful, link_of, plan, touched
+from overlay.resources import HOST, Namespace, Resource, Ruleset, Shortcut, ShortcutPort, Sysctl
+from overlay.selfmanaged import SelfManaged
+from overlay.staleflows import Survivors
 from overlay.topology import (
     IPV6_EXTRA_BYTES,
     MTU_BYTES_MIN,
     VXLAN_OVERHEAD_BYTES,
+    SandboxId,
     Topology,
     Underlay,
 )
-from overlay.wishes import Wish
 
 logger = logging.getLogger(__name__)
+
+# The steps that the reconciler takes in the kernel, and what is said when they do not suffice.
+#
+# Sync: each runs in the thread of one Pass (kernel.py).
+
+
+#: Operations that an error or a log line names.
+NAMED_MAX = 3
+
+
+class NotConverged(Exception):
+    """The kernel is not as wanted: what differs still, and what it said.
+
+    What is not named here is as wanted: one broken sandbox keeps no other from its network.
+    """
+
+    def __init__(self, operations: list[Operation], failures: list[Failure]) -> None:
+        self.operations = tuple(operations)
+        self.failures = tuple(failures)
+        reasons = [f"{describe(f.operation)}: {f.reason}" for f in failures[:NAMED_MAX]]
+        waiting = [describe(operation) for operation in operations[:NAMED_MAX]]
+        super().__init__(
+            f"{len(operations)} differences remain in the network ({'; '.join(reasons or waiting)})"
+        )
+
+    @property
+    def namespaces(self) -> frozenset[str]:
+        """Where something differs: ids of sandboxes, HOST, or an overlay's namespace."""
+        return frozenset(operation.resource.namespace for operation in self.operations)
+
+    def owners(self, sandboxes: Iterable[SandboxId]) -> frozenset[str]:
+        """The same, but the port that one of the *sandboxes* has on a bridge counts as its own.
+
+        Frames arrive without a new shortcut, too, so that counts for nobody.
+        """
+        by_port = {sandbox_port(sandbox): sandbox for sandbox in sandboxes}
+        return frozenset(
+            by_port.get(link_of(one.resource), one.resource.namespace)
+            for one in self.operations
+            if not (isinstance(one, Create) and isinstance(one.resource, Shortcut | ShortcutPort))
+        )
+
+    @property
+    def misconfigured(self) -> dict[str, str]:
+        """Namespaces for which a sysctl is wanted with a value that cannot be set, and which."""
+        invalid = (failure.operation.resource for failure in self.failures if failure.is_invalid)
+        return {
+            one.namespace: f"the kernel does not take {one.value} for net/{one.name}"
+            for one in invalid
+            if isinstance(one, Sysctl)
+        }
+
+    @property
+    def lacks_ports(self) -> bool:
+        """Whether the host's own rules differ, which are what leads published ports anywhere."""
+        resources = (operation.resource for operation in self.operations)
+        return any(isinstance(r, Ruleset) and r.namespace == HOST for r in resources)
+
+
+def look_and_mend(
+    wanted: frozenset[Resource], scope: frozenset[str] | None, leeway: SelfManaged, kernel: Pass
+) -> tuple[list[Operation], list[Failure]]:
+    """Look, and do what differs; what differed is returned, and what was refused.
+
+    In a namespace that cannot be read nothing is changed; it can still be removed.
+    """
+    found = kernel.read(wanted, scope)
+    if skipped := kernel.unread:
+        wanted, found = (
+            frozenset(r for r in some if isinstance(r, Namespace) or r.namespace not in skipped)
+            for some in (wanted, found)
+        )
+    operations = plan(wanted, found)
+    if operations and leeway.notes:
+        leeway.begin(operations)
+        operations = plan(wanted, leeway.excuse(wanted, found))
+    if not kernel.unread:
+        return operations, kernel.apply(operations)
+    gone = {operation.resource for operation in operations}
+    unread = [
+        Failure(Create(namespace), reason)
+        for name, reason in kernel.unread.items()
+        if (namespace := Namespace(name)) not in gone
+    ]
+    return operations + [f.operation for f in unread], kernel.apply(operations) + unread
+
+
+def apply_blindly(
+    operations: list[Operation], step: Step, leeway: SelfManaged, kernel: Pass
+) -> tuple[list[Operation], frozenset[str]]:
+    """Do *operations*; those in the sandboxes of *step* last, and only as far as it goes.
+
+    Return what was done, and the namespaces in which that may have gone wrong.
+    """
+    leeway.begin(operations)
+    later: dict[str, list[Operation]] = {sandbox: [] for sandbox in step.sandboxes}
+    done: list[Operation] = []
+    for operation in operations:
+        later.get(operation.resource.namespace, done).append(operation)
+    failures = kernel.apply(done)
+    for sandboxes in step:
+        some = [operation for sandbox in sandboxes for operation in later[sandbox]]
+        failures += kernel.apply(some)
+        done += some
+    failed = (touched(failure.operation.resource) for failure in failures)
+    return done, frozenset(kernel.doubted).union(*failed)
+
+
+def forget(topology: Topology, keep: Survivors, step: Step, kernel: Pass) -> set[str]:
+    """Have the host forget, and the sandboxes that *step* reaches; return those. Raises OSError."""
+    done: set[str] = set()
+    for sandboxes in step:
+        kernel.forget(topology, keep, sandboxes if done else {HOST, *sandboxes})
+        done.update(sandboxes)
+    return done
+
+
+def describe(operation: Operation) -> str:
+    resource = operation.resource
+    name = " ".join(str(part) for part in resource.key if part != HOST)
+    return f"{type(operation).__name__.lower()} {name}"
+
+
+# What callers ask of the reconciler's loop. All calls until it takes a wish up share that one.
+
+
+@dataclass(slots=True)
+class Request:
+    """What is asked of the loop, and the callers that wait for it.
+
+    *topology* is the one to reach, None for the one that is wanted already; *everything* asks for
+    a look at the whole kernel.
+    """
+
+    topology: Topology | None = None
+    gives_way: Callable[[], bool] = lambda: False
+    is_awaited: Callable[[], bool] = lambda: False
+    everything: bool = False
+    again: bool = False  # a second look at the host, for what was changed during the first
+    done: trio.Event = field(default_factory=trio.Event)
+    parts: Parts | None = None  # designed once for all of its steps
+    operations: list[Operation] = field(default_factory=list)
+    error: Exception | None = field(
+        default_factory=lambda: RuntimeError("the reconciler was stopped meanwhile")
+    )
+
+    async def wait(self) -> None:
+        """Return when it is granted, or raise why it is not."""
+        await self.done.wait()
+        if self.error is not None:
+            raise self.error
+
 
 #: Seconds from one look at the whole kernel to the next.
 HEAL_SECONDS = 30.0
@@ -100,7 +252,7 @@ class Reconciler:
         prefix: of the names of everything that is made in the host's own namespace.
         host: that namespace; by default the process's own (its main thread's).
         on_other_mtu: is called when the host's interface is found to have another MTU.
-        shortcuts: whether frames go past the bridges where the kernel can do that (shortcuts.py).
+        shortcuts: whether frames go past the bridges where the kernel can do that (fastpath.py).
     """
 
     def __init__(
@@ -120,21 +272,21 @@ class Reconciler:
         self._naming = Naming(prefix)
         self._heal_seconds = heal_seconds
         self._memory = Memory()
-        self._leeway = Leeway(run_dir / "leeway")
+        self._leeway = SelfManaged(run_dir / "leeway")
         self._topology: Topology | None = None
         self._remembered: Topology | None = None  # the one that the kernel's flows are of
         self._reserved: frozenset[tuple[str, int]] = frozenset()
         self._announcer = Announcer(self._directory)
-        self._reopenings = Reopenings(self._directory, self._naming, self._look_at)
+        self._reopenings = LinkUpWatcher(self._directory, self._naming, self._look_at)
         self._designer = Designer(self._naming)
         self._backlog = Backlog()
         self._desired: Parts | None = None
         # Namespaces that may not be as is desired; None: all.
         self._unsure: frozenset[str] | None = None
-        self._wish: Wish | None = None
+        self._wish: Request | None = None
         self._wake = trio.Event()
         self._changing = trio.Lock()  # held while we change the kernel
-        self._notices: Notices | None = None
+        self._notices: Monitor | None = None
         self._measured_mtu_bytes = self._underlay_mtu_bytes = UNDERLAY_MTU_BYTES
         self._measured_for: Underlay | None = None
         self._counts: Counter[str] = Counter()
@@ -155,7 +307,7 @@ class Reconciler:
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         """Look at the whole kernel soon after another program has changed what is ours there."""
-        make = partial(Notices, self._naming, self._is_parent)
+        make = partial(Monitor, self._naming, self._is_parent)
         subscribe = partial(run_in_netns, self._host, make)
         has_started, said = False, ""
         while True:
@@ -183,7 +335,7 @@ class Reconciler:
         networks = self._topology.networks if self._topology is not None else ()
         return any(one.parent == link or one.parent.startswith(f"{link}.") for one in networks)
 
-    async def _heed(self, notices: Notices) -> None:
+    async def _heed(self, notices: Monitor) -> None:
         while True:
             await notices.wait()
             async with self._changing:
@@ -222,7 +374,7 @@ class Reconciler:
             with trio.move_on_after(self._heal_seconds):
                 await self._wake.wait()
             self._wake = trio.Event()
-            wish, self._wish = self._wish or Wish(everything=True), None
+            wish, self._wish = self._wish or Request(everything=True), None
             now = trio.current_time()
             if wish.everything or now - looked_at >= HEALS_PUT_OFF_MAX * self._heal_seconds:
                 wish.everything, looked_at = True, now
@@ -234,7 +386,7 @@ class Reconciler:
                     await self._grant(wish, nursery)
                     await self._suspect(wish)
 
-    async def _suspect(self, wish: Wish) -> None:
+    async def _suspect(self, wish: Request) -> None:
         """See to what the kernel told of while *wish* was granted.
 
         Most are our own changes. But a firewall may have been loaded meanwhile: if it is not sure
@@ -325,7 +477,7 @@ class Reconciler:
         wish = await self._look_at_all()
         return frozenset(() if wish.topology else (one.resource for one in wish.operations))
 
-    async def _look_at_all(self) -> Wish:
+    async def _look_at_all(self) -> Request:
         wish = self._next_wish()
         wish.everything = True
         await wish.wait()
@@ -360,14 +512,14 @@ class Reconciler:
             measured_mtu_bytes=self._measured_mtu_bytes,
         )
 
-    def _next_wish(self) -> Wish:
+    def _next_wish(self) -> Request:
         """Return the wish that the loop takes up next: the same for all calls before that."""
         if self._wish is None:
-            self._wish = Wish()
+            self._wish = Request()
         self._wake.set()
         return self._wish
 
-    async def _grant(self, wish: Wish, nursery: trio.Nursery) -> None:
+    async def _grant(self, wish: Request, nursery: trio.Nursery) -> None:
         if wish.topology is not None:
             known = self._topology
             if known is None or known.underlay != wish.topology.underlay:
@@ -392,12 +544,12 @@ class Reconciler:
         finally:
             wish.done.set()
 
-    def _pauses(self, wish: Wish) -> bool:
+    def _pauses(self, wish: Request) -> bool:
         if wish.topology is None:  # a look leaves the rules to the next converge()
             return bool(self._wish or self.with_old_rules)
         return wish.gives_way()
 
-    async def _try(self, topology: Topology, wish: Wish) -> NotConverged | None:
+    async def _try(self, topology: Topology, wish: Request) -> NotConverged | None:
         had_firewall = self._designer.tracks_vxlan
         try:
             operations = await self._converge(topology, wish)
@@ -428,8 +580,8 @@ class Reconciler:
             done = {sandbox: links_of(self._desired, sandbox) for sandbox in there - differing}
             await self._in_thread(partial(self._leeway.note, done, there=there))
 
-    async def _forget(self, topology: Topology, wish: Wish) -> None:
-        """Make the kernel forget what it remembers of the topology before (retirement.py)."""
+    async def _forget(self, topology: Topology, wish: Request) -> None:
+        """Make the kernel forget what it remembers of the topology before (staleflows.py)."""
         old, self._remembered = self._remembered, topology
         choose = partial(self._backlog.next_to_forget, old, topology, wish.is_awaited)
         if (due := await self._in_thread(choose)) is None:
@@ -440,7 +592,7 @@ class Reconciler:
             self._backlog.forget_later(due[0])
             logger.warning("old connections not ended error=%s", exc)
 
-    async def _converge(self, topology: Topology, wish: Wish) -> list[Operation]:
+    async def _converge(self, topology: Topology, wish: Request) -> list[Operation]:
         if self._desired is None:
             self._designer.care = await self._in_kernel(Pass.care)
             self._designer.filters_bridges = await self._in_kernel(Pass.filters_bridges)
@@ -476,7 +628,7 @@ class Reconciler:
         self._unsure = frozenset()
         return done
 
-    def _design(self, topology: Topology, wish: Wish) -> Parts:
+    def _design(self, topology: Topology, wish: Request) -> Parts:
         if wish.parts is None:
             mtu_bytes = self._underlay_mtu_bytes
             wish.parts = self._designer.design(self._leeway.as_ever(topology), mtu_bytes)

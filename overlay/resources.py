@@ -210,7 +210,7 @@ class Route:
     gateway: IPAddress
     link: str
     source: IPAddress | None = None
-    # Not in its text, by which leeway.py knows the routes that earlier releases have set.
+    # Not in its text, by which selfmanaged.py knows the routes that earlier releases have set.
     mtu_bytes: int = field(default=0, repr=False)
     # The link's subnet has the gateway, so the kernel need not be told that it is there.
     is_in_subnet: bool = field(default=False, repr=False, compare=False)
@@ -279,7 +279,7 @@ class ShortcutPort:
 
 @dataclass(frozen=True, slots=True)
 class ShortcutProgram:
-    """What takes frames past the bridge (shortcuts.py), with its table; *edition* tells which."""
+    """What takes frames past the bridge (fastpath.py), with its table; *edition* tells which."""
 
     namespace: str
     edition: str

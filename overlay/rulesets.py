@@ -15,7 +15,7 @@ In the host's namespace (connections from outside):
     forward              only such connections, and answers, reach our interfaces; and those
                          between containers on the default bridge, and to what is opened for
                          clients with a route. No VXLAN leaves a sandbox, and none begins a
-                         connection under another's address (senders.py)
+                         connection under another's address (antispoofing.py)
     input                a port without backends is refused; foreign VXLAN frames are dropped
     postrouting          sandboxes leave under the host's address; loopback clients too
 
@@ -28,11 +28,11 @@ In a sandbox (connections of the task, and those that come in through the mesh):
     output               a virtual IP becomes a backend; the resolver's port 53 becomes ours
     input                a backend that has left during a handshake does not refuse it
     prerouting           the entry host of a connection is remembered in its mark; two connections
-                         with one port of a client, by two hosts, are kept apart (clashes.py)
+                         with one port of a client, by two hosts, are kept apart (portconflicts.py)
     output (route)       answers are marked likewise, and routed back to the entry host
     prerouting, output   so it is with the host's own ports, for clients on its LAN (lans.py)
     output, prerouting   in a privileged one, port 53 of its gateways is the resolver's, too
-    forward              nothing goes from one of its networks into another (crossing.py)
+    forward              nothing goes from one of its networks into another (notransit.py)
     postrouting          where it has sent to is noted (contacts.py)
 """
 
@@ -41,10 +41,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import product
 
-from overlay import defaultbridge, internal, senders
+from overlay import antispoofing, defaultbridge, internal
 from overlay.balancing import REFUSAL
-from overlay.drafts import Drafts
 from overlay.forwarding import guard
+from overlay.loadbalancer import Virtual, single_chain
+from overlay.memo import Memo
 from overlay.mesh import CLAMP, HostRules, host_rules, node_chains, other_nodes
 from overlay.mesh import TCP_HEADERS_BYTES as TCP_HEADERS_BYTES
 from overlay.mesh import entry_chains as entry_chains
@@ -67,7 +68,6 @@ from overlay.topology import (
     Topology,
 )
 from overlay.underlay import detour_rules, vxlan_rules
-from overlay.virtual import Virtual, single_chain
 
 #: Where a sandbox's programs expect the resolver (Docker's address), and where it listens. A
 #: container may bind 0.0.0.0:53 itself (a DNS server does), so 53 must stay free there; ours
@@ -87,11 +87,11 @@ def host_ruleset(
     overlay_mtu_bytes: int,
     *,
     tracks_vxlan: bool = True,
-    drafts: Drafts | None = None,
+    drafts: Memo | None = None,
     can_copy: bool = False,
 ) -> tuple[Chain, ...]:
     """Return the table in the host's own namespace. *can_copy*: its kernel knows nft's `dup`."""
-    ports, drafts = port_ranges(topology, drafts), drafts or Drafts()
+    ports, drafts = port_ranges(topology, drafts), drafts or Memo()
     ours = naming.inner_links(topology.named_links)
     gateway, ingress = naming.gateway_links(topology.named_links), f'"{naming.ingress_link}"'
     detour = detour_rules(topology, f'"{naming.detour_link}"')
@@ -158,7 +158,7 @@ def host_ruleset(
                 *detour["input"],
                 *vxlan["input"],
                 *mesh.input,
-                f"iifname {gateway} ct state new jump {senders.CHAIN}",
+                f"iifname {gateway} ct state new jump {antispoofing.CHAIN}",
                 *kept,
                 *(
                     f"{asked} {port.match} goto refuse"
@@ -172,7 +172,7 @@ def host_ruleset(
         *defaultbridge.passing(meeting),
         *copying,
         *internal.chains(topology, naming, 4),
-        *senders.chains(topology, 4, _inside(topology, 4)),
+        *antispoofing.chains(topology, 4, _inside(topology, 4)),
         Chain(
             # Containers on the default bridge reach each other through the host only: the kernel
             # must not tell them of a shorter way.
@@ -187,7 +187,7 @@ def host_ruleset(
                 *_KNOWN_PASS,
                 f"{_UNKNOWN} ip saddr {hidden} oifname != {gateway} drop",
                 f"iifname {ingress} drop",
-                f"iifname {gateway} jump {senders.CHAIN}",
+                f"iifname {gateway} jump {antispoofing.CHAIN}",
                 f"oifname {ours} ct status dnat accept",
                 f"iifname {gateway} oifname {gateway} jump from_bridge",
                 *opening_rules(topology.openings, 4, gateway),
@@ -256,7 +256,7 @@ def bridge_ruleset() -> tuple[Chain, ...]:
     return (Chain("to_host", (rule,), "type filter hook forward priority filter"),)
 
 
-def _port_chain(port: PortRange, drafts: Drafts) -> Chain:
+def _port_chain(port: PortRange, drafts: Memo) -> Chain:
     key = "port", port.protocol, port.first, port.within, port.interface
     return drafts.make(key, port, lambda: Chain(port.chain, port.rules))
 
@@ -276,7 +276,7 @@ def host_ruleset_6(
     onward = onward_rules(topology.redirects, gateway, ports)
     vxlan = vxlan_rules(topology, naming, 6, tracks=tracks_vxlan)
     if topology.gateway_ipv6:
-        checked = f"iifname {gateway} ct state new jump {senders.CHAIN}"
+        checked = f"iifname {gateway} ct state new jump {antispoofing.CHAIN}"
         answering = (checked, *answering)
     way_in: Iterable[Chain] = ()
     if topology.enters_by_ipv6:
@@ -327,7 +327,7 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
         ),
         "type filter hook prerouting priority raw",
     )
-    yield from senders.chains(topology, 6, inside)
+    yield from antispoofing.chains(topology, 6, inside)
     opened = opening_rules(topology.openings, 6, gateway)
     yield Chain("inward", (*opened, *onward_passes(topology.redirects), "drop"))
     yield Chain(
@@ -339,7 +339,7 @@ def _way_out_6(topology: Topology, naming: Naming, guard: tuple[str, ...]) -> It
             f"meta l4proto udp oifname {gateway} ct direction original ct status dnat goto inward",
             "ct state established,related accept",
             f"{_UNKNOWN} ip6 saddr {hidden} oifname != {gateway} drop",
-            f"iifname {gateway} jump {senders.CHAIN}",
+            f"iifname {gateway} jump {antispoofing.CHAIN}",
             f"oifname {gateway} goto inward",
         ),
         "type filter hook forward priority filter",

@@ -1,4 +1,4 @@
-"""Which ports of TCP, UDP and SCTP programs listen on, and which have open connections.
+"""Lists the TCP, UDP and SCTP sockets of a network namespace, listening and connected.
 
 Sync; looks at the network namespace of the calling thread. The kernel's socket diagnosis answers in
 0.3 ms for all four tables. /proc/net/tcp takes 10 ms, since it goes through all connections there
@@ -17,8 +17,25 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 
+from overlay import nftables, tables
+from overlay.balancing import REFUSAL
 from overlay.rtnetlink import NetlinkError, NetlinkSocket, attributes, number
 from overlay.topology import Listener, Protocol
+
+# A sandbox whose programs have ended, and that stays a moment for their last answers.
+#
+# Sync; works in the namespace of the calling thread.
+
+
+def stop_refusing() -> None:
+    """Leave each SYN unanswered, for the rest of the sandbox's life. Raises OSError.
+
+    One that is repeated after a loss comes here as the first did. Unless it is refused, its client
+    finds another backend when this one is gone (staleflows.py).
+    """
+    chain = tables.Chain("refusals", (f"{REFUSAL} drop",), "type filter hook output priority raw")
+    nftables.open_nft()(tables.whole("inet leaving", [chain]))
+
 
 # linux/netlink.h, linux/sock_diag.h, linux/inet_diag.h
 SOCK_DIAG, SOCK_DIAG_BY_FAMILY = 4, 20

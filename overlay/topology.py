@@ -1,4 +1,4 @@
-"""What one host is told of the network: the input of everything else in this package.
+"""The topology is what one host is told of its networks, and the input of this whole package.
 
 Pure. A Topology is complete: what it does not name must not exist on this host. All
 values are checked when they are made, because ids become file names and texts become
@@ -7,32 +7,199 @@ nft rules. A topology comes from the cluster's store; this is the door it comes 
 
 from __future__ import annotations
 
+import enum
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from ipaddress import IPv6Address, IPv6Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from itertools import groupby
 from operator import attrgetter
+from typing import NewType, TypeAlias
 
-from overlay.ports import HostPort as HostPort
-from overlay.ports import Listener as Listener
-from overlay.ports import Opening as Opening
-from overlay.ports import Protocol as Protocol
-from overlay.ports import PublishedPort as PublishedPort
-from overlay.ports import Redirect as Redirect
-from overlay.values import ALIAS_LENGTH_MAX as ALIAS_LENGTH_MAX
-from overlay.values import NAME_LENGTH_MAX as NAME_LENGTH_MAX
-from overlay.values import PORT_MAX as PORT_MAX
-from overlay.values import IPAddress as IPAddress
-from overlay.values import IPNetwork as IPNetwork
-from overlay.values import NetworkId as NetworkId
-from overlay.values import SandboxId as SandboxId
-from overlay.values import Settings as Settings
-from overlay.values import check_id, check_interface, check_name, check_port, check_settings
-from overlay.values import check_mac as check_mac
-from overlay.values import disables_ipv6 as disables_ipv6
-from overlay.values import is_interface as is_interface
-from overlay.values import is_name as is_name
+# What an id, a name, a MAC, an interface or a port of a topology may be.
+#
+# Ids become file names and texts become nft rules, so topology.py checks each value with these.
+
+
+IPAddress: TypeAlias = IPv4Address | IPv6Address
+IPNetwork: TypeAlias = IPv4Network | IPv6Network
+
+NetworkId = NewType("NetworkId", str)
+SandboxId = NewType("SandboxId", str)
+
+#: An interface's own under /proc/sys/net: ("ipv4/conf", "log_martians", "1").
+Settings: TypeAlias = tuple[tuple[str, str, str], ...]
+
+PORT_MAX = 65535
+#: A name and its network's, with a dot between, fit into the 253 characters of a DNS name.
+NAME_LENGTH_MAX = 126
+#: One that is never the answer to a reverse question.
+ALIAS_LENGTH_MAX = 253
+
+_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,127}")
+_NAME = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
+_DISABLE_IPV6 = "ipv6/conf", "disable_ipv6"
+_MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
+#: As the kernel's dev_valid_name(), minus what would need quoting in a rule.
+_INTERFACE = re.compile(r"[A-Za-z0-9_.-]{1,15}")
+#: Where /proc/sys/net has folders for each interface, and what their files are called.
+_SETTINGS = re.compile(r"(ipv4|ipv6)/(conf|neigh)|mpls/conf")
+_SETTING = re.compile(r"[a-z0-9_]{1,60}")
+
+
+def check_id(value: str) -> None:
+    if not _ID.fullmatch(value):
+        raise ValueError(f"{value!r} cannot be an id: it becomes a file name")
+
+
+def is_name(value: str, most: int = ALIAS_LENGTH_MAX) -> bool:
+    """Whether *value* can be that of a Name; a canonical one has NAME_LENGTH_MAX at *most*."""
+    return len(value) <= most and _NAME.fullmatch(value) is not None
+
+
+def check_name(value: str, most: int = NAME_LENGTH_MAX) -> None:
+    if not is_name(value, most):
+        raise ValueError(f"{value!r} cannot be asked for in DNS")
+
+
+def check_mac(value: str) -> None:
+    if not _MAC.fullmatch(value):
+        raise ValueError(f"{value!r} is not a MAC address in lower case with colons")
+    if int(value[:2], 16) & 1:
+        raise ValueError(f"{value!r} is a group address: no interface can have it")
+
+
+def is_interface(value: str) -> bool:
+    """Whether *value* can be the name of one."""
+    return _INTERFACE.fullmatch(value) is not None and value not in (".", "..")
+
+
+def check_interface(value: str) -> None:
+    if not is_interface(value):
+        raise ValueError(f"{value!r} is not the name of an interface")
+
+
+def disables_ipv6(settings: Settings) -> bool:
+    said = [value for folder, name, value in settings if (folder, name) == _DISABLE_IPV6]
+    return bool(said) and said[-1] != "0"
+
+
+def check_settings(settings: Settings) -> None:
+    for folder, name, value in settings:
+        if not (_SETTINGS.fullmatch(folder) and _SETTING.fullmatch(name) and "\n" not in value):
+            raise ValueError(f"{folder}/…/{name}={value!r} is not a setting of an interface")
+
+
+def check_port(value: int) -> None:
+    if not 0 < value <= PORT_MAX:
+        raise ValueError(f"{value} is not a port (1 to {PORT_MAX})")
+
+
+def packed_mac(mac: str) -> bytes:
+    return bytes.fromhex(mac.replace(":", ""))
+
+
+# The ports of a topology: what the host publishes, and what it leaves to its programs.
+
+
+class Protocol(enum.Enum):
+    """Transport of a published port, in nft's words."""
+
+    TCP = "tcp"
+    UDP = "udp"
+    SCTP = "sctp"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishedPort:
+    """A port that every host answers: the routing mesh.
+
+    *backends* are addresses on the ingress network. *within* restricts the port to host
+    addresses in that range, *interface* to what arrives on that interface. The kernel takes clients
+    of IPv6 to *backends_ipv6*, if there are any, ahead of the port's Redirect. *service* says whose
+    it is, as in Sandbox.
+    """
+
+    protocol: Protocol
+    port: int
+    target_port: int
+    backends: tuple[IPAddress, ...]
+    within: IPNetwork | None = None
+    interface: str | None = None
+    backends_ipv6: tuple[IPAddress, ...] = ()
+    service: str = ""
+
+    def __post_init__(self) -> None:
+        _check(self)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostPort:
+    """A port of this host alone, for one local sandbox (mode=host)."""
+
+    protocol: Protocol
+    port: int
+    sandbox: SandboxId
+    target_port: int
+    within: IPNetwork | None = None
+    interface: str | None = None
+
+    def __post_init__(self) -> None:
+        _check(self)
+
+
+def _check(published: PublishedPort | HostPort) -> None:
+    check_port(published.port)
+    check_port(published.target_port)
+    if published.interface is not None:
+        check_interface(published.interface)
+
+
+@dataclass(frozen=True, slots=True)
+class Opening:
+    """A client that routes to a sandbox's *address* by this host reaches *ports* there; None: all.
+
+    With *interfaces* of the host, only one that comes in by those. Pings are answered, too.
+    """
+
+    address: IPAddress
+    ports: frozenset[tuple[Protocol, int]] | None
+    interfaces: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        for interface in self.interfaces:
+            check_interface(interface)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Redirect:
+    """A published port for clients of IPv6: what listens at *to* on this host answers them.
+
+    The port itself is not listened on: a program of the host may come and want it. While it
+    *is_closed* new clients are refused, and those that have a connection keep it. With *onward*,
+    a sandbox's address and port, the kernel takes the clients of other machines there itself.
+    """
+
+    protocol: Protocol
+    port: int
+    to: int
+    within: IPNetwork | None = None
+    is_closed: bool = False
+    onward: tuple[IPv6Address, int] | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Listener:
+    """A port that a program of the host itself has, at *address* or (None) at all of its addresses.
+
+    Whatever is published there does not take it away. `::` is all addresses of IPv6 alone.
+    """
+
+    protocol: Protocol
+    port: int
+    address: IPAddress | None = None
+
 
 #: The IANA port of VXLAN. Docker and flannel may use it too: VNIs keep them apart.
 VXLAN_PORT = 4789
@@ -261,11 +428,11 @@ class Sandbox:
     *bytes_in* and *bytes_out* are the most that each of its interfaces takes in and sends in a
     second; 0: no limit. *name_servers* are asked, from within it, for names that are not ours;
     without any the host's own are, from the host. *aliases* are names that it alone has for others.
-    In one that *manages_itself* programs may change addresses and routes (leeway.py).
-    One that *forwards* is a router between its networks (crossing.py).
+    In one that *manages_itself* programs may change addresses and routes (selfmanaged.py).
+    One that *forwards* is a router between its networks (notransit.py).
     A *privileged* one may be a node of Kubernetes, which looks for the resolver at its gateway.
-    *service* is that of its task, if it has one (virtual.py). The names of its *stack* come before
-    those of others (names.py).
+    *service* is that of its task, if it has one (loadbalancer.py). The names of its *stack* come
+    before those of others (names.py).
     """
 
     id: SandboxId

@@ -40,7 +40,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from overlay import netns
-from overlay.localroutes import read_local_routes
+from overlay.hostaddresses import read_local_routes
 from overlay.rtnetlink import NetlinkSocket
 
 PROGRAM = "wireguard-go"

@@ -15,7 +15,7 @@ The life of a command
         on their way to a majority, what comes gathers for the next.
     2.  The core appends the entry and gives out a Ready: AppendEntries for the followers leave
         at once, while the leader's own disk writes the same entry (thesis 10.2.1). A follower that
-        is behind the majority gets the entries of some milliseconds together (outbox.py).
+        is behind the majority gets the entries of some milliseconds together (batching.py).
     3.  The append job takes everything that waits, from any number of Readys, as one frame, one
         write and one sync, which the kernel does by itself.
     4.  Followers do the same, and only then does their AppendReply leave. The leader's own
@@ -48,7 +48,7 @@ What always holds (paper, figure 3), and where it is made so
     -   A leader has everything that was ever committed: votes go to logs at least as good, and
         only entries of the leader's own term are counted (figure 8).
     -   The same command at the same index on every state machine. What they make of it is compared,
-        and the odd one out is mended (comparing.py).
+        and the odd one out is mended (consistency.py).
     -   What was answered as Committed survives: it was synced by a majority.
 
 The disk
@@ -111,7 +111,6 @@ from raft import walframes as frames
 from raft.boot import bootstrap, create
 from raft.config import EDGE, LAN, WAN, Config
 from raft.disk import DirectoryLocked, DiskFull
-from raft.incoming import SnapshotRefused
 from raft.machine import (
     ChangeRefused,
     Committed,
@@ -131,6 +130,7 @@ from raft.progress import ProgressStatus
 from raft.replica import Replica
 from raft.scan import LogDamaged, LogMissing
 from raft.snapshots import SnapshotDamaged, SnapshotHeader
+from raft.transfers import SnapshotRefused
 from raft.walframes import Keys, WrongKey
 
 __all__ = [

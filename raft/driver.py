@@ -23,15 +23,14 @@ import trio
 from raft import boot
 from raft.appending import Appender, Work, work_of
 from raft.applying import SNAPSHOT_ENTRIES, Applier
-from raft.asking import Asking, Read  # noqa: F401 (the first release had Read here)
+from raft.batching import Laggards, Outbox
 from raft.config import LAN, Config
 from raft.core import ProposalDropped, Raft
+from raft.deadlines import Deadlines
 from raft.disk import Directory, DurableDir
 from raft.distances import Distances
 from raft.fetching import Fetcher
-from raft.incoming import Incoming
 from raft.kernelsync import KernelSync
-from raft.laggards import Laggards
 from raft.loglines import tell
 from raft.machine import ChunksFrom, Dropped, StateMachine, Transport
 from raft.membership import Change
@@ -47,12 +46,11 @@ from raft.messages import (
     is_well_formed,
 )
 from raft.offload import Inline, Offload, Threads
-from raft.outbox import Outbox
-from raft.patience import Patience
 from raft.proposals import Proposals, Waiter, pack_commands, resolve_all
+from raft.readrequests import Read, ReadRequests  # noqa: F401 (the first release had Read here)
 from raft.snapshots import SnapshotHeader
 from raft.trace import ElectionStarted, Trace
-from raft.transfers import SENDING_MAX, Transfers
+from raft.transfers import SENDING_MAX, Incoming, Transfers
 from raft.wal import SEGMENT_BYTES
 from raft.walframes import Keys
 
@@ -69,7 +67,7 @@ REFUSED_CAMPAIGN: Final = 0.1
 REFUSED_NOTICE: Final = 0.01
 #: So often each of them campaigns before it waits for a timeout after all.
 REFUSED_CAMPAIGNS_MAX: Final = 4
-#: Appends that no caller waits for (outbox.py) leave after so many seconds without a commit.
+#: Appends that no caller waits for (batching.py) leave after so many seconds without a commit.
 #: A write is late by twice that at most when the follower that was ahead stops.
 HOLD: Final = 0.005
 #: While commits go on, entries are held for so many times as long: each batch costs a sync.
@@ -114,7 +112,7 @@ class Driver:
 
     server: ServerId = NOBODY  # until run() has read the log
     _core: Raft
-    _asking: Asking
+    _asking: ReadRequests
     _laggards: Laggards
     _appender: Appender
     _applier: Applier
@@ -131,7 +129,7 @@ class Driver:
         self._write_offload: Offload = Inline() if setup.disk else Threads(1)
         self._offload: Offload = Inline() if setup.disk else Threads(SENDING_MAX + 4)
         self._proposals = Proposals()
-        self._patience = Patience()
+        self._patience = Deadlines()
         self._inbox: deque[tuple[ServerId, Message]] = deque()
         self._calls: deque[Callable[[], None]] = deque()
         self._ticked_at = 0.0
@@ -224,7 +222,7 @@ class Driver:
             rng=self._rng,
             trace=self._trace,
         )
-        self._asking = Asking(core, number)
+        self._asking = ReadRequests(core, number)
         self._laggards = Laggards(core)
         self._appender = Appender(
             booted.wal,

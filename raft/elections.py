@@ -11,8 +11,8 @@ import random
 from collections.abc import Callable
 
 from raft import quorum
-from raft.comparing import Comparison
 from raft.config import ELECTION_ROUND_TRIPS, Config
+from raft.consistency import Comparison
 from raft.heartbeats import Heartbeats
 from raft.log import Storage
 from raft.messages import (

@@ -8,8 +8,8 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable
 
-from raft.comparing import Comparison, StateDiffers, StateDisputed, StateReplaced
 from raft.config import Config
+from raft.consistency import Comparison, StateDiffers, StateDisputed, StateReplaced
 from raft.log import Storage
 from raft.messages import (
     Heartbeat,
@@ -199,7 +199,7 @@ class Heartbeats(Replication):
                 self._trace(Recovered(self.recovery_index))
                 self.recovering = False
 
-    # States that differ (comparing.py).
+    # States that differ (consistency.py).
     def digest_taken(self, index: int, digest: int) -> None:
         """Take the digest of the state machine at *index*, which a Ready has asked for."""
         self._digest = index, digest

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from raft import trace as t
-from raft.comparing import StateDiffers, StateDisputed, StateReplaced
+from raft.consistency import StateDiffers, StateDisputed, StateReplaced
 from raft.messages import Configuration, ServerId
 
 

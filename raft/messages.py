@@ -132,7 +132,7 @@ class Heartbeat:
     """I lead. *commit_index* never passes what the receiver has; *read* asks for its echo.
 
     *compare*: take the digest of the state machine at this index, and answer with it. *differs*: at
-    that index yours was not what most have (comparing.py). 0: neither.
+    that index yours was not what most have (consistency.py). 0: neither.
     """
 
     term: int

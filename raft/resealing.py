@@ -19,7 +19,7 @@ import trio
 from raft.appending import Appender
 from raft.applying import Applier
 from raft.disk import DiskFull
-from raft.incoming import Incoming
+from raft.transfers import Incoming
 from raft.walframes import Keys
 
 logger = logging.getLogger(__name__)

@@ -16,9 +16,9 @@ from typing import Final
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from raft.disk import DurableDir
+from raft.entryindex import EntryIndex, Stretch
 from raft.messages import Entry, HardState, ServerId, SnapshotMeta
 from raft.outline import Outline
-from raft.places import Places, Stretch
 from raft.records import BadRecord, PackedWrite, unpack_body
 from raft.walframes import (
     FRAME_HEADER_BYTES,
@@ -66,7 +66,7 @@ class Contents:
     snapshot: SnapshotMeta | None = None
     #: Its entries, and where they are: the disk keeps them.
     log: Outline = field(default_factory=Outline)
-    places: Places = field(default_factory=Places)
+    places: EntryIndex = field(default_factory=EntryIndex)
     #: What was cut off from the end, for the log: an interrupted write, never acknowledged.
     torn: str | None = None
 

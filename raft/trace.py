@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from typing import TypeAlias
 
-from raft.comparing import StateDiffers, StateDisputed, StateReplaced
+from raft.consistency import StateDiffers, StateDisputed, StateReplaced
 from raft.membership import Change, Refusal
 from raft.messages import Configuration, Message, RequestVote, Role, ServerId
 from raft.progress import ProgressStatus

@@ -19,9 +19,9 @@ from dataclasses import replace
 from typing import Final
 
 from raft.disk import DurableDir, DurableFile, create
+from raft.entryindex import READ_BYTES
 from raft.log import ENTRY_OVERHEAD_BYTES
 from raft.messages import Entry, HardState, ServerId
-from raft.places import READ_BYTES
 from raft.records import Write, pack_body
 from raft.scan import SEGMENT_NAME, Contents, Reader, Scanned, read_stretch, segment_names
 from raft.walframes import (

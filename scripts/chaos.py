@@ -11,11 +11,12 @@ raft: the clients keep registers and lists. At the end the whole history must be
 that was answered must be there, and all servers must have the same state.
 
 users: wrong services, taken ports, containers that end while somebody works on them, failed
-updates and power cuts (tests/e2e/baddays.py), beside a good service. It may lose no request but
+updates and power cuts (tests/e2e/chaos.py), beside a good service. It may lose no request but
 those of a host without power, no daemon may end, and all that was made must be removable.
 
 upkeep: roles, keys, secrets, networks and images change during crashes, power cuts and faults of
-the network (tests/e2e/upkeep.py). Afterwards the swarm must become what was asked for by itself.
+the network (tests/e2e/maintenance.py). Afterwards the swarm must become what was asked for by
+itself.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ from collections.abc import Awaitable, Callable, Collection
 
 import trio
 
-from tests.e2e import upkeep
-from tests.e2e.baddays import ROWS, bad_days
+from tests.e2e import maintenance
+from tests.e2e.chaos import ROWS, bad_days
 from tests.raft.chaos import FAULTS, cluster
 from tests.raft.nodes import PRESETS
 
@@ -81,7 +82,7 @@ async def blunder(options: argparse.Namespace, seed: int) -> None:
 
 async def keep_up(options: argparse.Namespace, seed: int) -> None:
     end = time.monotonic() + options.minutes * 60
-    async with upkeep.upkeep(options.servers, seed=seed) as swarm:
+    async with maintenance.upkeep(options.servers, seed=seed) as swarm:
         while time.monotonic() < end:
             chores, faults = swarm.draw(options.faults)
             began = time.monotonic()
@@ -118,7 +119,7 @@ Story = Callable[[argparse.Namespace, int], Awaitable[None]]
 PARTS: dict[str, tuple[Story, Collection[str]]] = {
     "raft": (rage, FAULTS),
     "users": (blunder, ROWS),
-    "upkeep": (keep_up, upkeep.FAULTS),
+    "upkeep": (keep_up, maintenance.FAULTS),
 }
 
 

@@ -25,7 +25,7 @@ from swarmlet.api.calls.http import Respond
 from swarmlet.daemon.overlays import SwarmNetworks
 from swarmlet.images.config import ImageConfig
 from swarmlet.runtime.failures import NoSuchContainer
-from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.spec import ContainerSpec, Process, Resources
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
 from swarmlet.util.waiting import FairTurns

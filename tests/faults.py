@@ -44,9 +44,9 @@ def name_of(frame: FrameType) -> str:
 DOUBLES, DAEMON = "tests.doubles", "tests.lab.dying"
 
 
-#: Its threads have descriptors of their own (overlay/apart.py). A socket that such a thread leaves
-#: open is closed later by another one, in which the number is another file: Trio's, for example.
-#: No fault of the world does so, for Python's own close() lets go of the number first.
+#: Its threads have descriptors of their own (overlay/fdthread.py). A socket that such a thread
+#: leaves open is closed later by another one, in which the number is another file: Trio's, for
+#: example. No fault of the world does so, for Python's own close() lets go of the number first.
 CLOSER = "overlay.rtnetlink:NetlinkSocket.close"
 
 

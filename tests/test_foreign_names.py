@@ -15,7 +15,7 @@ import pytest
 from swarmlet.agent.surroundings import programs_of
 from swarmlet.runtime.audit import command as audit
 from swarmlet.runtime.pids import is_same_process, start_ticks
-from swarmlet.runtime.usage import read_stats
+from swarmlet.runtime.supervisor import read_stats
 from swarmlet.setup.uninstall import is_ours, sockets_within
 
 

@@ -15,7 +15,7 @@ FOLDERS = ("tests/e2e/", "tests/standalone/")
 #: Files there whose stories run each time, unless marked costly: the first release, the manual, and
 #: what must never be lost.
 EVERY_RUN = (
-    "test_comings_and_goings.py",
+    "test_membership.py",
     "test_docs.py",
     "test_faults.py",
     "test_released_client.py",

@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 
 from scripts.benchmarks import leader, requests
 from scripts.benchmarks.report import OURS, Report
-from swarmlet.cluster.session import HeldPort, HostView, Surrounding
+from swarmlet.cluster.session import HeldPort, HostPrefix, HostView
 from swarmlet.cluster.state import SCHEMA, ClusterState, apply
 from swarmlet.daemon.garbage import look_at_what_is_new
 from swarmlet.manager import orchestrator, reaper, scheduler
@@ -528,8 +528,8 @@ def _node(number: int) -> Node:
 
 def _host(number: int) -> HostView:
     """It is on a LAN of its own, and has a bridge and sshd."""
-    lan = Surrounding(subnet=f"100.{64 + number // 256}.{number % 256}.0/24", interface="eth0")
-    bridge = Surrounding(subnet="172.31.192.0/20", interface=OF_BRIDGE)
+    lan = HostPrefix(subnet=f"100.{64 + number // 256}.{number % 256}.0/24", interface="eth0")
+    bridge = HostPrefix(subnet="172.31.192.0/20", interface=OF_BRIDGE)
     return HostView(ports=(HeldPort(protocol="tcp", port=22),), surroundings=(lan, bridge))
 
 

@@ -17,8 +17,8 @@ from scripts.benchmarks.accounts import MIB
 from scripts.benchmarks.container import root_files, whole_life
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.runtime.defaults import EMULATED, MACHINE
-from swarmlet.runtime.machines.boot import made
-from swarmlet.runtime.others.programs import has_kvm
+from swarmlet.runtime.external.programs import has_kvm
+from swarmlet.runtime.vm.boot import made
 from tests.runtime.lab import Lab, output
 
 RUNS, RUNS_QUICK = 5, 1

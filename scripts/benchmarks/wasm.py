@@ -23,7 +23,7 @@ from tests.runtime.modules import GREET, LOOP
 
 RUNS, RUNS_QUICK = 50, 5
 WAIT = "echo hello; exec sleep 1000"
-#: As runtime/wasm.py does it, with the same library.
+#: As runtime/wasm/engine.py does it, with the same library.
 ALONE = """
 import sys
 sys.path.append(sys.argv[1])

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from overlay import netlink
-from overlay.localroutes import read_local_routes
+from overlay.hostaddresses import read_local_routes
 from overlay.naming import DETOURS
 from overlay.rtnetlink import NetlinkSocket
 from overlay.topology import IPAddress

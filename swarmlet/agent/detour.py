@@ -15,8 +15,8 @@ from pathlib import Path
 
 import trio
 
+from overlay.monitor import ADDRESSES, LINKS, ROUTES, subscribed, tells_of_loss
 from overlay.naming import DETOURS, Naming
-from overlay.notices import ADDRESSES, LINKS, ROUTES, subscribed, tells_of_loss
 from overlay.reconciler import NOTICE_SECONDS
 from overlay.rtnetlink import ROUTE
 from overlay.topology import DETOUR_MTU_BYTES

@@ -11,7 +11,7 @@ from functools import lru_cache, partial
 from ipaddress import IPv6Address
 from typing import Any, TypeAlias, cast
 
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.topology import (
     NAME_LENGTH_MAX,
     Endpoint,
@@ -103,7 +103,7 @@ def _entries(
 
 
 def virtual_ips(
-    services: Iterable[ServiceView], networks: Networks, ready: _Ready, drafts: Drafts
+    services: Iterable[ServiceView], networks: Networks, ready: _Ready, drafts: Memo
 ) -> Iterator[VirtualIp]:
     for service, entry, network, tasks in _entries(services, networks, ready):
         key = service.id, network.id, "virtual"
@@ -129,7 +129,7 @@ def endpoints_of(
     told: Iterable[EndpointView],
     networks: Networks,
     vteps: Mapping[NodeId, IPAddress],
-    drafts: Drafts,
+    drafts: Memo,
 ) -> Iterator[Endpoint]:
     for one in told:
         key = one.task, one.network
@@ -147,7 +147,7 @@ def names(
     endpoints: Collection[EndpointView],
     ready: _Ready,
     begun: Collection[str],
-    drafts: Drafts,
+    drafts: Memo,
 ) -> Iterable[Name]:
     """*begun* are own tasks that start or run, of which the managers may not have told yet."""
     service_names = {service.id: service.name for service in services}

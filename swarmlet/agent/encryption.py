@@ -21,12 +21,12 @@ from pathlib import Path
 
 import trio
 
-from overlay.localroutes import read_local_routes
+from overlay.hostaddresses import read_local_routes
 from overlay.modules import has_module
+from overlay.monitor import ADDRESSES, LINKS, ROUTES, subscribed
 from overlay.naming import TUNNEL_NAMESPACE, Naming
 from overlay.netlink import RTA_OIF, RTM_GETROUTE, RTMSG
 from overlay.netns import run_in_netns
-from overlay.notices import ADDRESSES, LINKS, ROUTES, subscribed
 from overlay.rtnetlink import ROUTE, NetlinkSocket, u32
 from overlay.topology import WIREGUARD_OVERHEAD_BYTES, IPAddress
 from overlay.tunnel import MISSING, PROGRAM, RTPROT_STATIC, Peer, Tunnel

@@ -113,7 +113,7 @@ def _check_sources(asked: Iterable[Mount], mounts: Iterable[runtime.Mount]) -> N
     """Have the sources of the binds among *mounts* there, if they may be made."""
     for wish, mount in zip(asked, mounts, strict=True):
         if is_docker_socket(mount.source):
-            continue  # see runtime/dockersocket.py
+            continue  # see runtime/supervisor.py
         if mount.type == "bind" and not Path(mount.source).exists():
             if not wish.make_source:
                 raise UnusableTemplate(

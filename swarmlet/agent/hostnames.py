@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.topology import Alias, Name, NetworkId, Sandbox, is_name
 from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.agent.templates import expand, task_words
@@ -27,7 +27,7 @@ def host_names(
     endpoints: Iterable[EndpointView],
     services: Sequence[ServiceView],
     nodes: Mapping[NodeId, NodeView],
-    drafts: Drafts,
+    drafts: Memo,
 ) -> Iterator[tuple[EndpointView, str]]:
     """Yield the endpoints that have one, with it.
 

@@ -26,7 +26,7 @@ from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone.overlays import is_off_network
 from swarmlet.agent.standalone.records import ContainerRecord
 from swarmlet.cluster.session import EndpointView, Kind, TaskAssignment
-from swarmlet.runtime.others.programs import DEFAULTS_OF_DOCKER, OWN
+from swarmlet.runtime.external.programs import DEFAULTS_OF_DOCKER, OWN
 from swarmlet.util.numerals import SHORT_ID
 
 #: Members that ask each other one. With two, a broken one does not make all others look so.

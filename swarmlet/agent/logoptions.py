@@ -43,7 +43,7 @@ FLUENTD_PATIENCE = tuple(
         "write-timeout",
     )
 )
-#: What they are to the runtime (runtime/logtls.py).
+#: What they are to the runtime (runtime/logs/tls.py).
 SYSLOG_TLS: Mapping[str, str] = {
     "syslog-tls-ca-cert": "ca",
     "syslog-tls-cert": "certificate",

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import trio
 
-from overlay.drafts import Drafts
 from overlay.faults import Faults
-from overlay.indexes import is_of_others
+from overlay.hostbridges import is_of_others
+from overlay.memo import Memo
 from overlay.sublinks import knows
 from overlay.topology import IPAddress, IPNetwork, Topology
 from swarmlet.agent.assignment import Assignment
@@ -68,7 +68,7 @@ class Needs:
         self._gateways: dict[str, int] = {}
         self._kept: dict[str, int] = {}  # of them, what is on the disk
         self._link_kinds: set[str] = set()  # of interfaces that the kernel is known to make
-        self._drafts = Drafts()
+        self._drafts = Memo()
 
     def assign(self, assignment: Assignment) -> None:
         """A task that managers have called ready starts no more, also when they take it out."""

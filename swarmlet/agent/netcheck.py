@@ -4,7 +4,7 @@ The daemon sends what a container would send, from a namespace that is on the ne
 requests to every endpoint and virtual IP, a question for every name, a connection to every
 published port of every node. What has no answer is looked at hop by hop: the other host itself,
 the port that carries the networks, the size of packets, the key, the container. Before that, this
-host's forwarding entries and neighbours are read by pyroute2 (overlay/witness.py).
+host's forwarding entries and neighbours are read by pyroute2 (overlay/crosscheck.py).
 
 Bridges, LANs and the ports of this host alone are tried by localcheck.py.
 """
@@ -23,10 +23,10 @@ import trio
 from overlay import NotConverged, resources, views
 from overlay.desired import overlay_mtu_bytes
 from overlay.dns import Kind as Question
+from overlay.hostaddresses import read_ipv6_beside
 from overlay.naming import overlay_namespace
 from overlay.publishing import runs, span
 from overlay.resources import FdbEntry, LinkSettings, Neighbour, PortEntry, Resource, Vxlan
-from overlay.surroundings import read_ipv6_beside
 from overlay.topology import IPAddress, Network, Protocol, Topology
 from overlay.tunnel import MISSING
 from overlay.underlay import OVERHEAD_BYTES
@@ -259,7 +259,7 @@ class NetCheck:
         if not wanted:
             return frozenset()
         try:
-            said = await run_errand("overlay.witness", *map(self._host.path_of, namespaces))
+            said = await run_errand("overlay.crosscheck", *map(self._host.path_of, namespaces))
         except ErrandFailed as exc:
             self._fault("", "this host", "kernel", f"its tables cannot be read: {exc}")
             return frozenset()

@@ -19,8 +19,8 @@ from pathlib import Path
 import trio
 
 from overlay import NotConverged, Reconciler, Resolver, views
-from overlay.drafts import Drafts
 from overlay.faults import Faults
+from overlay.memo import Memo
 from overlay.names import NameView
 from overlay.resolver import SocketKeeper
 from overlay.resources import Resource
@@ -125,7 +125,7 @@ class HostNetwork:
         self._following = Following()
         self._waiting = 0  # callers, for a pass
         self._views: Mapping[SandboxId, NameView] = {}
-        self._drafts = Drafts()
+        self._drafts = Memo()
         self._tell_leader: Callable[[], None] = lambda: None
         self._failures: dict[str, str] = {}
         self._misconfigured: dict[str, str] = {}  # of them, those that will not mend

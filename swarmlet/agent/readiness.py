@@ -16,10 +16,9 @@ from typing import TypeAlias
 
 import trio
 
-from overlay.leaving import stop_refusing
 from overlay.netlink import read_addresses
 from overlay.rtnetlink import NetlinkSocket
-from overlay.sockets import read_connected, read_listeners
+from overlay.sockets import read_connected, read_listeners, stop_refusing
 from overlay.topology import Protocol
 from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_IPV6, Doors
 from swarmlet.agent.entry import Entry, Part

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 import trio
 
+from overlay.dockeruser import shut_to_ipv6
 from overlay.nftables import open_nft
-from overlay.passage import shut_to_ipv6
 from overlay.topology import Network, Topology
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.surroundings import NAMING

@@ -33,7 +33,7 @@ from typing import Any, NamedTuple, TypeAlias
 import trio
 
 from overlay.conntrack import asked_port
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.publishing import RELAY, RELAY_OF_ALL, addresses_behind, mesh_backends, of_protocol
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
 from overlay.topology import (
@@ -95,10 +95,10 @@ _Place: TypeAlias = tuple[str, int, str]
 _Flow: TypeAlias = tuple[Any, bytes, Door]
 
 
-def doors(topology: Topology, drafts: Drafts | None = None) -> list[Door]:
+def doors(topology: Topology, drafts: Memo | None = None) -> list[Door]:
     """Return what this host answers by IPv6: all ports that are not of an IPv4 address."""
     ranked: list[tuple[int, Door]] = []
-    drafts = drafts or Drafts()
+    drafts = drafts or Memo()
     for protocol in Protocol.TCP, Protocol.UDP:
         own = of_protocol(topology.host_ports, protocol)
         mesh = of_protocol(topology.published_ports, protocol)
@@ -198,9 +198,9 @@ class SixPorts:
     def __init__(self, boundary: Boundary) -> None:
         self._boundary = boundary
         self._open: dict[Door, _Open] = {}
-        self._drafts = Drafts()
+        self._drafts = Memo()
         # These two are turned only when they are asked: most passes change no port.
-        self._door_drafts, self._redirect_drafts = Drafts(), Drafts()
+        self._door_drafts, self._redirect_drafts = Memo(), Memo()
         self._bell = Bell()
 
     def inodes(self) -> frozenset[int]:

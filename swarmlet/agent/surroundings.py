@@ -1,6 +1,6 @@
 """What this host has beside us: ports that its programs listen on, addresses, and room on its disk.
 
-A shell around listeners.py, overlay/sockets.py and overlay/surroundings.py. It looks every second.
+A shell around listeners.py, overlay/sockets.py and overlay/hostaddresses.py. It looks every second.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from pathlib import Path
 
 import trio
 
+from overlay.hostaddresses import HostPrefix, read_links_ipv6, read_surroundings
+from overlay.monitor import ADDRESSES, ADDRESSES_6, LINKS, ROUTES, ROUTES_6, messages, subscribed
 from overlay.naming import Naming
-from overlay.notices import ADDRESSES, ADDRESSES_6, LINKS, ROUTES, ROUTES_6, messages, subscribed
 from overlay.publishing import runs
 from overlay.rtnetlink import ROUTE
 from overlay.sockets import read_listeners
-from overlay.surroundings import Surrounding, read_links_ipv6, read_surroundings
 from overlay.topology import HostPort, IPNetwork, Listener, Protocol
 from swarmlet.agent.cards import is_lost
 from swarmlet.agent.disk import disk_fault
@@ -34,7 +34,7 @@ from swarmlet.agent.reaching import sockets_of
 from swarmlet.agent.standalone.store import DamagedRecord, read_record, write_record
 from swarmlet.agent.vendordevices import read_registry
 from swarmlet.cluster.session import HeldPort, HostView
-from swarmlet.cluster.session import Surrounding as SurroundingView
+from swarmlet.cluster.session import HostPrefix as SurroundingView
 from swarmlet.files.trees import remove_all
 from swarmlet.model.subnets import OF_BRIDGE
 from swarmlet.util.numerals import SHORT_ID
@@ -86,11 +86,11 @@ class Surroundings:
         self.bridges: frozenset[IPNetwork] = frozenset()  # of this host's own networks
         self.present: frozenset[Listener] = frozenset()  # at the last look
         self.listeners: frozenset[Listener] = frozenset()  # with those that may be back soon
-        self.networks: frozenset[Surrounding] = frozenset()
+        self.networks: frozenset[HostPrefix] = frozenset()
         # Apart from those: a bridge may well have a piece of its LAN's prefix of IPv6.
-        self._links_ipv6: frozenset[Surrounding] = frozenset()
+        self._links_ipv6: frozenset[HostPrefix] = frozenset()
         self._ingress_ipv6: IPNetwork | None = None
-        self.overlap: Surrounding | None = None  # this host's own addresses in that subnet
+        self.overlap: HostPrefix | None = None  # this host's own addresses in that subnet
         self._devices: tuple[str, ...] = ()
         self._lacks: tuple[str, ...] = ()
         self._emulates: tuple[str, ...] = ()
@@ -295,17 +295,17 @@ class Surroundings:
 
 @lru_cache(maxsize=1)
 def _to_tell(
-    gateway: IPNetwork, bridges: frozenset[IPNetwork], *networks: frozenset[Surrounding]
+    gateway: IPNetwork, bridges: frozenset[IPNetwork], *networks: frozenset[HostPrefix]
 ) -> tuple[SurroundingView, ...]:
     """Return those that a network of the swarm would most likely overlap: private and large."""
 
-    def rank(one: Surrounding) -> tuple[bool, bool, int, str]:
+    def rank(one: HostPrefix) -> tuple[bool, bool, int, str]:
         is_lan = one.is_link and one.subnet.num_addresses > LINE_ADDRESSES
         is_public = one.subnet.version == 4 and one.subnet.network_address.is_global
         return is_public, not is_lan, one.subnet.prefixlen, str(one)
 
-    ranked = sorted({Surrounding(gateway, NAMING.gateway_link)}.union(*networks), key=rank)
-    ranked += sorted((Surrounding(subnet, OF_BRIDGE) for subnet in bridges), key=rank)
+    ranked = sorted({HostPrefix(gateway, NAMING.gateway_link)}.union(*networks), key=rank)
+    ranked += sorted((HostPrefix(subnet, OF_BRIDGE) for subnet in bridges), key=rank)
     return tuple(
         SurroundingView(subnet=str(one.subnet), interface=one.interface, is_link=one.is_link)
         for one in ranked[:SURROUNDINGS_MAX]

@@ -18,7 +18,7 @@ from ipaddress import IPv6Network
 from itertools import groupby
 from operator import attrgetter
 
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.topology import (
     DETOUR_MTU_BYTES,
     Attachment,
@@ -89,7 +89,7 @@ def build(
     serving: Collection[str] = (),
     announced: Collection[str] = (),
     local: LocalTopology = NOTHING_LOCAL,
-    drafts: Drafts | None = None,
+    drafts: Memo | None = None,
 ) -> Topology:
     """Return the topology of this host.
 
@@ -100,7 +100,7 @@ def build(
     *restarted*: the host has not rebooted since the last topology. On a host that is in no cluster
     the assignment is empty. *drafts* are of the topology before.
     """
-    drafts = drafts or Drafts()
+    drafts = drafts or Memo()
     drafts.turn()
     nodes = {node.id: node for node in assignment.all(Kind.NODE, NodeView)}
     here = ip(address)
@@ -277,7 +277,7 @@ def _sandboxes(
     local: LocalTopology,
     gateway: IPNetwork,
     gateways: Mapping[str, int],
-    drafts: Drafts,
+    drafts: Memo,
 ) -> Iterator[Sandbox]:
     known = networks.keys() | {network.id for network in local.networks}
 
@@ -366,7 +366,7 @@ def _published_ports(
     services: Iterable[ServiceView],
     networks: Networks,
     endpoints: Iterable[EndpointView],
-    drafts: Drafts,
+    drafts: Memo,
 ) -> Iterable[PublishedPort]:
     """The mesh's ports. During an update tasks of both versions answer, each at its own port."""
     ingress = next((n for n in networks.values() if n.ingress), None)

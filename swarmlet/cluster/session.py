@@ -259,7 +259,7 @@ class HeldPort:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Surrounding:
+class HostPrefix:
     """Addresses that a host has, or reaches, by its own interfaces, bridges, routes and VPNs."""
 
     subnet: str
@@ -272,7 +272,7 @@ class HostView:
     """What a host has of its own that ours must not take away: for the leader's memory only."""
 
     ports: tuple[HeldPort, ...] = ()
-    surroundings: tuple[Surrounding, ...] = ()
+    surroundings: tuple[HostPrefix, ...] = ()
     disk_fault: str = ""  # why it takes nothing more: it is full, read-only …
     devices: tuple[str, ...] = ()  # that its vendors' files name, and how many: model/devices.py
     lacks: tuple[str, ...] = ()  # protocols that its kernel does not speak

@@ -14,14 +14,16 @@ import trio
 
 from swarmlet.api.calls.listening import clear_way, open_to_group, unix_listener
 from swarmlet.files.trees import remove_all
-from swarmlet.runtime.deposit import Deposit
+from swarmlet.runtime.fdstore import DescriptorStore
 
 #: Added to its name while no daemon serves it.
 RESTING = ".resting"
 
 
 @asynccontextmanager
-async def lasting_listener(path: Path, deposit: Deposit) -> AsyncIterator[trio.SocketListener]:
+async def lasting_listener(
+    path: Path, deposit: DescriptorStore
+) -> AsyncIterator[trio.SocketListener]:
     """Listen at *path*, with the last daemon's socket if that is still open. Raises OSError."""
     path = path.absolute()  # noqa: ASYNC240 (in memory)
     aside = path.with_name(path.name + RESTING)

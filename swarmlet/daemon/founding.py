@@ -31,7 +31,7 @@ from swarmlet.manager.control import settle_gossip
 from swarmlet.model import ClusterSpec, NodeId, NodeSpec
 from swarmlet.model import Role as NodeRole
 from swarmlet.model.validation import check_cluster
-from swarmlet.swim.knobs import read_settings
+from swarmlet.swim.settings import read_settings
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,8 +6,8 @@ import logging
 from dataclasses import replace
 from ipaddress import ip_network
 
+from overlay.hostaddresses import read_own_subnet, read_surroundings
 from overlay.naming import Naming
-from overlay.surroundings import read_own_subnet, read_surroundings
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.model.subnets import free_subnet
 

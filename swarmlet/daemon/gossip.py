@@ -28,9 +28,9 @@ from swarmlet.model import NodeId, Role
 from swarmlet.swim.config import TICK
 from swarmlet.swim.events import Reason
 from swarmlet.swim.gossip import Gossip
-from swarmlet.swim.knobs import Settings, bend_settings
 from swarmlet.swim.messages import Address, MemberId, Ping, State, SyncDigest, UserEvent
 from swarmlet.swim.sealing import Keyring
+from swarmlet.swim.settings import Settings, bend_settings
 from swarmlet.swim.streams import is_refusal
 from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
 from swarmlet.transport import ConnectFailed, FrameStream, PeerRefused, Protocol, Stalled, Transport

@@ -17,8 +17,8 @@ from swarmlet.daemon.node import Node
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
 from swarmlet.swim.events import Conflict
-from swarmlet.swim.knobs import BOUNDS, write_knob
 from swarmlet.swim.messages import MemberId, ShortId, State, UserEvent, short_id
+from swarmlet.swim.settings import BOUNDS, write_knob
 from swarmlet.swim.views import MemberView
 
 

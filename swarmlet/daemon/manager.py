@@ -68,7 +68,7 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
-from swarmlet.swim.knobs import read_settings
+from swarmlet.swim.settings import read_settings
 from swarmlet.transport import FrameStream, Transport
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage, pack, unpack_untrusted

@@ -10,14 +10,14 @@ The life of one container, from the call to the last trace:
 1. The agent writes a `ContainerSpec` (spec.py), in the words of the OCI runtime specification.
 2. `plan()` turns it into steps (plan.py, steps.py): pure, the order is the documentation.
 3. `Supervisor.create` (supervisor.py) leaves state.json and does the plan's steps on the host
-   (hostside.py): folders, FIFOs, cgroups with limits, device rules.
-4. The zygote (zygote.py, answering.py) clones itself with clone3 into new namespaces and the
+   (hoststeps.py): folders, FIFOs, cgroups with limits, device rules.
+4. The zygote (zygote.py, server.py) clones itself with clone3 into new namespaces and the
    cgroup2 (cloning.py). The child (child.py) does the steps of its birth: joins v1 groups, takes
    detached copies of what comes from the host, mounts the overlay, pivots into it, and only inside
    of it mounts the rest, so that no link of an image leads out (rootfs.py, mounts.py). Then it
    waits: "created".
 5. `start` lets it launch: limits, user, capabilities, no_new_privs, the seccomp filter, execve.
-6. The zygote takes its output to the log and to attached clients (pump.py, logfile.py), reaps it
+6. The zygote takes its output to the log and to attached clients (pump.py, jsonfile.py), reaps it
    and tells the daemon, which sees whether the memory limit killed it and answers `wait`.
 7. `remove` does the removal's steps: the group killed and gone, the folders gone.
 
@@ -51,11 +51,11 @@ and mounts are idmapped, so on the disk owners count from 0 and nothing is copie
 
 Beside the supervisor, by the same steps: `swarmlet-oci` runs bundles for other engines, with hooks
 and time namespaces (oci/), and `swarmlet audit` tries the ways out of a container (audit/). Rotated
-logs are compressed by a child of the zygote (compressing.py); an init is a child that did not
+logs are compressed by a child of the zygote (compression.py); an init is a child that did not
 execute (launcher.py).
 
 What makes the processes is behind one seam (makers.py): the zygote by our own steps, or crun,
-runc or any OCI runtime that a spec names, called by the zygote (others/).
+runc or any OCI runtime that a spec names, called by the zygote (external/).
 
 Where the kernel has them: an AppArmor profile around each container (apparmor.py), and Landlock
 where a spec names the paths that a process may open.

@@ -25,6 +25,14 @@ import time
 from abc import ABC, abstractmethod
 
 from swarmlet.fields.errors import SpecError
+from swarmlet.runtime.cgroupfiles import (
+    IO_UNLIMITED,
+    read_all,
+    read_flat,
+    read_if_there,
+    read_number,
+    write_control,
+)
 from swarmlet.runtime.cgroupvalues import (
     RATES,
     huge_pages,
@@ -35,16 +43,8 @@ from swarmlet.runtime.cgroupvalues import (
     weight_of_shares,
     weights,
 )
-from swarmlet.runtime.controls import (
-    IO_UNLIMITED,
-    read_all,
-    read_flat,
-    read_if_there,
-    read_number,
-    write_control,
-)
 from swarmlet.runtime.host import SYSTEMD, Host
-from swarmlet.runtime.light import suppress
+from swarmlet.runtime.ministdlib import suppress
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.statistics import CgroupStats, Pressure
 from swarmlet.runtime.steps import MakeCgroup, PruneCgroups, RemoveCgroup, SetLimit

@@ -30,7 +30,7 @@ import termios
 
 from swarmlet.runtime import channels, overlayfs, syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, Launcher, LaunchError
-from swarmlet.runtime.light import suppress
+from swarmlet.runtime.ministdlib import suppress
 from swarmlet.runtime.subpath import part_of
 from swarmlet.util.plainjson import dumps
 
@@ -76,21 +76,21 @@ class Child(Launcher):
         # Both now: after pivot_root there is no library.
         if "/" not in program:
             try:
-                from swarmlet.runtime import wasm
+                from swarmlet.runtime.wasm import engine
             except ImportError:
                 pass
             else:
                 os.environ.update(pools)
-                self.module = wasm.prepare(self.kernel, folder, layers, paths)
+                self.module = engine.prepare(self.kernel, folder, layers, paths)
                 return
-        from swarmlet.runtime import wasmprogram
+        from swarmlet.runtime.wasm import wasmtimecli
 
-        self.program = wasmprogram.prepare(
+        self.program = wasmtimecli.prepare(
             self.kernel, program, search, folder, layers, paths, pools
         )
 
     def load_keeper(self) -> None:
-        from swarmlet.runtime.machines import keeper  # noqa: F401 (as above)
+        pass
 
     def enter_container(self, flags: int) -> None:
         self.kernel.setns(self.pidfd, flags)

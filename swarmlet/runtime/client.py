@@ -20,8 +20,8 @@ from typing import Any
 import trio
 
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.answering import DESCRIPTORS_MAX, MESSAGE_BYTES_MAX, UNANSWERED
 from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
+from swarmlet.runtime.server import DESCRIPTORS_MAX, MESSAGE_BYTES_MAX, UNANSWERED
 from swarmlet.runtime.zygote import PYTHON, SOCKET, VERSION
 
 logger = logging.getLogger(__name__)

@@ -18,7 +18,7 @@ import time
 
 from swarmlet.runtime import channels, child, syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, Linux, rlimit_number
-from swarmlet.runtime.light import suppress
+from swarmlet.runtime.ministdlib import suppress
 from swarmlet.runtime.pids import start_ticks
 
 TYPE_CHECKING = False

@@ -23,7 +23,7 @@ from swarmlet.runtime.pids import read_stat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from swarmlet.runtime.pump import Poller
+    from swarmlet.runtime.logs.pump import Poller
 
 # <linux/pidfd.h>: PIDFD_GET_INFO with the first 64 bytes of struct pidfd_info.
 PIDFD_GET_INFO = 3 << 30 | 64 << 16 | 0xFF << 8 | 11

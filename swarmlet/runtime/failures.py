@@ -6,10 +6,9 @@ import errno
 import os
 import posixpath
 
-from swarmlet.runtime.machines.steps import AskMachine, RunMachine
-from swarmlet.runtime.modulesteps import LoadModule, RunModule
 from swarmlet.runtime.steps import (
     AllowDevices,
+    AskMachine,
     AttachTree,
     BecomeInit,
     BecomeUser,
@@ -19,9 +18,12 @@ from swarmlet.runtime.steps import (
     HoldTree,
     JoinCgroup,
     LimitFolders,
+    LoadModule,
     MakeCgroup,
     MountOverlay,
     ResolveUser,
+    RunMachine,
+    RunModule,
     SetLimit,
     SetOomScore,
     SetRlimit,

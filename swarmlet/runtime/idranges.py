@@ -18,7 +18,7 @@ from swarmlet.runtime import syscalls
 from swarmlet.runtime.cloning import owner_of
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounttable import file_system_of, mounts_below, mounts_in, read_mountinfo
-from swarmlet.runtime.parts import IdMapping
+from swarmlet.runtime.specparts import IdMapping
 from swarmlet.util.records import dataclass
 
 OWNER = "swarmlet"

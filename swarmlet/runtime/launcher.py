@@ -17,7 +17,7 @@ import termios
 
 from swarmlet.runtime import channels, syscalls
 from swarmlet.runtime.accounts import GROUP, PASSWD, entries_of
-from swarmlet.runtime.light import signal, suppress
+from swarmlet.runtime.ministdlib import signal, suppress
 from swarmlet.util.plainjson import dumps
 
 TYPE_CHECKING = False
@@ -25,8 +25,8 @@ if TYPE_CHECKING:  # typing costs the zygote half a megabyte
     from collections.abc import Sequence
     from typing import Any, NoReturn
 
-    from swarmlet.runtime.wasm import Code
-    from swarmlet.runtime.wasmprogram import Program
+    from swarmlet.runtime.wasm.engine import Code
+    from swarmlet.runtime.wasm.wasmtimecli import Program
 
 #: Bytes of /etc/passwd or /etc/group that are read: the image wrote them.
 ACCOUNTS_BYTES_MAX = 1 << 20
@@ -327,11 +327,11 @@ class Launcher:
         if self.program is not None:
             words, variables = self.program.command(paths, args, variables)
             self._become(words[0], words, variables, seccomp, self.program.descriptors)
-        from swarmlet.runtime import wasm  # load_module has imported it
+        from swarmlet.runtime.wasm import engine
 
-        code = wasm.load(self.module, paths)
+        code = engine.load(self.module, paths)
         self._stay(args[0], seccomp)
-        run = wasm.begin(code, args, variables)
+        run = engine.begin(code, args, variables)
         self.channel.close()
         os._exit(run())
 
@@ -343,16 +343,16 @@ class Launcher:
         plan: bytes,
         seccomp: bytes | None,
     ) -> None:
-        from swarmlet.runtime.machines import keeper  # load_keeper has imported it
+        from swarmlet.runtime.vm import monitor
 
         self._stay("machine", seccomp)
-        os._exit(keeper.run(qemu, network, setup, plan, self.channel.close))
+        os._exit(monitor.run(qemu, network, setup, plan, self.channel.close))
 
     def ask_machine(self, plan: bytes, seccomp: bytes | None) -> None:
-        from swarmlet.runtime.machines import keeper
+        from swarmlet.runtime.vm import monitor
 
         self._stay("machine-exec", seccomp)
-        os._exit(keeper.ask(plan, self.channel.close))
+        os._exit(monitor.ask(plan, self.channel.close))
 
     def execute(self, args: list[str], env: list[str], seccomp: bytes | None = None) -> None:
         variables = self._variables(env)

@@ -17,9 +17,9 @@ from typing import Any, Protocol
 import trio
 
 from swarmlet.files.memory import memory_file
+from swarmlet.runtime.cgroupfiles import without_missing_groups
 from swarmlet.runtime.cgroups import Driver
 from swarmlet.runtime.client import Answer
-from swarmlet.runtime.controls import without_missing_groups
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.plan import Plan, exec_plan, plan
 from swarmlet.runtime.rootfs import Place

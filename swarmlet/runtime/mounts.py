@@ -1,14 +1,14 @@
 """One mount of a container, for every way to make it: by our child, from a bundle, by others.
 
 Pure. rootfs.py lists what our containers have, oci/mounts.py reads the list of a config.json, and
-others/document.py writes one. The words for options are those of mount(8).
+external/bundle.py writes one. The words for options are those of mount(8).
 """
 
 from __future__ import annotations
 
 from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.host import Hierarchy, Host
-from swarmlet.runtime.parts import IdMapping
+from swarmlet.runtime.specparts import IdMapping
 from swarmlet.runtime.steps import (
     AttachTree,
     BirthStep,

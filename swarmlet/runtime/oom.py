@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import trio
 
-from swarmlet.runtime.controls import read_flat
+from swarmlet.runtime.cgroupfiles import read_flat
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.table import ContainerTable
 

@@ -23,10 +23,8 @@ from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.cgroups import ALL, USUAL, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
-from swarmlet.runtime.light import cache
-from swarmlet.runtime.modulesteps import LoadModule, RunModule
+from swarmlet.runtime.ministdlib import cache
 from swarmlet.runtime.mounts import Groups, mounted
-from swarmlet.runtime.nullsteps import OpenNull
 from swarmlet.runtime.rootfs import STATE_FILE, Place
 from swarmlet.runtime.spec import (
     ContainerSpec,
@@ -55,10 +53,12 @@ from swarmlet.runtime.steps import (
     JoinCgroup,
     KillCgroup,
     LaunchStep,
+    LoadModule,
     MakeDirectory,
     MakeFifo,
     MakeRootReadonly,
     NewSession,
+    OpenNull,
     OpenTerminal,
     PivotRoot,
     RemoveCgroup,
@@ -66,6 +66,7 @@ from swarmlet.runtime.steps import (
     RemoveTree,
     ResolveUser,
     RestrictPaths,
+    RunModule,
     SetCapabilities,
     SetNoNewPrivileges,
     SetOomScore,
@@ -402,7 +403,7 @@ def launch(
     if process.init:
         own = None
         if seccomp is not None:
-            from swarmlet.runtime.init_filter import init_filter  # few containers have an init
+            from swarmlet.runtime.initfilter import init_filter  # few containers have an init
 
             own = init_filter(host.machine)
         steps.append(BecomeInit(own))

@@ -15,7 +15,7 @@ from contextlib import suppress
 
 import trio
 
-from swarmlet.runtime.logreader import LogEnd
+from swarmlet.runtime.logs.reader import LogEnd
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.runtime.terminals import keep_open
 from swarmlet.util.waiting import wait_any

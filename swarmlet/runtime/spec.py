@@ -1,7 +1,7 @@
 """What a container shall be: one frozen value, its file form, and what is nonsense in it.
 
-Pure. `ContainerSpec` is what a caller writes, of the parts in parts.py; `from_json` and `to_json`
-are its file form, and `validate` (validation.py) says what is nonsense in it, by path:
+Pure. `ContainerSpec` is what a caller writes, of the parts in specparts.py; `from_json` and
+`to_json` are its file form, and `validate` (validation.py) says what is nonsense in it, by path:
 `SpecError("process.args", "must not be empty")`.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import defaults, validation
-from swarmlet.runtime.parts import (
+from swarmlet.runtime.specparts import (
     Capabilities,
     Device,
     DeviceRule,

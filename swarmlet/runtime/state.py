@@ -23,7 +23,7 @@ from typing import Any
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.records import decode, encode
-from swarmlet.runtime.birth import EXIT_FILE, LIFE_FILE
+from swarmlet.runtime.children import EXIT_FILE, LIFE_FILE
 from swarmlet.runtime.pids import seconds_since
 from swarmlet.runtime.rootfs import STATE_FILE
 from swarmlet.runtime.spec import ContainerSpec, Mount

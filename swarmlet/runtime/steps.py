@@ -1,10 +1,10 @@
-"""The vocabulary of plans: every step of a container's life as a value.
+"""The steps that plans are made of: each operation in a container's life, as a value.
 
 Pure. Three places execute steps, each only its own kind:
 
 | steps of | where they run | executed by |
 | --- | --- | --- |
-| `Plan.prepare`, `removal()` | the host, a worker thread of the daemon | hostside.py |
+| `Plan.prepare`, `removal()` | the host, a worker thread of the daemon | hoststeps.py |
 | `Plan.birth` | the child, between clone3 and "created" | child.py |
 | `Plan.launch` | the child, between "start" and execve | child.py |
 
@@ -15,15 +15,108 @@ has one method of the same name and parameters for each child's step (a test com
 from __future__ import annotations
 
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.machines.steps import EngineStep, LoadKeeper
-from swarmlet.runtime.modulesteps import LoadModule
-from swarmlet.runtime.nullsteps import OpenNull, ReplaceNull
 from swarmlet.runtime.values import value
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any, TypeAlias
+
+# The steps by which a WebAssembly module is a container's command (engine.py).
+#
+# Pure; beside those of steps.py, in whose lists they are.
+
+
+@value
+class LoadModule:
+    """Have the engine, and the module at one of *paths* in *layers*.
+
+    The engine is the package in one of the folders *packages*, or else *program*, a name to be
+    looked for in the folders *search*. A path of a program goes before the package. *folder* of the
+    host keeps what modules were compiled to. Each of the engine's pools has a thread for each
+    processor, but at most *threads* unless that is 0.
+    """
+
+    packages: tuple[str, ...]
+    program: str
+    search: str
+    folder: str
+    layers: tuple[str, ...]
+    paths: tuple[str, ...]
+    threads: int = 0
+
+
+@value
+class RunModule:
+    """Run the module at one of *paths* in the place of Execute."""
+
+    paths: tuple[str, ...]
+    args: tuple[str, ...]
+    env: tuple[str, ...]
+    seccomp: bytes | None
+
+
+# The steps that keep the host's /dev/null out of a container's standard streams.
+#
+# Pure; beside those of steps.py, in whose lists they are.
+
+
+@value
+class ReplaceNull:
+    """Have a /dev/null of its own for each stream that is the host's.
+
+    crun makes the container's root the owner of its streams (containers/crun#1845), who could then
+    take the host's device away from all other users.
+    """
+
+
+@value
+class OpenNull:
+    """Inside of the root: take the container's /dev/null for each stream that is the host's.
+
+    Else root's `chown app /dev/stdin` would change the host's device. With *as_input* it also takes
+    the place of a pipe that nobody writes to: by a pipe, programs such as ripgrep think that they
+    have been given input.
+    """
+
+    as_input: bool = False
+
+
+# The steps by which a virtual machine is a container's command (monitor.py).
+#
+# Pure; beside those of ../steps.py, in whose lists they are.
+
+
+@value
+class LoadKeeper:
+    """Load what RunMachine and AskMachine need, while the host's files are there."""
+
+
+@value
+class RunMachine:
+    """Run a machine in the place of Execute: *plan* is that of its command.
+
+    *qemu* is its command without a card, which *network* adds; *setup* is for guest.py.
+    """
+
+    qemu: tuple[str, ...]
+    network: tuple[str, ...]
+    setup: dict[str, Any]
+    plan: bytes
+    seccomp: bytes | None
+
+
+@value
+class AskMachine:
+    """Have the machine that runs already do *plan*, in the place of Execute."""
+
+    plan: bytes
+    seccomp: bytes | None
+
+
+#: Commands that are not executed: the child itself runs them.
+EngineStep: TypeAlias = RunModule | RunMachine | AskMachine
+
 
 # Steps on the host: files and cgroups around the container.
 

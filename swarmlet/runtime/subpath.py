@@ -9,7 +9,7 @@ import errno
 import os
 import stat
 
-from swarmlet.runtime.light import contextmanager
+from swarmlet.runtime.ministdlib import contextmanager
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

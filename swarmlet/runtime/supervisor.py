@@ -1,7 +1,7 @@
-"""The containers of this host, for the rest of the daemon: create, start, wait, stop, remove.
+"""The supervisor runs this host's containers for the daemon: create, start, wait, stop, remove.
 
-A Trio shell around plan.py (what to do), hostside.py (files and groups, in a worker thread) and the
-zygote (processes). Which containers there are, and how each one is, the table knows (table.py).
+A Trio shell around plan.py (what to do), hoststeps.py (files and groups, in a worker thread) and
+the zygote (processes). Which containers there are, and how each one is, the table knows (table.py).
 
     supervisor = Supervisor(run_dir=…, state_dir=…, cgroup_parent="swarmlet")
     async with trio.open_nursery() as nursery:
@@ -24,7 +24,7 @@ import os
 import secrets
 import signal as signals
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -32,38 +32,85 @@ from typing import Unpack
 
 import trio
 
+from swarmlet.docker.sockets import API_SOCKET, is_docker_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor, cgroups, idranges, secrettexts
-from swarmlet.runtime.dockersocket import with_own_socket
+from swarmlet.runtime.cgroups import Driver
+from swarmlet.runtime.external.programs import Programs
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost
 from swarmlet.runtime.host import Host, probe
 from swarmlet.runtime.idranges import IdRanges, read_ranges, refusal
-from swarmlet.runtime.limiting import change_limits
-from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logreader import LogEnd
-from swarmlet.runtime.logrequest import found_server, read_log
-from swarmlet.runtime.logs import Choice
+from swarmlet.runtime.limits import change_limits
+from swarmlet.runtime.logs.entries import Entries
+from swarmlet.runtime.logs.follow import Choice
+from swarmlet.runtime.logs.options import found_server, read_log
+from swarmlet.runtime.logs.reader import LogEnd
 from swarmlet.runtime.makers import Maker, Own
-from swarmlet.runtime.others.programs import Programs
 from swarmlet.runtime.plan import Plan, map_text, reduction
 from swarmlet.runtime.sessions import Pipes, Session, TerminalStream, close_all
 from swarmlet.runtime.spec import (
     ContainerSpec,
     IdMapping,
+    Mount,
     Process,
     Resources,
     signal_number,
     validate_resources,
 )
 from swarmlet.runtime.state import ContainerState, ExitStatus, KeptFiles, Status, write_state
-from swarmlet.runtime.statistics import ContainerStats
+from swarmlet.runtime.statistics import ContainerStats, parse_interfaces, parse_processors
 from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
-from swarmlet.runtime.usage import read_stats
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.util.waiting import Together, run_long
 
 logger = logging.getLogger(__name__)
+
+# On a host without Docker, a container that binds Docker's socket gets this daemon's.
+#
+# Proxies, dashboards and updaters all look for /var/run/docker.sock. Nothing is made at that path
+# of the host, so Docker can still be installed there later.
+
+
+def with_own_socket(spec: ContainerSpec, run_dir: Path) -> ContainerSpec:
+    """Return *spec* with our socket as the source of each bind of a missing Docker socket."""
+
+    def replaced(mount: Mount) -> Mount:
+        if mount.type != "bind" or not is_docker_socket(mount.source):
+            return mount
+        # Earlier releases made a directory there, as for any source that was missing.
+        if os.path.exists(mount.source) and not os.path.isdir(mount.source):
+            return mount
+        return changed(mount, source=str(run_dir.absolute() / API_SOCKET))
+
+    mounts = tuple(map(replaced, spec.mounts))
+    return spec if mounts == spec.mounts else changed(spec, mounts=mounts)
+
+
+# What the running containers have used, read at once. Sync: call it in a worker thread.
+
+
+def read_stats(
+    driver: Driver, running: Sequence[tuple[str, int, bool]]
+) -> dict[str, ContainerStats]:
+    """Return the figures of *running*: id, pid and whether it has a network of its own."""
+    readings = {}
+    host = parse_processors(Path("/proc/stat").read_text(), os.sysconf("SC_CLK_TCK"))
+    for container_id, pid, own_network in running:
+        try:
+            group = driver.read_stats(container_id)
+            text = _interfaces_of(pid) if own_network else ""
+        except OSError:
+            continue  # it ended meanwhile
+        interfaces = parse_interfaces(text)
+        readings[container_id] = ContainerStats(container_id, time.time(), group, interfaces, host)
+    return readings
+
+
+def _interfaces_of(pid: int) -> str:
+    with open(f"/proc/{pid}/net/dev", "rb", buffering=0) as file:
+        return file.read().decode(errors="replace")  # a container may name one as it likes
+
 
 #: Seconds for the clean-up of a failed or cancelled creation.
 CLEANUP_TIMEOUT = 30.0
@@ -84,7 +131,7 @@ class Supervisor:
         id_ranges: IdRanges | None = None,
         runtimes: Mapping[str, str] | None = None,
     ) -> None:
-        """*runtimes* are the programs of other OCI runtimes, by name (others/)."""
+        """*runtimes* are the programs of other OCI runtimes, by name (external/)."""
         self.run_dir, self.state_dir = run_dir, state_dir
         self.host = host or probe()
         self.driver = cgroups.driver(self.host, cgroup_parent)
@@ -245,10 +292,10 @@ class Supervisor:
             return self._own
         # Few hosts have such containers; the others need not have the modules in memory.
         if spec.is_machine:
-            from swarmlet.runtime.machines.maker import Machines
+            from swarmlet.runtime.vm.planning import Machines
 
             return Machines(self.table, spec.runtime)
-        from swarmlet.runtime.others.maker import Other
+        from swarmlet.runtime.external.maker import Other
 
         return Other(self.table, spec.runtime)
 

@@ -30,12 +30,14 @@ from typing import Any, NoReturn
 import trio
 
 from swarmlet.files.boots import boot_id
-from swarmlet.runtime import adoption, cgroups, hostside, journal
+from swarmlet.runtime import adoption, cgroups, hoststeps
 from swarmlet.runtime.client import Answer, Client, connect, greet
-from swarmlet.runtime.deposit import Deposit
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
+from swarmlet.runtime.fdstore import DescriptorStore
+from swarmlet.runtime.freezer import Freezer
 from swarmlet.runtime.host import Host
-from swarmlet.runtime.logrequest import log_request
+from swarmlet.runtime.logs import journald as journal
+from swarmlet.runtime.logs.options import log_request
 from swarmlet.runtime.plan import removal
 from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.sessions import close_all
@@ -47,7 +49,6 @@ from swarmlet.runtime.state import (
     write_state,
 )
 from swarmlet.runtime.steps import ChildStep, HostStep, RemoveCgroup, RemoveTree
-from swarmlet.runtime.stillness import Stillness
 from swarmlet.util.prefixes import ByPrefix
 from swarmlet.util.waiting import Bell, run_long
 
@@ -99,7 +100,7 @@ class Record:
     def __init__(self, state: ContainerState) -> None:
         self.state = state
         self.lock = trio.Lock()
-        self.stillness = Stillness()
+        self.stillness = Freezer()
         self._births: set[trio.Event] = set()  # of execs; each is set when it is over
         self.exited = trio.Event()  # also when it is removed
         self.at_end: set[Callable[[], None]] = set()  # called then, before a next run can begin
@@ -179,7 +180,7 @@ class ContainerTable:
         self.execs: dict[tuple[str, str], ExecEnd] = {}
         self._subscriptions: list[Subscription] = []
         self.client: Client | None = None
-        self.deposit = Deposit()
+        self.deposit = DescriptorStore()
         self._connected = trio.Event()
         self.left_over = Bell()  # something could not be removed
         self.boot_id = boot_id()
@@ -192,9 +193,9 @@ class ContainerTable:
         Usable when every container that was left by an earlier daemon is in the table.
         """
         for folder in (self.run_dir, self.state_dir):
-            await trio.to_thread.run_sync(hostside.make_directory, str(folder))
+            await trio.to_thread.run_sync(hoststeps.make_directory, str(folder))
         for folder in (self.run_dir / "containers", self.state_dir / "containers"):
-            await trio.to_thread.run_sync(hostside.make_directory, str(folder))
+            await trio.to_thread.run_sync(hoststeps.make_directory, str(folder))
         await adoption.load(self)
         try:
             await self._stay_connected(task_status)
@@ -203,7 +204,7 @@ class ContainerTable:
                 record.let_go()
             if not self.records:
                 # The parents of all groups: a few rmdirs, so not worth a thread.
-                hostside.execute(self.driver.prunes())
+                hoststeps.execute(self.driver.prunes())
 
     async def _stay_connected(self, task_status: trio.TaskStatus[None]) -> None:
         backoff, started, tries = BACKOFF_MIN, False, 0
@@ -550,11 +551,11 @@ class ContainerTable:
 
         def work() -> list[int]:
             if first is not None:
-                hostside.make_directory(self.place_of(container_id).state)
+                hoststeps.make_directory(self.place_of(container_id).state)
                 write_state(self.place_of(container_id).state, first)
-            return hostside.execute(steps)
+            return hoststeps.execute(steps)
 
         try:
             return await (run_long if removes else trio.to_thread.run_sync)(work)
-        except hostside.StepFailure as failed:
+        except hoststeps.StepFailure as failed:
             raise failed.explained(container_id) from failed.failure

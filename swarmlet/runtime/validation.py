@@ -10,8 +10,8 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.limits import ROOT_LAYERS_MAX
 from swarmlet.fields.paths import plain_path
 from swarmlet.runtime import defaults
-from swarmlet.runtime.light import LETTERS, consists_of, fits, signal
-from swarmlet.runtime.parts import File, IdMapping, Mount, Namespaces, Process, Resources, Root
+from swarmlet.runtime.ministdlib import LETTERS, consists_of, fits, signal
+from swarmlet.runtime.specparts import File, IdMapping, Mount, Namespaces, Process, Resources, Root
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ One request a SEQPACKET message, JSON, with descriptors beside it; the answer be
 | create | id, start, clone (plan.Clone), cgroup, the streams; plan, trees | facts, or failed |
 | start | id | facts when execve succeeded, or failed |
 | exec | id, exec, cgroup; plan, stdin, stdout, stderr | facts, or failed; a terminal's master |
-| create, exec | the same, and call: the child becomes another runtime (calls.py) | the same |
+| create, exec | the same, and call: the child becomes another runtime (children.py) | the same |
 | signal | id, exec, signal | |
 | attach | id | a pipe for each output; then the master of a terminal, or the input |
 | attach | the same, and log: its path | the same, and log_bytes; last the newest file of the log |
@@ -58,30 +58,29 @@ import sys
 import time
 
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.answering import CONNECTIONS_MAX, Clients
-from swarmlet.runtime.birth import (
+from swarmlet.runtime.channels import REPORT_BYTES_MAX, recv_fd
+from swarmlet.runtime.child import GO, MASTER, READY
+from swarmlet.runtime.children import (
     CREATED,
     CREATING,
     EXITED,
     RUNNING,
+    Call,
     Container,
     Reply,
 )
-from swarmlet.runtime.calls import Call
-from swarmlet.runtime.channels import REPORT_BYTES_MAX, recv_fd
-from swarmlet.runtime.child import GO, MASTER, READY
 from swarmlet.runtime.cloning import PLAIN_CLONE, bear, make_namespace
-from swarmlet.runtime.compressing import Compressions
 from swarmlet.runtime.exits import Exits
-from swarmlet.runtime.keeping import Kept
+from swarmlet.runtime.logs.compression import Compressions
+from swarmlet.runtime.logs.pump import Poller
 from swarmlet.runtime.pids import start_ticks
-from swarmlet.runtime.pump import Poller
+from swarmlet.runtime.server import CONNECTIONS_MAX, Clients, Kept
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-VERSION = 25
+VERSION = 26
 #: An upgrade of the system removes the last Python, and with it what a zygote loads late.
 PYTHON = "{}.{}".format(*sys.version_info)
 SOCKET, LOCK, LOG = "zygote.sock", "zygote.lock", "zygote.log"

@@ -25,7 +25,7 @@ from typing import Any
 
 from pyroute2 import IPRoute, NetlinkError
 
-from overlay import passage, tunnel
+from overlay import dockeruser, tunnel
 from overlay.naming import Naming, is_return_mark
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
@@ -554,8 +554,8 @@ def remove_tables(prefix: str, report: Report) -> list[str]:
     for family in families_of(run, prefix):
         run(f"delete table {family} {prefix}\n")
         report(f"removed the nft table {family} {prefix}")
-    if passage.close_to(run, f"{prefix}-*"):
-        report(f"removed our rules from Docker's chain {passage.CHAIN}")
+    if dockeruser.close_to(run, f"{prefix}-*"):
+        report(f"removed our rules from Docker's chain {dockeruser.CHAIN}")
     return [f"nft table {family} {prefix}" for family in families_of(run, prefix)]
 
 

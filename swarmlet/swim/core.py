@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import assert_never
 
 from swarmlet.swim.antientropy import size_of_frame
-from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import (
     HANDSHAKE_BYTES,
     OVERHEAD_BYTES,
@@ -61,6 +60,7 @@ from swarmlet.swim.events import (
     Verify,
 )
 from swarmlet.swim.exchanges import Exchanges
+from swarmlet.swim.lifeguard import Awareness, Suspicion
 from swarmlet.swim.members import LIVE, Table
 from swarmlet.swim.membership import Doubtful, Membership, Outcome
 from swarmlet.swim.messages import (
@@ -87,7 +87,6 @@ from swarmlet.swim.messages import (
 )
 from swarmlet.swim.moves import Moved, Moves
 from swarmlet.swim.probing import ProbeFailed, Prober, Relays
-from swarmlet.swim.suspicion import Suspicion
 from swarmlet.swim.userevents import HOLD_ROUNDS, KEPT_ALONE, UserEvents
 
 #: Ticks between two looks for members to forget.

@@ -1,4 +1,4 @@
-"""Gossip: the shell around the core. Owns one UDP socket, the ticks and one Swim.
+"""The Trio shell around the gossip core. It owns one UDP socket, the ticks and one Swim.
 
 Trio. Whatever happens ends in _take, which is sync: one step of the core and all its actions,
 without a checkpoint between them. So the core needs no lock and no queue.
@@ -13,9 +13,11 @@ and refused packets lie in the socket's error queue, which is not a stream of da
 
 from __future__ import annotations
 
+import logging
 import random
 import secrets
 import socket as stdlib_socket
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -27,8 +29,7 @@ import trio
 from swarmlet.swim import streams as conversations
 from swarmlet.swim.config import PAYLOAD_BYTES_MAX, TICK, Config, ticks
 from swarmlet.swim.core import SEQUENCE_SPACE, Swim
-from swarmlet.swim.datagrams import duplicate, send_datagram
-from swarmlet.swim.errorqueue import read_refusals
+from swarmlet.swim.datagrams import duplicate, read_refusals, send_datagram
 from swarmlet.swim.events import (
     Action,
     Answer,
@@ -53,7 +54,6 @@ from swarmlet.swim.events import (
     Tick,
     Verify,
 )
-from swarmlet.swim.loops import Faults, suspended
 from swarmlet.swim.members import Member
 from swarmlet.swim.messages import (
     SEQUENCE_MAX,
@@ -86,6 +86,40 @@ from swarmlet.swim.sealing import (
 )
 from swarmlet.swim.streams import FrameStream, Streams
 from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
+
+logger = logging.getLogger(__name__)
+
+# What the loops of gossip need of their host: the time it slept, and a boundary for faults.
+
+
+#: Kinds of faults that are told with a traceback.
+TOLD_MAX = 100
+
+
+def suspended() -> float:
+    """Return the seconds that this machine has been suspended since it was started."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
+
+
+class Faults:
+    """A bug that one packet, one tick or one stream has met ends nothing else.
+
+    What is lost with it is like a packet that was lost: the protocol repeats what matters.
+    """
+
+    def __init__(self) -> None:
+        self._told: set[str] = set()
+
+    @contextmanager
+    def contained(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as exc:
+            kind = f"{what} {type(exc).__name__}"
+            if kind not in self._told and len(self._told) < TOLD_MAX:
+                self._told.add(kind)
+                logger.error("gossip failed for one %s", what, exc_info=exc)
+
 
 #: Packets taken in one go before others get their turn.
 PACKETS_PER_TURN = 64

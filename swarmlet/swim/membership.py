@@ -10,10 +10,10 @@ import dataclasses
 from collections.abc import Iterable
 from typing import TypeAlias, assert_never
 
-from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import Config, ticks
 from swarmlet.swim.dissemination import Queue
 from swarmlet.swim.events import Action, Changed, Conflict, Reason, Refuted, Send
+from swarmlet.swim.lifeguard import Awareness, Suspicion
 from swarmlet.swim.members import LIVE, MEMBERS_MAX, Member, Table, supersedes
 from swarmlet.swim.messages import (
     INCARNATION_MAX,
@@ -35,7 +35,6 @@ from swarmlet.swim.messages import (
 )
 from swarmlet.swim.moves import Moved, Moves
 from swarmlet.swim.probing import ProbeFailed
-from swarmlet.swim.suspicion import Suspicion
 from swarmlet.util.records import dataclass
 
 #: Ticks between two complaints about, or answers to, a copy of a member's identity.

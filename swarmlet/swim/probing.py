@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import field
 from typing import TypeAlias
 
-from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import TICK, Config
 from swarmlet.swim.events import Action, Send, StreamPing
+from swarmlet.swim.lifeguard import Awareness
 from swarmlet.swim.members import LIVE, Member, Table
 from swarmlet.swim.messages import (
     Ack,

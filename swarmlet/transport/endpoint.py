@@ -33,7 +33,8 @@ from swarmlet.streams.addresses import format_address
 from swarmlet.streams.hangups import has_ended
 from swarmlet.streams.keepalive import keep_alive
 from swarmlet.streams.tls import TlsStream
-from swarmlet.transport.dial import dial
+from swarmlet.transport.dial import dial, encode_verdict, printable
+from swarmlet.transport.dialqueue import Turns
 from swarmlet.transport.errors import BROKEN, EndOfStream, PeerRefused, explain_handshake
 from swarmlet.transport.framing import Codec, FrameStream, close
 from swarmlet.transport.limits import Census, Complaints, discharge, source_of
@@ -48,8 +49,6 @@ from swarmlet.transport.protocols import (
     Peer,
     Protocol,
 )
-from swarmlet.transport.turns import Turns
-from swarmlet.transport.verdict import encode_verdict, printable
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import leaf_of

@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from overlay.leaving import stop_refusing
 from overlay.netns import enter_new, run_in_thread
+from overlay.sockets import stop_refusing
 from swarmlet.agent import readiness
 from swarmlet.agent.endings import DELIVERY_SECONDS
 from swarmlet.model import Desired

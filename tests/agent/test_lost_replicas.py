@@ -8,7 +8,7 @@ from ipaddress import ip_address
 import pytest
 
 from overlay.names import _networks
-from overlay.retirement import Flow, survivors
+from overlay.staleflows import Flow, survivors
 from swarmlet.cluster.session import Kind
 from swarmlet.model import ORDINAL
 from tests.agent.test_topology import SERVICE, SHOP, built, endpoint, usual

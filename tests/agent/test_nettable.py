@@ -14,7 +14,7 @@ from swarmlet.agent.standalone import interfaces, nettable
 from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.agent.standalone.records import Attachment, Pool
 from swarmlet.agent.surroundings import Surroundings
-from swarmlet.cluster.session import HostView, Surrounding
+from swarmlet.cluster.session import HostPrefix, HostView
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Exhausted
 from swarmlet.manager.hosts import address_faults
@@ -141,7 +141,7 @@ def test_bridges_do_not_use_up_the_pools_of_overlays() -> None:
     (node,) = world.state.nodes
     assert world.state.cluster
     world.write(replace(world.state.cluster, spec=ClusterSpec(pools=("172.20.0.0/23",))))
-    bridge = Surrounding(subnet="172.20.0.0/24", interface=OF_BRIDGE)
+    bridge = HostPrefix(subnet="172.20.0.0/24", interface=OF_BRIDGE)
     world.hosts[node] = HostView(surroundings=(bridge,))
     assert world.add_network("shop").subnet == "172.20.1.0/24"
     with pytest.raises(Exhausted):

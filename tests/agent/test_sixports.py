@@ -17,9 +17,9 @@ import pytest
 import trio
 import trio.testing
 
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.publishing import RELAY, port_ranges
-from overlay.retirement import survivors
+from overlay.staleflows import survivors
 from overlay.topology import (
     GatewayPort,
     HostPort,
@@ -332,7 +332,7 @@ async def test_a_port_may_close_while_a_datagram_arrives() -> None:
 async def test_one_more_port_of_tcp_leaves_a_range_of_udp_as_it_was_worked_out() -> None:
     numbers = range(10_000, 20_000)
     calls = [replace(PORT, protocol=Protocol.UDP, port=n, target_port=n) for n in numbers]
-    ports, drafts = SixPorts(STRICT), Drafts()
+    ports, drafts = SixPorts(STRICT), Memo()
     try:
         old = replace(topology(*calls), redirects=ports.update(topology(*calls)))
         new = topology(*calls, PORT)

@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from overlay.publishing import onward_rules
-from overlay.retirement import survivors
 from overlay.sockets import Socket
+from overlay.staleflows import survivors
 from overlay.topology import Listener, Protocol, Redirect
 from swarmlet.agent.sixservers import PAUSE_MAX, Place, SixServers, served
 from tests.agent.test_sixports import GATEWAY, PORT, topology

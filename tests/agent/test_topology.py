@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from overlay import NameView, views
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.publishing import port_ranges
 from overlay.topology import Attachment, HostPort, Network, Protocol, SandboxId, Topology
 from overlay.topology import NetworkId as OverlayId
@@ -387,7 +387,7 @@ def test_the_resolvers_that_a_service_names_are_its_tasks_own() -> None:
 
 
 def test_a_change_makes_anew_only_what_it_concerns() -> None:
-    drafts, shut = Drafts(), LocalSandbox(id="shut", interface="")
+    drafts, shut = Memo(), LocalSandbox(id="shut", interface="")
     gateways = {"t5": 2, "shut": 3, "open": 4}
     inside = replace(network(SHOP), internal=True)
     assignments = [
@@ -423,7 +423,7 @@ def test_a_change_makes_anew_only_what_it_concerns() -> None:
     ],
 )
 def test_names_and_addresses_that_are_kept_follow_each_change(change) -> None:
-    drafts = Drafts()
+    drafts = Memo()
     first, second = (built(usual(), drafts=drafts) for _ in range(2))
     for part in ("names", "virtual_ips", "endpoints"):
         assert list(map(id, getattr(first, part))) == list(map(id, getattr(second, part)))
@@ -520,7 +520,7 @@ def test_a_containers_interfaces_are_worked_out_again_only_with_their_network(mo
         "gateways": {"t5": 2, mine.id: 3},
     }
     dual = Kind.NETWORK, SHOP, replace(network(SHOP), subnet_ipv6="fd00:20::/64")
-    drafts = Drafts()
+    drafts = Memo()
     for given in usual(), usual(dual), assignment(), usual():
         assert built(given, **options, drafts=drafts) == built(given, **options)
     monkeypatch.setattr("swarmlet.agent.topology.ipv6_of", asked := Mock(return_value=None))

@@ -53,10 +53,10 @@ from swarmlet.model import (
     Role,
     TaskId,
 )
+from swarmlet.runtime.external.programs import Programs
 from swarmlet.runtime.host import Host
-from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logs import read_pieces
-from swarmlet.runtime.others.programs import Programs
+from swarmlet.runtime.logs.follow import read_pieces
+from swarmlet.runtime.logs.jsonfile import JsonFileLog
 from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status

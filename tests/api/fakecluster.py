@@ -59,7 +59,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.networkchecks import check_network_spec
 from swarmlet.model.validation import check_node, check_service
-from swarmlet.swim.knobs import read_settings
+from swarmlet.swim.settings import read_settings
 
 NOW = 1_700_000_000.0
 H1, H2, H3 = (NodeId(f"{name}{'0' * 22}{name}") for name in ("1a", "2b", "3c"))

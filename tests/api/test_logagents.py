@@ -12,8 +12,8 @@ from trio.testing import wait_all_tasks_blocked
 from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.client import target_of
-from swarmlet.runtime.logfile import JsonFileLog, timestamp
-from swarmlet.runtime.logs import read_pieces
+from swarmlet.runtime.logs.follow import read_pieces
+from swarmlet.runtime.logs.jsonfile import JsonFileLog, timestamp
 from tests.api.fake import H1
 from tests.api.serving import Api
 from tests.api.test_logs import lines, web  # noqa: F401

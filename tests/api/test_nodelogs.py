@@ -25,9 +25,9 @@ from swarmlet.api.containers.logoptions import LogOptions
 from swarmlet.api.server import EARLY_ROUTES
 from swarmlet.docker.times import timestamp
 from swarmlet.model import NodeId, Role, ServiceId, Task, TaskId
-from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logreader import READ_BYTES
+from swarmlet.runtime.logs.entries import Entries
+from swarmlet.runtime.logs.jsonfile import JsonFileLog
+from swarmlet.runtime.logs.reader import READ_BYTES
 from tests.api.fake import H1, H2, H3, NOW
 from tests.api.serving import Api
 from tests.api.test_logs import ALL, follow, lines, lines_until

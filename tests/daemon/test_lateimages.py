@@ -12,7 +12,7 @@ from swarmlet.images.errors import ImageNotFound
 from swarmlet.manager.control import Control
 from swarmlet.manager.errors import NoSuchImage
 from swarmlet.model import FailureAction, NodeId, Replicated, UpdateConfig, UpdatePhase
-from swarmlet.swim.knobs import read_settings
+from swarmlet.swim.settings import read_settings
 from tests.daemon.test_pinning import NAME, NEW, OLD, PUSHED, hold, pinner_of
 from tests.manager.world import service_spec
 

@@ -13,7 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from overlay import Reconciler, notices
+from overlay import Reconciler, monitor
 from overlay.naming import Naming
 from overlay.netlink import PROTOCOL
 from overlay.reconciler import NOTICES_AGAIN_SECONDS
@@ -192,26 +192,26 @@ async def test_counting_kills_for_memory(
 async def test_a_notice_that_cannot_be_read_is_a_reason_to_look(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(notices, "subscribed", lambda proto, _: nullcontext(Mock(proto=proto)))
-    monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
-    monkeypatch.setattr(notices, "read_links", lambda *_: {})
-    monkeypatch.setattr(notices, "messages", lambda _: [(notices.RTM_NEWLINK, b"")])
-    with notices.Notices(Naming()) as told:
+    monkeypatch.setattr(monitor, "subscribed", lambda proto, _: nullcontext(Mock(proto=proto)))
+    monkeypatch.setattr(monitor, "NetlinkSocket", nullcontext)
+    monkeypatch.setattr(monitor, "read_links", lambda *_: {})
+    monkeypatch.setattr(monitor, "messages", lambda _: [(monitor.RTM_NEWLINK, b"")])
+    with monitor.Notices(Naming()) as told:
         assert told.read().others
     assert tracebacks(caplog) == 1
 
 
 def test_a_flood_of_notices_is_read_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     def route_removed(protocol: int) -> tuple[bytes, object]:
-        return struct.pack("=IH15xB6x", 28, notices.RTM_DELROUTE, protocol), (0, notices.ROUTES)
+        return struct.pack("=IH15xB6x", 28, monitor.RTM_DELROUTE, protocol), (0, monitor.ROUTES)
 
-    flood = [route_removed(0)] * notices.DATAGRAMS_MAX
+    flood = [route_removed(0)] * monitor.DATAGRAMS_MAX
     routes = Mock(recvfrom=Mock(side_effect=[*flood, route_removed(PROTOCOL), BlockingIOError]))
     rules = Mock(recvfrom=Mock(side_effect=BlockingIOError))
-    monkeypatch.setattr(notices, "subscribed", Mock(side_effect=map(nullcontext, (routes, rules))))
-    monkeypatch.setattr(notices, "NetlinkSocket", nullcontext)
-    monkeypatch.setattr(notices, "read_links", lambda *_: {})
-    with notices.Notices(Naming()) as told:
+    monkeypatch.setattr(monitor, "subscribed", Mock(side_effect=map(nullcontext, (routes, rules))))
+    monkeypatch.setattr(monitor, "NetlinkSocket", nullcontext)
+    monkeypatch.setattr(monitor, "read_links", lambda *_: {})
+    with monitor.Notices(Naming()) as told:
         assert [told.read().others, told.read().others] == [False, True]
 
 

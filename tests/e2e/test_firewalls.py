@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import swarm
-from tests.e2e.test_mesh_by_ipv6 import CLIENT, give_ipv6, seen, server
+from tests.e2e.test_mesh_ipv6 import CLIENT, give_ipv6, seen, server
 from tests.lab import Host, eventually
 
 PACKAGES = Path(__file__).parents[2] / "build/firewalls"

@@ -16,7 +16,7 @@ from swarmlet.manager.liveness import SILENCE_MIN, TICK_SECONDS
 from swarmlet.setup.install import UNIT
 from tests.e2e.client import Crowd, failures_of_a_round
 from tests.e2e.cluster import WAITS_FOR_NODE, swarm
-from tests.e2e.test_comings_and_goings import SERVE
+from tests.e2e.test_membership import SERVE
 from tests.lab import Lab, eventually, systemd
 from tests.lab.rootfs import write_rootfs
 from tests.test_install import words

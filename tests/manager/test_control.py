@@ -39,7 +39,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.swim.knobs import read_settings
+from swarmlet.swim.settings import read_settings
 from tests.manager.leading import lead
 from tests.manager.world import World, on_network, service_spec, with_task
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.cluster.session import HeldPort, HostView, Surrounding
+from swarmlet.cluster.session import HeldPort, HostPrefix, HostView
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.hosts import AllUsed, address_faults, faults_by_task, port_faults, usable_host
@@ -130,8 +130,8 @@ def test_a_task_is_not_sent_where_a_program_has_its_port() -> None:
 
 def test_networks_keep_out_of_what_any_host_uses() -> None:
     world = World(2)
-    lan = Surrounding(subnet="10.128.0.0/24", interface="eth1")
-    vpn = Surrounding(subnet="10.128.2.0/23", interface="wg0", is_link=False)
+    lan = HostPrefix(subnet="10.128.0.0/24", interface="eth1")
+    vpn = HostPrefix(subnet="10.128.2.0/23", interface="wg0", is_link=False)
     world.hosts = {N1: HostView(surroundings=(lan,)), N2: HostView(surroundings=(vpn,))}
     assert [world.add_network(f"net{n}").subnet for n in range(2)] == [
         "10.128.1.0/24",
@@ -146,15 +146,15 @@ def test_networks_keep_out_of_what_any_host_uses() -> None:
 
 def test_a_vpn_to_all_of_the_pool_leaves_others() -> None:
     world = World(1)
-    vpn = Surrounding(subnet="10.0.0.0/8", interface="tun0", is_link=False)
+    vpn = HostPrefix(subnet="10.0.0.0/8", interface="tun0", is_link=False)
     world.hosts = {N1: HostView(surroundings=(vpn,))}
     assert world.add_network("net").subnet == SPARE_POOLS[0].replace("/10", "/24")
 
 
 def test_the_range_of_tailscale_comes_last_where_a_host_has_an_address_in_it() -> None:
     world = World(1)
-    vpn = Surrounding(subnet="10.0.0.0/8", interface="tun0", is_link=False)
-    own = Surrounding(subnet="100.101.1.1/32", interface="tailscale0")
+    vpn = HostPrefix(subnet="10.0.0.0/8", interface="tun0", is_link=False)
+    own = HostPrefix(subnet="100.101.1.1/32", interface="tailscale0")
     world.hosts = {N1: HostView(surroundings=(vpn, own))}
     assert world.add_network("net").subnet == "172.16.0.0/24"
 
@@ -163,7 +163,7 @@ def test_a_card_that_comes_later_is_told() -> None:
     world = World(2)
     net = world.add_network("net")
     assert address_faults(world.view, net) == []
-    world.hosts = {N2: HostView(surroundings=(Surrounding(subnet="10.128.0.0/16", interface="x"),))}
+    world.hosts = {N2: HostView(surroundings=(HostPrefix(subnet="10.128.0.0/16", interface="x"),))}
     assert list(map(str, address_faults(world.view, net))) == ["node n2 has 10.128.0.0/16 (x)"]
 
 
@@ -178,7 +178,7 @@ SUBNETS = st.builds(
 @given(st.lists(SUBNETS, max_size=8), st.lists(SUBNETS, max_size=2))
 def test_the_sorted_subnets_of_hosts_give_what_a_look_at_each_does(used, asked):
     world = World(1)
-    world.hosts = {N1: HostView(surroundings=tuple(Surrounding(subnet=str(one)) for one in used))}
+    world.hosts = {N1: HostView(surroundings=tuple(HostPrefix(subnet=str(one)) for one in used))}
     wanted = [a for a in used if any(a.version == b.version and a.overlaps(b) for b in asked)]
     assert [one.subnet for one in AllUsed(world.view).overlapping(asked)] == wanted
 
@@ -186,7 +186,7 @@ def test_the_sorted_subnets_of_hosts_give_what_a_look_at_each_does(used, asked):
 def test_what_a_node_tells_is_bounded_and_can_be_used() -> None:
     told = HostView(
         ports=(NGINX, HeldPort(protocol="tcp", port=1, address="x"), *([NGINX] * 1000)),
-        surroundings=(Surrounding(subnet="nonsense"), Surrounding(subnet="10.0.0.0/8")),
+        surroundings=(HostPrefix(subnet="nonsense"), HostPrefix(subnet="10.0.0.0/8")),
     )
     usable = usable_host(told)
     assert len(usable.ports) < 600

@@ -13,7 +13,7 @@ from swarmlet.images.credentials import decode_credentials_untrusted
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.control import Control
 from swarmlet.model import NodeId
-from swarmlet.swim.knobs import read_settings
+from swarmlet.swim.settings import read_settings
 from swarmlet.util.codec import unpack_untrusted
 from tests.manager.leading import lead
 from tests.manager.world import World, service_spec

@@ -12,7 +12,7 @@ from trio.testing import MockClock
 
 from swarmlet.api.calls.call import Call
 from swarmlet.api.cluster.whereabouts import look_for
-from swarmlet.cluster.session import HostView, Report, Status, Surrounding
+from swarmlet.cluster.session import HostPrefix, HostView, Report, Status
 from swarmlet.manager import reaper
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.leadership import REPORTS_PATIENCE
@@ -174,7 +174,7 @@ async def test_the_nodes_are_awaited_also_while_the_first_assignments_are_worked
 async def test_a_subnet_is_chosen_once_the_hosts_have_told_theirs(
     autojump_clock: MockClock, by_a_port: bool
 ) -> None:
-    lan = Surrounding(subnet="10.128.0.0/16", interface="eth1")
+    lan = HostPrefix(subnet="10.128.0.0/16", interface="eth1")
     async with leading(World(2)) as (leadership, dispatcher), trio.open_nursery() as nursery:
 
         async def tell() -> None:

@@ -22,7 +22,7 @@ from typing import Any
 
 import trio
 
-from overlay import Reconciler, netlink, netns, witness
+from overlay import Reconciler, crosscheck, netlink, netns
 from overlay.naming import Naming, holds_bridge
 from overlay.resources import HOST, InterfaceAddress, Route
 from overlay.rtnetlink import NetlinkSocket
@@ -204,8 +204,8 @@ def assert_readers_agree(host: Host) -> None:
     for name, path in {HOST: host.namespace, **paths}.items():
         with netns.run_in_netns(path, NetlinkSocket) as sock:
             table = netlink.read(sock, name, Naming())
-        ours = {resource for resource in table.resources if isinstance(resource, witness.KINDS)}
-        theirs = witness.read(path, name)
+        ours = {resource for resource in table.resources if isinstance(resource, crosscheck.KINDS)}
+        theirs = crosscheck.read(path, name)
         assert ours - theirs == set()
         if holds_bridge(name):
             assert {

@@ -11,12 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from overlay.balancing import Backend, spread, translation
-from overlay.clashes import Care
-from overlay.drafts import Drafts
+from overlay.loadbalancer import VirtualChains
+from overlay.memo import Memo
 from overlay.naming import Naming
+from overlay.portconflicts import Care
 from overlay.publishing import port_ranges
-from overlay.retirement import survivors
 from overlay.rulesets import entry_chains, host_ruleset, sandbox_ruleset, virtual_chains
+from overlay.staleflows import survivors
 from overlay.tables import Chain, difference, whole
 from overlay.topology import (
     HostPort,
@@ -27,7 +28,6 @@ from overlay.topology import (
     Topology,
     VirtualIp,
 )
-from overlay.virtual import VirtualChains
 from tests.manager.test_shapes import calls_of
 from tests.overlay.clusters import FEW, INGRESS, VTEPS, address_on, cluster, crowd, topologies
 
@@ -289,7 +289,7 @@ def test_a_range_costs_no_call_for_each_backend_of_each_port() -> None:
         ports = (replace(published(port=n, target_port=n), backends=pool) for n in range(1, 1001))
         return replace(cluster(), published_ports=tuple(ports))
 
-    one, many, drafts = with_range(1), with_range(20), Drafts()
+    one, many, drafts = with_range(1), with_range(20), Memo()
     assert calls_of(port_ranges, many, drafts) - calls_of(port_ranges, one) < 1000
     drafts.turn()
     assert calls_of(port_ranges, replace(many), drafts) < 1000
@@ -326,7 +326,7 @@ def test_what_a_program_of_the_host_serves_is_not_taken_from_it() -> None:
 
 
 def test_one_port_more_leaves_the_chains_of_the_others_alone() -> None:
-    drafts = Drafts()
+    drafts = Memo()
 
     def chain_of_first(*numbers: int) -> Chain:
         drafts.turn()

@@ -13,8 +13,8 @@ import pytest
 
 from overlay.conntrack import end_flows
 from overlay.netns import run_in_netns
-from overlay.retirement import Flow
 from overlay.rtnetlink import NETFILTER, NetlinkSocket
+from overlay.staleflows import Flow
 from tests.overlay.lab import PATIENCE, laboratory, run_in, socket_in
 
 pytestmark = pytest.mark.level4

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from overlay import netns, witness
+from overlay import crosscheck, netns
 from overlay.naming import Naming, link_local_of
 from overlay.resources import InterfaceAddress, Route
 from overlay.topology import IPAddress, Network, NetworkId, Topology, VirtualIp
@@ -148,7 +148,7 @@ async def test_link_local_addresses_are_told_from_the_kernels_own(tmp_path: Path
             networks = tuple(network if n.id == DUAL.id else n for n in plain.networks)
             await host.reconciler.converge(replace(plain, networks=networks, sandboxes=(one,)))
             assert await host.reconciler.heal() == 0
-            there = witness.read(host.sandbox(sandbox.id), sandbox.id)
+            there = crosscheck.read(host.sandbox(sandbox.id), sandbox.id)
             return {r.address for r in there if isinstance(r, InterfaceAddress)} & {given, own}
 
         async with reconciling(host):
@@ -177,7 +177,7 @@ async def test_the_way_out_has_the_mtu_of_the_bridge(tmp_path: Path) -> None:
                 topology = replace(plain, networks=networks, sandboxes=(sandbox,))
                 await host.reconciler.converge(topology)
                 assert await host.reconciler.heal() == 0
-                there = witness.read(host.sandbox("one"), "one")
+                there = crosscheck.read(host.sandbox("one"), "one")
                 out = (r for r in there if isinstance(r, Route) and not r.destination.prefixlen)
                 assert [route.mtu_bytes for route in out] == [most, most]
 

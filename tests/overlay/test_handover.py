@@ -17,11 +17,11 @@ import pytest
 
 from overlay import netns, nftables, tables
 from overlay.balancing import LOCAL_WEIGHT, REMOTE_WEIGHT, UNGROUPED_MAX
+from overlay.loadbalancer import VirtualChains
 from overlay.naming import Naming
 from overlay.rulesets import common_chains, host_ruleset
 from overlay.tables import Chain
 from overlay.topology import IPAddress, Protocol, PublishedPort
-from overlay.virtual import VirtualChains
 from tests.overlay.clusters import INGRESS, SUBNETS, address_on, cluster, crowd
 from tests.overlay.lab import PATIENCE, run_in, socket_in
 

@@ -13,12 +13,11 @@ import pytest
 import trio
 
 from overlay import NotConverged, netlink, netns, nftables, resources
+from overlay.monitor import Monitor, Told, messages
 from overlay.naming import Naming
 from overlay.netlink import RTM_NEWNEIGH
-from overlay.notices import Notices, Told, messages
-from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS
+from overlay.reconciler import ATTEMPT_PAUSES, NOTICE_SECONDS, Wish
 from overlay.topology import Topology, VirtualIp
-from overlay.wishes import Wish
 from tests.lab import eventually
 from tests.overlay.lab import (
     Host,
@@ -352,7 +351,7 @@ async def test_notices_that_cannot_be_read_end_nothing_and_come_again(
         await rest_until_told(host)
         before = picture(host)
         with monkeypatch.context() as patch:
-            patch.setattr(Notices, "read", refuse)
+            patch.setattr(Monitor, "read", refuse)
             run_in(host.namespace, "nft", "flush", "ruleset")
             await host.reconciler.heal()
             # The loop that makes changes, and the one that waits for notices.
@@ -394,6 +393,6 @@ async def test_neighbours_that_are_flushed_come_back(lab: Lab, host: Host) -> No
 async def test_arp_wakes_nobody(tmp_path: Path) -> None:
     with laboratory(tmp_path, hosts=2) as lab:
         host, other = lab.hosts
-        with netns.run_in_netns(host.namespace, partial(Notices, Naming())) as notices:
+        with netns.run_in_netns(host.namespace, partial(Monitor, Naming())) as notices:
             run_in(host.namespace, "busybox", "ping", "-c1", str(other.address))
             assert RTM_NEWNEIGH not in dict(messages(notices._sockets[0]))

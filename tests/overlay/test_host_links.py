@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from overlay import netlink, netlinkwrites, notices
+from overlay import monitor, netlink, netlinkwrites
 from overlay.kernel import Pass
 from overlay.naming import Naming, derived_mac
 from overlay.netns import run_in_netns
@@ -19,10 +19,10 @@ from overlay.resources import HOST
 from overlay.rtnetlink import ROUTE, attributes, string
 from tests.lab import eventually
 from tests.overlay.lab import OUTSIDE, PATIENCE, Lab, laboratory, reconciling, run_in, socket_in
+from tests.overlay.test_antispoofing import send_as, way_out
 from tests.overlay.test_isolation import Listener
 from tests.overlay.test_local import SHED, YARD, box, topology
 from tests.overlay.test_multicast import GROUP, PORT
-from tests.overlay.test_senders import send_as, way_out
 
 pytestmark = pytest.mark.level4
 
@@ -168,13 +168,13 @@ async def test_a_link_is_born_with_its_mac(lab):
 
 
 def news_of_links(namespace):
-    return run_in_netns(namespace, lambda: notices.subscribed(ROUTE, notices.LINKS))
+    return run_in_netns(namespace, lambda: monitor.subscribed(ROUTE, monitor.LINKS))
 
 
 def macs_of(link, sock):
-    for _, body in notices.messages(sock):
+    for _, body in monitor.messages(sock):
         found = attributes(body[netlink.IFINFO.size :])
-        if string(found.get(notices.IFLA_IFNAME)) == link:
+        if string(found.get(monitor.IFLA_IFNAME)) == link:
             yield found[netlink.IFLA_ADDRESS].hex(":")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from overlay.indexes import INDEX_MAX, INDEX_MIN, index_in_order
+from overlay.hostbridges import INDEX_MAX, INDEX_MIN, index_in_order
 from tests.overlay.lab import Lab, run_in
 from tests.overlay.shop import WEB, place
 

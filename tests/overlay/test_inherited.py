@@ -12,9 +12,9 @@ import pytest
 
 from tests.overlay.lab import OUTSIDE, Lab, ask_tcp, laboratory, reconciling, run_in
 from tests.overlay.shop import TASKS, VIP, WEB, place
+from tests.overlay.test_antispoofing import lab  # noqa: F401
 from tests.overlay.test_isolation import Listener, send_frame, send_udp
 from tests.overlay.test_local import HOME, SHED, YARD, box, topology
-from tests.overlay.test_senders import lab  # noqa: F401
 
 pytestmark = pytest.mark.level4
 

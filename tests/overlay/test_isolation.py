@@ -16,11 +16,11 @@ import trio
 from hypothesis import given
 
 from overlay import NotConverged, netns, nftables
+from overlay.loadbalancer import VirtualChains
 from overlay.naming import Naming
 from overlay.rulesets import host_ruleset, sandbox_ruleset
 from overlay.tables import Chain, difference, whole
 from overlay.topology import MTU_BYTES_MIN, VXLAN_PORT, NetworkId, Topology
-from overlay.virtual import VirtualChains
 from tests.overlay.clusters import FEW, topologies
 from tests.overlay.lab import (
     INGRESS,

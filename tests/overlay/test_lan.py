@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from overlay import announcing, netlink
+from overlay import arp, netlink
 from overlay.desired import desired
 from overlay.naming import Naming
 from overlay.resources import HOST, LinkSettings, Route, Sublink
-from overlay.retirement import Flow, survivors
 from overlay.rtnetlink import attributes
+from overlay.staleflows import Flow, survivors
 from overlay.sublinks import alias_of, create_sublink, knows, read_sublink
 from overlay.topology import HostPort, Network, NetworkId, Protocol, PublishedPort, Topology
 from tests.lab import eventually
@@ -252,7 +252,7 @@ async def test_the_flag_of_an_ipvlan_says_how_its_boxes_meet(tmp_path: Path) -> 
 async def test_the_lan_is_told_of_a_box_at_once_and_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(announcing, "PAUSE", 1.0)
+    monkeypatch.setattr(arp, "PAUSE", 1.0)
     a = box("a", LAN, 11)
     address, mac = str(a.attachments[0].address), a.attachments[0].mac
     with laboratory(tmp_path, hosts=1) as lab:

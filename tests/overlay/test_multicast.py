@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from overlay import netns
-from overlay.announcing import announce
-from overlay.retirement import survivors
+from overlay.arp import announce
+from overlay.staleflows import survivors
 from overlay.topology import GatewayPort, Network, NetworkId, Sandbox, SandboxId
 from tests.overlay.lab import (
     INGRESS,

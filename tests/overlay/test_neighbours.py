@@ -22,8 +22,8 @@ from tests.overlay.lab import (
     socket_in,
 )
 from tests.overlay.shop import WEB, place, wanted
+from tests.overlay.test_antispoofing import GATEWAY_6, lab, way_out  # noqa: F401
 from tests.overlay.test_isolation import PORT, Listener, mac_on, send_udp
-from tests.overlay.test_senders import GATEWAY_6, lab, way_out  # noqa: F401
 
 pytestmark = pytest.mark.level4
 

@@ -16,8 +16,8 @@ from unittest.mock import Mock
 import pytest
 
 from overlay import netns, nftables
-from overlay.clashes import Care, example
 from overlay.nftables import Known, Nft, NftError
+from overlay.portconflicts import Care, example
 from overlay.tables import Chain, Memory
 from tests.overlay.lab import run_in
 

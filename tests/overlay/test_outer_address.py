@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from overlay import forgetting
+from overlay import flush
 from overlay.topology import HostPort, Protocol, PublishedPort, SandboxId
 from tests.overlay.lab import (
     INGRESS,
@@ -57,7 +57,7 @@ async def test_clients_of_udp_are_answered_and_keep_their_ports(tmp_path, monkey
             for client, port in zip(clients, (OWN.port, MESH.port), strict=True):
                 client.connect((str(OUTSIDE[1]), port))
                 client.settimeout(PATIENCE)
-            peers, end_flows = [client.getsockname() for client in clients], forgetting.end_flows
+            peers, end_flows = [client.getsockname() for client in clients], flush.end_flows
 
             def answer_meanwhile(*arguments):
                 # That thread has descriptors of its own, so it cannot use the server's socket.
@@ -66,7 +66,7 @@ async def test_clients_of_udp_are_answered_and_keep_their_ports(tmp_path, monkey
                         raw.sendto(struct.pack("!4H", 90, peer[1], 8, 0), peer)
                 end_flows(*arguments)
 
-            monkeypatch.setattr(forgetting, "end_flows", answer_meanwhile)
+            monkeypatch.setattr(flush, "end_flows", answer_meanwhile)
             for topology in apart, on_bridge(apart), apart:
                 await host.reconciler.converge(topology)
                 for client, peer in zip(clients, peers, strict=True):

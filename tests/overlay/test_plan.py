@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from overlay.desired import Designer
+from overlay.memo import Parts, changes, together, within
 from overlay.modules import UNDOES_EARLY_DEMUX, is_since
-from overlay.parts import Parts, changes, together, within
 from overlay.plan import Create, Delete, doubtful, plan
 from overlay.resources import (
     HOST,

@@ -447,7 +447,7 @@ MUTANTS = [
     ),
     Mutant(
         "broken_transfer_begins_again",
-        "incoming.py",
+        "transfers.py",
         "chunks(writer.chunk_count)",
         "chunks(0)",
         "test_transfers -k link_broke",
@@ -475,7 +475,7 @@ MUTANTS = [
     ),
     Mutant(
         "minority_taken_for_right",
-        "comparing.py",
+        "consistency.py",
         "right if 2 * count > len(voters) else None",
         "right",
         "test_comparing -k two_servers",

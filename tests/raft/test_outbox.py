@@ -4,10 +4,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from raft.batching import Outbox
 from raft.config import LAN, entry_bytes
 from raft.driver import HOLD
 from raft.messages import NUMBER_MAX, AppendEntries, Entry, Heartbeat, Message, ReadReply, ServerId
-from raft.outbox import Outbox
 from raft.proposals import COMMAND_BYTES_MAX, pack_commands
 from swarmlet.cluster import wire
 from swarmlet.transport.protocols import RULES, Protocol

@@ -6,9 +6,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from raft.deadlines import LATE_MAX
 from raft.machine import Committed, Dropped, Outcome, ReadTimedOut, TransferFailed, Unknown
 from raft.messages import Configuration, Heartbeat, InstallSnapshot, Role, ServerId, SnapshotMeta
-from raft.patience import LATE_MAX
 from raft.proposals import COMMAND_BYTES_MAX, WAITING_MAX
 from tests.raft.cluster import Cluster, Member, after_a_check_of_the_quorum, cluster
 

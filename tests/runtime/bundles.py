@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from swarmlet.runtime import cgroups, hostside
+from swarmlet.runtime import cgroups, hoststeps
 from swarmlet.runtime.host import probe
 from swarmlet.runtime.steps import RemoveCgroup
 from tests.runtime.lab import cgroup_roots, make_layer
@@ -130,6 +130,6 @@ class Bench:
         for group in self.groups():
             driver.kill(group.name)
             with contextlib.suppress(OSError):
-                hostside.execute([RemoveCgroup(str(group))])
+                hoststeps.execute([RemoveCgroup(str(group))])
         for root in cgroup_roots():
-            hostside.prune_cgroups(root, self.parent)
+            hoststeps.prune_cgroups(root, self.parent)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.runtime import hostside
+from swarmlet.runtime import hoststeps
 from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.runtime.steps import HostStep
 from swarmlet.runtime.supervisor import Supervisor
@@ -49,7 +49,7 @@ async def recover(places: list[str]) -> None:
 
 
 def crash_before(number: int) -> None:
-    execute = hostside._execute
+    execute = hoststeps._execute
 
     def crash(step: HostStep, trees: list[int]) -> None:
         nonlocal number
@@ -58,7 +58,7 @@ def crash_before(number: int) -> None:
         number -= 1
         execute(step, trees)
 
-    hostside._execute = crash
+    hoststeps._execute = crash
 
 
 def in_fork(work: object) -> int:

@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 import trio
 
 from swarmlet.files import trees
-from swarmlet.runtime import cgroups, hostside, syscalls
+from swarmlet.runtime import cgroups, hoststeps, syscalls
 from swarmlet.runtime.host import Host, probe
-from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.plan import Place, removal
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.supervisor import Supervisor
@@ -112,9 +112,9 @@ class Lab:
         folder = self.state_dir / "containers"
         for name in os.listdir(folder) if folder.exists() else ():
             place = Place(name, str(folder / name), str(self.run_dir / "containers" / name))
-            hostside.execute([*removal(driver, place), *driver.others(name)])
+            hoststeps.execute([*removal(driver, place), *driver.others(name)])
         for root in cgroup_roots():
-            hostside.prune_cgroups(root, self.parent)
+            hoststeps.prune_cgroups(root, self.parent)
 
 
 async def run(supervisor: Supervisor, spec: ContainerSpec, name: str = "c") -> tuple[int, str]:
@@ -198,7 +198,7 @@ def host_picture(lab: Lab) -> dict[str, list[str]]:
 def own_descriptors() -> list[str]:
     """Return what this process has open, by kind, when removed folders are closed.
 
-    But for the devices' programs, which are kept for the next container (hostside.py).
+    But for the devices' programs, which are kept for the next container (hoststeps.py).
     """
     while trees.late or trees.closing.locked():
         time.sleep(0.001)

@@ -17,10 +17,10 @@ from typing import Any, cast
 import pytest
 import trio
 
-from swarmlet.runtime import answering, client, exits, makers, syscalls, table, zygote
+from swarmlet.runtime import client, exits, makers, server, syscalls, table, zygote
 from swarmlet.runtime.failures import RuntimeFailure, ZygoteLost
+from swarmlet.runtime.logs.pump import Poller
 from swarmlet.runtime.plan import Plan, plan
-from swarmlet.runtime.pump import Poller
 from swarmlet.runtime.spec import Namespaces, Resources
 from swarmlet.runtime.state import ContainerState, Status, write_state
 from swarmlet.runtime.steps import ChildStep, EnterFolder, OpenStdio, PivotRoot
@@ -290,7 +290,7 @@ async def test_what_needs_no_answer_gets_none(lab: Lab) -> None:
         with connection, contextlib.chdir(lab.run_dir):  # the path is too long for an address
             connection.connect(zygote.SOCKET)
             for request in (
-                {"op": "forget", "seq": answering.UNANSWERED, "id": "c"},
+                {"op": "forget", "seq": server.UNANSWERED, "id": "c"},
                 {"op": "hello", "seq": 7},
             ):
                 connection.send(json.dumps(request).encode())

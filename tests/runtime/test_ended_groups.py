@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from swarmlet.runtime.parts import Resources
+from swarmlet.runtime.specparts import Resources
 from tests.runtime.lab import Lab
 
 pytestmark = pytest.mark.level4

@@ -25,12 +25,12 @@ FEW = 12
 PATIENCE = 60.0
 #: They are the boundary.
 BOUNDARY = (
-    "swarmlet.runtime.pump:Poller.contain",
-    "swarmlet.runtime.pump:Poller.report",
+    "swarmlet.runtime.logs.pump:Poller.contain",
+    "swarmlet.runtime.logs.pump:Poller.report",
     "swarmlet.runtime.zygote:Zygote._end_surely",
 )
 #: Where these fail, the daemon is hung up on, and connects again.
-CONVERSATION = ("swarmlet.runtime.answering:", "swarmlet.runtime.birth:Reply.")
+CONVERSATION = ("swarmlet.runtime.server:", "swarmlet.runtime.children:Reply.")
 
 
 async def life(supervisor: Supervisor, lab: Lab) -> None:

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.runtime import adoption, hostside, supervisor, table
+from swarmlet.runtime import adoption, hoststeps, supervisor, table
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.spec import Mount
 from swarmlet.runtime.syscalls import MNT_DETACH, umount
@@ -53,7 +53,7 @@ async def test_what_hangs_in_the_kernel_is_said_and_removed(
     lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "HANGS_AFTER", 0.2)
-    monkeypatch.setattr(hostside, "EMPTY_TIMEOUT", 0.2)
+    monkeypatch.setattr(hoststeps, "EMPTY_TIMEOUT", 0.2)
     monkeypatch.setattr(table, "LOOK_AGAIN", 0.1)
     folder = tmp_path / "served"
     async with lab.supervisor() as s:
@@ -76,7 +76,7 @@ async def test_what_hangs_in_the_kernel_is_said_and_removed(
 async def test_the_next_daemon_does_not_wait_for_what_hangs(
     lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hostside, "EMPTY_TIMEOUT", 0.1)
+    monkeypatch.setattr(hoststeps, "EMPTY_TIMEOUT", 0.1)
     monkeypatch.setattr(adoption, "DEATH_SECONDS", 0.1, raising=False)
     folder = tmp_path / "served"
     with served(folder) as server:
@@ -84,7 +84,7 @@ async def test_the_next_daemon_does_not_wait_for_what_hangs(
             await hang(lab, s, folder, server)
             with pytest.raises(RuntimeFailure, match="do not die"):
                 await s.remove("hangs", force=True)
-        monkeypatch.setattr(hostside, "EMPTY_TIMEOUT", 30.0)
+        monkeypatch.setattr(hoststeps, "EMPTY_TIMEOUT", 30.0)
         began = trio.current_time()
         async with lab.supervisor():
             assert trio.current_time() - began < 30

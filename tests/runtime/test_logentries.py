@@ -15,11 +15,11 @@ import trio.testing
 from swarmlet.api.containers.logoptions import LogOptions, read_runs, write_entries, write_runs
 from swarmlet.docker.multiplexing import STREAMS, FrameReader, encode_frame
 from swarmlet.files import heap
-from swarmlet.runtime import logentries
-from swarmlet.runtime.logentries import parse_entries, parse_entry
-from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
-from swarmlet.runtime.logreader import READ_BYTES
-from swarmlet.runtime.logs import BULK_BYTES, read_pieces, wait_for_turn
+from swarmlet.runtime.logs import entries as logentries
+from swarmlet.runtime.logs.entries import parse_entries, parse_entry
+from swarmlet.runtime.logs.follow import BULK_BYTES, read_pieces, wait_for_turn
+from swarmlet.runtime.logs.jsonfile import JsonFileLog, LineSplitter
+from swarmlet.runtime.logs.reader import READ_BYTES
 from swarmlet.util.waiting import CROWD_AT_ONCE
 from tests.lab import eventually
 from tests.runtime.lab import lines_in

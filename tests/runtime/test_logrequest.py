@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.logrequest import found_address
+from swarmlet.runtime.logs.options import found_address
 
 
 async def test_a_name_that_no_host_can_have() -> None:

@@ -14,12 +14,13 @@ from typing import Any
 
 import pytest
 
-from swarmlet.runtime import compressing, logreader
-from swarmlet.runtime.answering import MESSAGE_BYTES_MAX
-from swarmlet.runtime.logentries import parse_entries
-from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog
-from swarmlet.runtime.logreader import Reader
-from swarmlet.runtime.logs import _has_exited, read_pieces
+from swarmlet.runtime.logs import compression
+from swarmlet.runtime.logs import reader as logreader
+from swarmlet.runtime.logs.entries import parse_entries
+from swarmlet.runtime.logs.follow import _has_exited, read_pieces
+from swarmlet.runtime.logs.jsonfile import LINE_BYTES_MAX, JsonFileLog
+from swarmlet.runtime.logs.reader import Reader
+from swarmlet.runtime.server import MESSAGE_BYTES_MAX
 from tests.runtime.lab import lines_of
 
 #: Four lines fill a file.
@@ -206,9 +207,9 @@ def test_a_child_that_compresses_has_no_stream_of_another_container(
     def count_descriptors(source: int, out: int) -> None:
         os.write(out, b"%d" % len(os.listdir("/proc/self/fd")))
 
-    monkeypatch.setattr(compressing, "write_member", count_descriptors)
+    monkeypatch.setattr(compression, "write_member", count_descriptors)
     earlier = (tmp_path / "log.new").open("w")  # of a child whose zygote is gone
-    compressions = compressing.Compressions()
+    compressions = compression.Compressions()
     with contextlib.closing(JsonFileLog(str(tmp_path / "log"), 1, 2, compressions.start)) as log:
         log.append("stdout", [b"a\n", b"b\n"], 0)
         (pid,) = compressions._running

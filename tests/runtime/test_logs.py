@@ -20,16 +20,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.runtime import logreader
-from swarmlet.runtime.compressing import Compressions
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.journal import JournalLog, field
-from swarmlet.runtime.logentries import parse_entries, parse_entry
-from swarmlet.runtime.logfile import LINE_BYTES_MAX, JsonFileLog, LineSplitter, timestamp
-from swarmlet.runtime.logreader import Reader
-from swarmlet.runtime.logrequest import found_address
-from swarmlet.runtime.logs import parse_time, read_pieces
-from swarmlet.runtime.pump import Poller
+from swarmlet.runtime.logs import reader as logreader
+from swarmlet.runtime.logs.compression import Compressions
+from swarmlet.runtime.logs.entries import parse_entries, parse_entry
+from swarmlet.runtime.logs.follow import parse_time, read_pieces
+from swarmlet.runtime.logs.journald import JournalLog, field
+from swarmlet.runtime.logs.jsonfile import LINE_BYTES_MAX, JsonFileLog, LineSplitter, timestamp
+from swarmlet.runtime.logs.options import found_address
+from swarmlet.runtime.logs.pump import Poller
+from swarmlet.runtime.logs.reader import Reader
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.util.waiting import Stopped
 from tests.lab import eventually

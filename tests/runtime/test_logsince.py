@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.logs import read_pieces
+from swarmlet.runtime.logs.follow import read_pieces
+from swarmlet.runtime.logs.jsonfile import JsonFileLog
 from tests.runtime.lab import lines_of
 
 SECOND = 1_000_000_000

@@ -9,9 +9,9 @@ from contextlib import closing
 
 import pytest
 
-from swarmlet.runtime import logreader
-from swarmlet.runtime.compressing import Compressions, write_member
-from swarmlet.runtime.logfile import JsonFileLog
+from swarmlet.runtime.logs import reader as logreader
+from swarmlet.runtime.logs.compression import Compressions, write_member
+from swarmlet.runtime.logs.jsonfile import JsonFileLog
 from tests.images.test_cost import count
 
 FILES = 30

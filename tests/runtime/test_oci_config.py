@@ -18,13 +18,13 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import cgroups
 from swarmlet.runtime import steps as common
 from swarmlet.runtime import syscalls as linux
-from swarmlet.runtime.oci import arguments, bundleplan, steps
+from swarmlet.runtime.oci import bundleplan, command, steps
 from swarmlet.runtime.oci.bundlechild import BundleChild
+from swarmlet.runtime.oci.command import process_of
 from swarmlet.runtime.oci.config import Config, read_config
-from swarmlet.runtime.oci.processes import process_of
 from swarmlet.runtime.oci.reports import template
 from swarmlet.runtime.oci.steps import MountTmpfs
-from swarmlet.runtime.parts import DeviceRule, HugetlbLimit, IoLimit
+from swarmlet.runtime.specparts import DeviceRule, HugetlbLimit, IoLimit
 from swarmlet.runtime.steps import EnterProfile
 from swarmlet.runtime.values import changed
 from tests.runtime.bundles import DOCUMENT, document
@@ -338,7 +338,7 @@ def test_an_oom_score_is_inherited_only_if_none_is_given(score: int | None) -> N
 @pytest.mark.parametrize(("asked", "group"), [("1001", "1000"), ("1001:0", "0")])
 def test_an_exec_as_another_user_keeps_the_group(asked: str, group: str) -> None:
     config = read(process__user={"uid": 1000, "gid": 1000})
-    user = process_of(arguments.Options(user=asked), ("id",), config, json.loads).user
+    user = process_of(command.Options(user=asked), ("id",), config, json.loads).user
     assert (user.user, user.group) == ("1001", group)
 
 
@@ -357,7 +357,7 @@ def test_an_exec_from_a_file_is_as_confined_unless_it_says(
     limits = [{"type": "RLIMIT_NPROC", "soft": 9, "hard": 9}]
     config = read(process__apparmorProfile="strict", process__rlimits=limits)
     file = document("id", **own)["process"]
-    process = process_of(arguments.Options(process="file"), (), config, lambda _: file)
+    process = process_of(command.Options(process="file"), (), config, lambda _: file)
     assert (process.apparmor, [limit.hard for limit in process.rlimits]) == (profile, [hard])
 
 
@@ -445,7 +445,7 @@ def test_an_ambient_capability_that_the_host_lacks_is_left_out() -> None:
 def test_flags_are_runcs() -> None:
     flags = {"bundle": "bundle=", "b": "bundle=", "detach": "detach", "env": "env="}
     words = ["-b", "/x", "--detach", "--env=A=1", "--env", "B=2", "name", "--env"]
-    options, rest = arguments.parse(words, flags, many=frozenset({"env"}))
+    options, rest = command.parse(words, flags, many=frozenset({"env"}))
     assert options["bundle"] == "/x"
     assert options.flag("detach")
     assert options.all("env") == ["A=1", "B=2"]
@@ -454,5 +454,5 @@ def test_flags_are_runcs() -> None:
         (["--x"], "there is no option --x"),
         (["--bundle"], "--bundle needs a value"),
     ):
-        with pytest.raises(arguments.UsageError, match=said):
-            arguments.parse(bad, flags)
+        with pytest.raises(command.UsageError, match=said):
+            command.parse(bad, flags)

@@ -10,7 +10,7 @@ import pytest
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Field
-from swarmlet.runtime import cgroups, controls
+from swarmlet.runtime import cgroupfiles, cgroups
 from swarmlet.runtime.host import Hierarchy, Host
 from swarmlet.runtime.oci.updating import plan_update
 from swarmlet.runtime.steps import SetLimit
@@ -144,12 +144,14 @@ def test_limits_are_taken_as_they_are_written_for_runc(bench: Bench) -> None:
 def test_a_refused_limit_undoes_those_before_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, held: str, asked: str, back: str
 ) -> None:
-    monkeypatch.setattr(controls, "write_control", lambda path, text: Path(path).write_text(text))
+    monkeypatch.setattr(
+        cgroupfiles, "write_control", lambda path, text: Path(path).write_text(text)
+    )
     (tmp_path / "cpuset.cpus.effective").write_text("0-3\n")
     file = tmp_path / "c" / name
     file.parent.mkdir()
     file.write_text(f"{held}\n")
     writes = [SetLimit(str(file), asked), SetLimit(f"{tmp_path}/no/pids.max", "1")]
     with pytest.raises(FileNotFoundError):
-        controls.apply_limits(writes)
+        cgroupfiles.apply_limits(writes)
     assert file.read_text() == back

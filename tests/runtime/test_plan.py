@@ -10,14 +10,14 @@ from typing import Any, get_args
 import pytest
 from hypothesis import given, settings
 
-from swarmlet.runtime import cgroups, child, hostside, steps
+from swarmlet.runtime import cgroups, child, hoststeps, steps
 from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.defaults import CAPABILITY_NUMBERS
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.launcher import ACCOUNTS_BYTES_MAX, LaunchError
-from swarmlet.runtime.parts import Rlimit
 from swarmlet.runtime.plan import exec_plan, removal
 from swarmlet.runtime.spec import ContainerSpec, File, Mount, Namespaces, Process, Resources, Root
+from swarmlet.runtime.specparts import Rlimit
 from swarmlet.runtime.steps import wire, wire_name
 from tests.runtime.recorder import (
     FILTER,
@@ -44,7 +44,7 @@ def test_each_step_of_the_child_has_its_method() -> None:
 
 
 def test_each_step_of_the_host_is_executed() -> None:
-    source = inspect.getsource(hostside._execute)
+    source = inspect.getsource(hoststeps._execute)
     for kind in get_args(steps.HostStep):
         assert f"case {kind.__name__}(" in source
 

@@ -21,7 +21,7 @@ import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from swarmlet.runtime.controls import read_control
+from swarmlet.runtime.cgroupfiles import read_control
 from swarmlet.runtime.host import probe
 from swarmlet.runtime.spec import (
     ContainerSpec,

@@ -13,10 +13,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.runtime import pump
-from swarmlet.runtime.birth import Container
-from swarmlet.runtime.logfile import JsonFileLog
-from swarmlet.runtime.pump import Poller, Pump
+from swarmlet.runtime.children import Container
+from swarmlet.runtime.logs import pump
+from swarmlet.runtime.logs.jsonfile import JsonFileLog
+from swarmlet.runtime.logs.pump import Poller, Pump
 from swarmlet.runtime.sessions import Pipes, TerminalStream, close_all
 
 #: What a pipe holds (pipe(7)).

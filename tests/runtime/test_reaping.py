@@ -10,7 +10,7 @@ import pytest
 # In a process of its own: a zygote reaps every child, and takes the signals.
 PROGRAM = """
 import os, sys
-from swarmlet.runtime.birth import EXITED, Container
+from swarmlet.runtime.children import EXITED, Container
 from swarmlet.runtime.zygote import Zygote, listen
 
 zygote = Zygote(listen(sys.argv[1]))
@@ -34,7 +34,7 @@ def test_a_turn_takes_one_exit_and_a_stop_all_the_rest(tmp_path):
 FLOOD = """
 import os, sys
 from swarmlet.runtime import zygote as module
-from swarmlet.runtime.birth import EXITED, Container
+from swarmlet.runtime.children import EXITED, Container
 
 module.LAST_OUTPUT_SECONDS, folder = -1, sys.argv[1]  # a chunk at a time
 zygote = module.Zygote(module.listen(folder))
@@ -72,7 +72,7 @@ def test_nobody_waits_for_the_last_output_of_a_container_with_a_costly_log(tmp_p
 FAULT = """
 import os, sys
 from unittest.mock import Mock
-from swarmlet.runtime.birth import Container
+from swarmlet.runtime.children import Container
 from swarmlet.runtime.zygote import Zygote, listen
 
 zygote, container = Zygote(listen(sys.argv[1])), Container("web")

@@ -8,7 +8,7 @@ import os
 import pytest
 
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.parts import IoLimit, LogConfig, LogServer, Process, Resources
+from swarmlet.runtime.specparts import IoLimit, LogConfig, LogServer, Process, Resources
 from swarmlet.runtime.state import Status
 from tests.images.registries import make_certificate
 from tests.runtime.lab import Lab, kill_zygote, wait_for_output

@@ -19,13 +19,13 @@ import msgpack
 import pytest
 
 from swarmlet.agent.logoptions import log_config
-from swarmlet.runtime import logstream
-from swarmlet.runtime.birth import Container
-from swarmlet.runtime.journal import JournalLog
-from swarmlet.runtime.logfile import JsonFileLog, LineSplitter
-from swarmlet.runtime.logrequest import log_request
-from swarmlet.runtime.pump import Poller
-from swarmlet.runtime.remotelog import RemoteLog
+from swarmlet.runtime.children import Container
+from swarmlet.runtime.logs import connection
+from swarmlet.runtime.logs.journald import JournalLog
+from swarmlet.runtime.logs.jsonfile import JsonFileLog, LineSplitter
+from swarmlet.runtime.logs.options import log_request
+from swarmlet.runtime.logs.pump import Poller
+from swarmlet.runtime.logs.remote import RemoteLog
 from swarmlet.runtime.spec import LogConfig, LogServer
 from tests.images.registries import make_certificate
 
@@ -179,7 +179,7 @@ def test_a_fluentd_server_may_ask_for_tls(tmp_path: Path, confirms: bool) -> Non
             _, _, record, *asked = msgpack.unpackb(heard)
             if confirms:  # in one record of TLS, which is more than is read at a time
                 receipt = msgpack.packb({"ack": asked[0]["chunk"]})
-                client.sendall(bytes(logstream.HEARD_BYTES_MAX) + receipt)
+                client.sendall(bytes(connection.HEARD_BYTES_MAX) + receipt)
             until = time.monotonic() + 60
             while poller.blocked and time.monotonic() < until:
                 poller.turn(0.1)
@@ -194,7 +194,7 @@ def test_a_fluentd_server_may_ask_for_tls(tmp_path: Path, confirms: bool) -> Non
 def test_what_fluentd_does_not_confirm_is_sent_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(connection, "RETRY_SECONDS", 0)
     file = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1)
     poller = Poller()
     with socket.socket() as server:
@@ -292,7 +292,7 @@ def test_a_burst_arrives_whole(tmp_path: Path, form: str, kind: int, line: bytes
 def test_a_server_that_keeps_pace_loses_nothing_of_more_than_may_wait(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logstream, "WAITING_BYTES_MAX", 100)
+    monkeypatch.setattr(connection, "WAITING_BYTES_MAX", 100)
     with listening(tmp_path / "journal", socket.SOCK_DGRAM) as server:
         log = JournalLog(str(tmp_path / "journal"), {}, Poller())
         for _ in range(50):
@@ -304,15 +304,15 @@ def test_a_server_that_keeps_pace_loses_nothing_of_more_than_may_wait(
 def test_lines_that_found_no_room_are_told_of(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(logstream, "WAITING_BYTES_MAX", 1000)
-    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(connection, "WAITING_BYTES_MAX", 1000)
+    monkeypatch.setattr(connection, "RETRY_SECONDS", 0)
     poller, path = Poller(), tmp_path / "journal"
     log = JournalLog(str(path), {}, poller)
     for _ in range(100):
         log.append("stdout", [b"one\ntwo\n"], SECOND)
     with listening(path, socket.SOCK_DGRAM) as server:
         *kept, note = take_all(poller, server)
-        assert note == b"PRIORITY=3\nMESSAGE=" + logstream.LEFT_OUT % (200 - len(kept))
+        assert note == b"PRIORITY=3\nMESSAGE=" + connection.LEFT_OUT % (200 - len(kept))
         log.append("stdout", [b"next\n"], SECOND)
         assert take_all(poller, server) == [b"PRIORITY=6\nMESSAGE=next\n"]
     log.close()
@@ -325,7 +325,7 @@ def test_lines_that_found_no_room_are_told_of(
 def test_more_lines_wait_if_a_container_asks_and_the_host_has_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logstream, "ALL_BYTES_MAX", 5 << 20)
+    monkeypatch.setattr(connection, "ALL_BYTES_MAX", 5 << 20)
     poller, path = Poller(), tmp_path / "server"
     options = {"syslog-address": f"unix://{path}", "mode": "non-blocking", "max-buffer-size": "4m"}
     for name, size, dropped in ("first", 3 << 20, 0), ("second", 3 << 20, 1), ("small", 10, 0):
@@ -336,8 +336,8 @@ def test_more_lines_wait_if_a_container_asks_and_the_host_has_room(
 
 
 def test_each_address_of_a_server_gets_some_seconds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarmlet.runtime.lognames.ServerName.look_up", Mock())
-    stream = logstream.LogStream(Poller(), ("", 514), Mock(), name="sink.invalid")
+    monkeypatch.setattr("swarmlet.runtime.logs.connection.ServerName.look_up", Mock())
+    stream = connection.LogStream(Poller(), ("", 514), Mock(), name="sink.invalid")
     assert stream._name is not None
     tried = []
 
@@ -355,7 +355,7 @@ def test_each_address_of_a_server_gets_some_seconds(monkeypatch: pytest.MonkeyPa
 def test_lines_wait_while_no_descriptor_is_free(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(connection, "RETRY_SECONDS", 0)
     poller, path = Poller(), tmp_path / "journal"
     with listening(path, socket.SOCK_DGRAM) as server:
         log = JournalLog(str(path), {}, poller)
@@ -372,7 +372,7 @@ def test_a_datagram_that_is_too_long_holds_up_no_other(
     poller, path = Poller(), tmp_path / "journal"
     with listening(path, socket.SOCK_DGRAM) as server:
         size = server.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-        monkeypatch.setattr(logstream, "WAITING_BYTES_MAX", 2 * size)
+        monkeypatch.setattr(connection, "WAITING_BYTES_MAX", 2 * size)
         log = JournalLog(str(path), {}, poller)
         log.append("stdout", [b"x" * size, b"next\n"], SECOND)
         log.close()
@@ -393,8 +393,8 @@ def ended_run(poller: Poller, id_: str, log: LogConfig, server: Path, line: byte
 def test_lines_wait_beyond_a_restart_but_not_a_removal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, driver: str
 ) -> None:
-    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
-    monkeypatch.setattr(logstream, "LINGER_SECONDS", -1)
+    monkeypatch.setattr(connection, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(connection, "LINGER_SECONDS", -1)
     poller, path = Poller(), tmp_path / "server"
     log = LogConfig(driver="journald")
     if driver == "syslog":
@@ -446,7 +446,7 @@ def test_a_container_that_ends_amid_the_handshake_loses_no_line(
                 heard += (piece := client.recv(1 << 16))
         assert heard.count(b"\n") == 200
         if not server_closes:
-            stream.tend(time.monotonic() + logstream.LINGER_SECONDS)
+            stream.tend(time.monotonic() + connection.LINGER_SECONDS)
             assert not stream.blocked
     settle(poller)
     log.close()
@@ -511,7 +511,7 @@ def test_it_is_told_which_server_is_not_trusted(tmp_path, monkeypatch) -> None:
 
 
 def test_a_server_with_tls_may_come_later(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logstream, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(connection, "RETRY_SECONDS", 0)
     file, poller = JsonFileLog(str(tmp_path / "log"), 1 << 20, 1), Poller()
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))

@@ -12,7 +12,7 @@ from swarmlet.runtime import cgroups, syscalls
 from swarmlet.runtime.cgroupvalues import weight_of_shares
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.pump import READERS_MAX
+from swarmlet.runtime.logs.pump import READERS_MAX
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import (
     DeviceRule,

@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import h11
 import pytest
 
-from swarmlet.runtime import wasm, wasmhttp
+from swarmlet.runtime.wasm import engine, wasihttp
 from tests.runtime.modules import FAILING_SITE, SITE, WAITING_SITE
 
 GET = b"GET / HTTP/1.1\r\nHost: site\r\n\r\n"
@@ -21,9 +21,9 @@ LAST_CHUNK = b"0\r\n\r\n"
 
 def answers(*received: bytes, site: bytes = SITE) -> bytes:
     """All that is sent on a connection from which these pieces are *received*."""
-    code = wasm.Code(site)
+    code = engine.Code(site)
     stream = Mock(recv=Mock(side_effect=[*received, b""]))
-    wasmhttp.converse(wasmhttp.Handler(code.engine, code.made, {}), stream)
+    wasihttp.converse(wasihttp.Handler(code.engine, code.made, {}), stream)
     return b"".join(call.args[0] for call in stream.sendall.call_args_list)
 
 
@@ -59,7 +59,7 @@ def test_a_client_that_asks_is_told_to_send_its_body() -> None:
 
 def test_another_method_keeps_its_case() -> None:
     request = h11.Request(method="PROPFIND", target="/", headers=[("host", "site")])
-    assert wasmhttp.Exchange(request, b"", print).method().payload == "PROPFIND"
+    assert wasihttp.Exchange(request, b"", print).method().payload == "PROPFIND"
 
 
 def test_a_connection_waits_for_a_descriptor_and_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,7 +68,7 @@ def test_a_connection_waits_for_a_descriptor_and_a_thread(monkeypatch: pytest.Mo
     with socket.socket() as stream:
         accepted = [OSError(errno.EMFILE, "too many"), (stream, ""), SystemExit]
         with pytest.raises(SystemExit):
-            wasmhttp.serve(Mock(), Mock(accept=Mock(side_effect=accepted)))
+            wasihttp.serve(Mock(), Mock(accept=Mock(side_effect=accepted)))
         assert start.call_count == 2
         assert stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
@@ -80,6 +80,6 @@ def test_a_component_may_wait_for_the_trailers(capfd: pytest.CaptureFixture[str]
 
 def test_a_header_may_have_spaces_around_it() -> None:
     request, send = h11.Request(method="GET", target="/", headers=[("host", "site")]), Mock()
-    head = wasmhttp.Head(wasmhttp.Fields([("set-cookie", b"a=b; ")]))
-    wasmhttp.Exchange(request, b"", send).answer(head)
+    head = wasihttp.Head(wasihttp.Fields([("set-cookie", b"a=b; ")]))
+    wasihttp.Exchange(request, b"", send).answer(head)
     assert list(send.call_args.args[0].headers) == [(b"set-cookie", b"a=b;")]

@@ -13,7 +13,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.watching import Watch, watching
+from swarmlet.runtime.logs.follow import Watch, watching
 from tests.seeds import run_seed
 
 

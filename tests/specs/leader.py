@@ -26,7 +26,7 @@ from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.control import Control
 from swarmlet.manager.pins import Pinned
 from swarmlet.model import Cluster, ClusterId, NodeId, Observation, Role, TaskState
-from swarmlet.swim.knobs import read_settings
+from swarmlet.swim.settings import read_settings
 from swarmlet.util.codec import unpack_untrusted
 from tests.api.fake import H1, Fake
 from tests.manager.leading import lead

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.runtime import journalreader
+from swarmlet.runtime.logs import journalreader
 from tests.lab import eventually
 from tests.standalone.box import box
 

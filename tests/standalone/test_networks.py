@@ -14,7 +14,7 @@ import pytest
 import trio
 from dnslib import QTYPE, RR, A, DNSRecord
 
-from overlay.drafts import Drafts
+from overlay.memo import Drafts
 from overlay.sockets import has_sctp
 from overlay.sublinks import knows
 from overlay.topology import IPNetwork

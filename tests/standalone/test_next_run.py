@@ -17,7 +17,7 @@ from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.agent.standalone.savedlog import SavedLog
 from swarmlet.api.containers.attach import attach_container
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.logreader import listing
+from swarmlet.runtime.logs.reader import listing
 from tests.standalone.test_engine import create
 from tests.standalone.test_engine import engine as engine  # the fixture
 from tests.standalone.test_overlaps import call_about, run

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from swarmlet.api.cluster.members import ROUTES
 from swarmlet.swim.config import PRESETS, Config
-from swarmlet.swim.knobs import BOUNDS, write_knob
+from swarmlet.swim.settings import BOUNDS, write_knob
 
 PAGE = Path(__file__).parent.parent.parent / "docs" / "gossip.md"
 

@@ -20,7 +20,6 @@ from swarmlet.swim.antientropy import (
     record_hash,
     size_of_frame,
 )
-from swarmlet.swim.awareness import Awareness
 from swarmlet.swim.config import (
     EDGE,
     FAST,
@@ -33,6 +32,7 @@ from swarmlet.swim.config import (
 )
 from swarmlet.swim.dissemination import BURST, RUMOURS_MAX, Budget, Queue
 from swarmlet.swim.events import Conflict, Send
+from swarmlet.swim.lifeguard import Awareness, Suspicion, suspicion_ticks
 from swarmlet.swim.members import MEMBERS_MAX, Member, Table, supersedes
 from swarmlet.swim.messages import (
     Address,
@@ -59,7 +59,6 @@ from swarmlet.swim.probing import (
     Relays,
 )
 from swarmlet.swim.roundtrips import RoundTrips
-from swarmlet.swim.suspicion import Suspicion, suspicion_ticks
 from swarmlet.swim.userevents import AT_ONE_CLOCK_MAX, JUMP_MAX, WINDOW, UserEvents
 
 HERE: Address = ("10.0.0.1", 7947)

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from swarmlet.swim.config import LAN, PRESETS, Config, ticks
-from swarmlet.swim.knobs import BOUNDS, bend_settings, read_settings, write_knob
+from swarmlet.swim.settings import BOUNDS, bend_settings, read_settings, write_knob
 
 
 def test_knobs_as_people_write_them() -> None:

@@ -17,10 +17,9 @@ import trio
 
 from swarmlet.identity import Credentials, TrustRequest, joining_context
 from swarmlet.transport import PeerRefused, Protocol, Transport
-from swarmlet.transport.dial import dial
+from swarmlet.transport.dial import dial, encode_verdict, receive_verdict
 from swarmlet.transport.endpoint import HANDSHAKES_PER_TURN
 from swarmlet.transport.protocols import STRANGERS_PER_ADDRESS_MAX, STREAMS_PER_NODE_MAX
-from swarmlet.transport.verdict import encode_verdict, receive_verdict
 from tests.identity.makers import Cluster
 from tests.lab.connections import reset
 from tests.seeds import in_turns

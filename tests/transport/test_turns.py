@@ -5,8 +5,8 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
+from swarmlet.transport.dialqueue import HANDSHAKES_AT_ONCE, Turns
 from swarmlet.transport.errors import Unreachable
-from swarmlet.transport.turns import HANDSHAKES_AT_ONCE, Turns
 
 ADDRESS, WITHIN, CALLS = ("192.0.2.1", 7947), 5.0, 20 * HANDSHAKES_AT_ONCE
 

@@ -22,8 +22,8 @@ from swarmlet.agent.standalone.servers import touch
 from swarmlet.agent.standalone.volumefill import settle
 from swarmlet.agent.standalone.volumes import GOING, Volumes
 from swarmlet.files.trees import remove_all
+from swarmlet.runtime.freezer import standing_still
 from swarmlet.runtime.state import ContainerState, Status
-from swarmlet.runtime.stillness import standing_still
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.waiting import run_long, run_until
 

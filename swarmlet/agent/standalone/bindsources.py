@@ -30,7 +30,7 @@ def check_source(point: MountPoint) -> None:
 
 def _make_source(point: MountPoint) -> None:
     source = Path(point.source)
-    if source.exists() or is_docker_socket(point.source):  # see runtime/dockersocket.py
+    if source.exists() or is_docker_socket(point.source):  # see runtime/supervisor.py
         return
     if not point.make_source:
         raise Invalid(

@@ -50,12 +50,12 @@ from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
-from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logrequest import read_log
+from swarmlet.runtime.freezer import standing_still
+from swarmlet.runtime.logs.entries import Entries
+from swarmlet.runtime.logs.options import read_log
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
 from swarmlet.runtime.state import ContainerState
-from swarmlet.runtime.stillness import standing_still
 
 logger = logging.getLogger(__name__)
 

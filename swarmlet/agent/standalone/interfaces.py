@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from overlay import hostbridges
+from overlay.hostaddresses import HostPrefix
 from overlay.sublinks import VLAN, knows
-from overlay.surroundings import Surrounding
 from overlay.topology import IPAddress, is_interface
 from swarmlet.agent.cards import is_own
 from swarmlet.agent.standalone.errors import Forbidden, Invalid
@@ -59,7 +59,7 @@ def named_by(
     id_: str,
     subnet: str,
     others: Iterable[LocalNetwork],
-    of_host: Collection[Surrounding],
+    of_host: Collection[HostPrefix],
 ) -> Named:
     """Return what the *options* of the new bridge network *id_* come to. Raises Forbidden."""
     is_inhibited = options.get(INHIBIT_OPTION) in YES

@@ -19,8 +19,8 @@ from typing import Protocol
 
 import trio
 
+from overlay.hostaddresses import HostPrefix
 from overlay.sublinks import knows
-from overlay.surroundings import Surrounding
 from overlay.topology import IPNetwork
 from swarmlet.agent.network import HostNetwork
 from swarmlet.agent.standalone import interfaces
@@ -350,11 +350,11 @@ class NetworkTable:
     def faults(self, references: Iterable[str]) -> dict[str, list[str]]:
         """Return what this host uses of each network's addresses: a card may have come later."""
         # The managers do not know of a host's bridges when they give an overlay its subnets.
-        overlays = (Surrounding(one, f"network {name}") for one, name in self._of_swarm().items())
+        overlays = (HostPrefix(one, f"network {name}") for one, name in self._of_swarm().items())
         used = BySubnet((*self._host.surroundings.networks, *overlays))
         return {reference: self._faults_of(reference, used) for reference in references}
 
-    def _faults_of(self, reference: str, used: BySubnet[Surrounding]) -> list[str]:
+    def _faults_of(self, reference: str, used: BySubnet[HostPrefix]) -> list[str]:
         if reference == DEFAULT_NETWORK:
             subnets = {self._host.gateway: reference}
             way_out = "give the daemon another --gateway-subnet"

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import count
 from typing import Any, TypeAlias
 
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.naming import Naming, derived_mac
 from overlay.sublinks import VETH
 from overlay.topology import (
@@ -86,7 +86,7 @@ def has_own_network(mode: str) -> bool:
 def topology_of(
     records: Iterable[ContainerRecord],
     networks: Mapping[str, LocalNetwork],
-    drafts: Drafts | None = None,
+    drafts: Memo | None = None,
     managed: Collection[str] = (),
 ) -> LocalTopology:
     """Return what the host's network must have for *records*, the containers that are up.
@@ -94,7 +94,7 @@ def topology_of(
     *drafts* are of the topology before. In the networks of the containers *managed* is another one
     that may change them. A container whose network cannot be is left out, and harms no other.
     """
-    drafts = drafts or Drafts()
+    drafts = drafts or Memo()
     drafts.turn()
     records = sorted((r for r in records if has_sandbox(r)), key=lambda record: record.id)
     try:
@@ -108,7 +108,7 @@ def topology_of(
 def fault_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> str:
     """Why no kernel can give *record* its network; "" if one can."""
     try:
-        _topology_of([record], networks, Drafts(), ())
+        _topology_of([record], networks, Memo(), ())
     except ValueError as exc:
         return str(exc)
     return ""
@@ -117,7 +117,7 @@ def fault_of(record: ContainerRecord, networks: Mapping[str, LocalNetwork]) -> s
 def _topology_of(
     records: Sequence[ContainerRecord],
     networks: Mapping[str, LocalNetwork],
-    drafts: Drafts,
+    drafts: Memo,
     managed: Collection[str],
 ) -> LocalTopology:
     attached = [r for r in records if any(a.network in networks for a in r.config.attachments)]
@@ -311,7 +311,7 @@ def _aliases(attached: Iterable[Attachment]) -> Iterator[Alias]:
 
 
 def _names(
-    records: Iterable[ContainerRecord], networks: Mapping[str, LocalNetwork], drafts: Drafts
+    records: Iterable[ContainerRecord], networks: Mapping[str, LocalNetwork], drafts: Memo
 ) -> Iterator[Name]:
     """A name that several containers of a project have is there once, with the addresses of all."""
     found: dict[tuple[str, str, str], list[Name]] = {}

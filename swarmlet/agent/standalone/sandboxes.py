@@ -13,7 +13,7 @@ from dataclasses import replace
 
 import trio
 
-from overlay.drafts import Drafts
+from overlay.memo import Memo
 from overlay.savedsettings import SavedSettings
 from swarmlet.agent.causes import WITH_HOST, read_cause
 from swarmlet.agent.errors import UnusableTemplate
@@ -57,7 +57,7 @@ class Sandboxes:
         self._overlays = overlays
         self._host = host
         self._supervisor = supervisor
-        self._drafts = Drafts()
+        self._drafts = Memo()
         self._dropped: set[str] = set()  # containers that wait for their last sandbox to go
         self._is_shown = True
         self._has_links = False  # whether those that networks name were waited for

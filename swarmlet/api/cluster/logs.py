@@ -65,7 +65,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs.entries import Entries
 from swarmlet.util.waiting import wait_in_crowd
 
 #: A node's time to answer, and to say anything more when its logs are not followed.

@@ -16,7 +16,7 @@ import trio
 
 from swarmlet.docker.multiplexing import LogPlace
 from swarmlet.model import Task
-from swarmlet.runtime.logentries import Entries
+from swarmlet.runtime.logs.entries import Entries
 from swarmlet.util.waiting import wait_in_crowd
 
 #: Makes the lines of a part of a piece, when the merge has none left of their source.

@@ -20,7 +20,7 @@ from swarmlet.api.containers.logbundle import RECEIVE_BYTES, WINDOW_BYTES, Bundl
 from swarmlet.api.containers.logoptions import LogOptions, write_query
 from swarmlet.manager.errors import ControlError, NotFound
 from swarmlet.model import NodeId
-from swarmlet.runtime.logreader import READ_BYTES
+from swarmlet.runtime.logs.reader import READ_BYTES
 from swarmlet.util.waiting import wait_in_crowd
 
 #: For the next piece of a log that is not followed. Its node may answer while its disk hangs, and

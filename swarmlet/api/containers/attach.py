@@ -21,8 +21,8 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.logreader import LogEnd, end_of
-from swarmlet.runtime.logs import read_pieces
+from swarmlet.runtime.logs.follow import read_pieces
+from swarmlet.runtime.logs.reader import LogEnd, end_of
 from swarmlet.runtime.sessions import Session
 from swarmlet.util.waiting import wait_any
 

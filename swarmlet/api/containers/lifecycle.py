@@ -52,7 +52,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
-from swarmlet.runtime.others.programs import notices
+from swarmlet.runtime.external.programs import notices
 from swarmlet.runtime.spec import signal_number
 from swarmlet.util.waiting import Turns
 

@@ -18,8 +18,8 @@ from swarmlet.docker.multiplexing import split_frames
 from swarmlet.docker.times import parse_nanoseconds
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import NANOSECONDS
-from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logfile import timestamp
+from swarmlet.runtime.logs.entries import Entries
+from swarmlet.runtime.logs.jsonfile import timestamp
 
 #: No line is moved so far from its time in the file: one read of a pipe has 16,384 lines at most.
 SPREAD_SECONDS = 0.001

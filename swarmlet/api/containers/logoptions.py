@@ -11,8 +11,8 @@ from urllib.parse import urlencode
 
 from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.docker.multiplexing import STDERR, STDOUT, STREAMS, encode_frame, encode_frames
-from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logreader import READ_BYTES
+from swarmlet.runtime.logs.entries import Entries
+from swarmlet.runtime.logs.reader import READ_BYTES
 from swarmlet.util.records import dataclass
 
 #: Just before the year 10000, where datetime ends. Milliseconds taken for seconds are later.

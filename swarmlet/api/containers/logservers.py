@@ -18,7 +18,7 @@ from swarmlet.agent.logoptions import log_config
 from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.agent.standalone.servers import touch
 from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.logrequest import found_address, read_address
+from swarmlet.runtime.logs.options import found_address, read_address
 
 #: For which a creation waits for the server.
 ANSWER_SECONDS = 1.0

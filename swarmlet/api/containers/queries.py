@@ -68,8 +68,8 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
-from swarmlet.runtime.logentries import Entries
-from swarmlet.runtime.logs import LogCut
+from swarmlet.runtime.logs.entries import Entries
+from swarmlet.runtime.logs.follow import LogCut
 from swarmlet.runtime.rootfs import Place, upper_of
 from swarmlet.runtime.state import ContainerState
 from swarmlet.util.numerals import SHORT_ID, is_number

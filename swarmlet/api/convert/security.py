@@ -11,7 +11,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.validation import check_landlock
 from swarmlet.runtime.defaults import APPARMOR_PROFILE
-from swarmlet.runtime.seccomp_profile import read_profile
+from swarmlet.runtime.seccompprofile import read_profile
 
 UNCONFINED = "unconfined"
 #: Docker's name for its own, and ours.

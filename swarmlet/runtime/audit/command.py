@@ -22,13 +22,13 @@ from typing import Any
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.memory import memory_file
-from swarmlet.runtime import cgroups, hostside, idranges, syscalls
+from swarmlet.runtime import cgroups, hoststeps, idranges, syscalls
 from swarmlet.runtime.audit import probes
 from swarmlet.runtime.audit.outside import NAMESPACES, Finding, Look, examine, unified
 from swarmlet.runtime.audit.reach import SOCKETS, mounted_of
+from swarmlet.runtime.cgroupfiles import without_missing_groups
 from swarmlet.runtime.channels import recv_fd
 from swarmlet.runtime.cloning import bear
-from swarmlet.runtime.controls import without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
 from swarmlet.runtime.host import Host, HostError, probe
 from swarmlet.runtime.mounttable import read_mountinfo
@@ -176,14 +176,14 @@ def _born(
     filter_ = Filters(host).program(spec.seccomp, spec.process.capabilities.bounding)
     made = plan(spec, host, driver, place, filter_)
     try:
-        trees = hostside.execute(list(made.prepare))
+        trees = hoststeps.execute(list(made.prepare))
         launch = audited(made.launch, limits=limits)
         plan_fd = plan_file([*made.birth, Isolate()], launch, mapped=bool(made.clone.uid_map))
         cgroup = driver.unified(name)
         return converse(name, made.clone, cgroup, plan_fd, trees, made, driver, spec, state_dir)
     finally:
-        hostside.execute(removal(driver, place))
-        hostside.execute(driver.prunes())
+        hoststeps.execute(removal(driver, place))
+        hoststeps.execute(driver.prunes())
 
 
 def audited(steps: Sequence[LaunchStep], *, limits: bool) -> list[Any]:
@@ -414,7 +414,7 @@ def main() -> int:
             findings = of_container(host, folder, parent)
         else:
             findings = of_new(host, parent, privileged=options.privileged)
-    except (RuntimeFailure, HostError, SpecError, hostside.StepFailure, OSError) as failure:
+    except (RuntimeFailure, HostError, SpecError, hoststeps.StepFailure, OSError) as failure:
         print(f"swarmlet audit: {failure}", file=sys.stderr)
         return FAILED
     show(findings, as_json=options.as_json, problems=options.problems)

@@ -18,7 +18,6 @@ from swarmlet.runtime.cgroups import ALL, COUNTED, Driver
 from swarmlet.runtime.devices import assemble
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounts import CGROUPS, SAFE, Groups, MountPoint, attributes_of, hold, mounted
-from swarmlet.runtime.nullsteps import OpenNull
 from swarmlet.runtime.oci.config import Config, Hook
 from swarmlet.runtime.oci.mounts import VIEWS
 from swarmlet.runtime.oci.resources import ControlFile
@@ -43,9 +42,9 @@ from swarmlet.runtime.oci.steps import (
     TellOfSockets,
     VisitRoot,
 )
-from swarmlet.runtime.parts import DeviceRule, Process
 from swarmlet.runtime.plan import Clone
 from swarmlet.runtime.spec import host_id
+from swarmlet.runtime.specparts import DeviceRule, Process
 from swarmlet.runtime.steps import (
     AllowDevices,
     BecomeRoot,
@@ -58,6 +57,7 @@ from swarmlet.runtime.steps import (
     MakeRootReadonly,
     Mount,
     NewSession,
+    OpenNull,
     PivotRoot,
     PlaceTree,
     SetLimit,

@@ -14,25 +14,97 @@ import sys
 
 from swarmlet import VERSION as SWARMLET_VERSION
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
+from swarmlet.fields.reader import Field
 from swarmlet.files import trees
-from swarmlet.runtime import syscalls
+from swarmlet.runtime import defaults, syscalls
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.host import HostError
-from swarmlet.runtime.light import signal, suppress
-from swarmlet.runtime.oci.arguments import Options, UsageError, parse
+from swarmlet.runtime.ministdlib import signal, suppress
+from swarmlet.runtime.oci.config import Config, read_process
 from swarmlet.runtime.oci.lifecycle import Runtime, now
 from swarmlet.runtime.oci.records import VERSION, Store
-from swarmlet.runtime.validation import is_container_id, signal_number
+from swarmlet.runtime.specparts import Process
+from swarmlet.runtime.validation import is_container_id, signal_number, validate_process
+from swarmlet.runtime.values import changed
 from swarmlet.util.numerals import is_number
 from swarmlet.util.plainjson import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping, Sequence
     from typing import Any, NoReturn
 
     from swarmlet.runtime.oci.creation import Maker, Wishes
     from swarmlet.runtime.oci.notifying import Relay
+
+# The words of a command line, as runc's: flags with one or two dashes, values after "=" or next.
+#
+#  argparse would take a fifth of the time that a start may take.
+
+
+class UsageError(ValueError):
+    """The command line is invalid; the text says why."""
+
+
+class Options(dict[str, str]):
+    """What was given, by the long name; a flag without a value is "true"."""
+
+    def flag(self, name: str, default: bool = False) -> bool:
+        value = self.get(name, "true" if default else "false")
+        if value not in ("true", "false"):
+            raise UsageError(f"--{name}: must be true or false, not {value!r}")
+        return value == "true"
+
+    def number(self, name: str, default: int) -> int:
+        value = self.get(name, "")
+        if not value:
+            return default
+        try:
+            return int(value)
+        except ValueError:
+            raise UsageError(f"--{name}: must be a whole number, not {value!r}") from None
+
+    def all(self, name: str) -> list[str]:
+        """Every value of a flag that may be given again."""
+        value = self.get(name)
+        return value.split("\0") if value else []
+
+
+def parse(
+    words: Sequence[str],
+    flags: Mapping[str, str],
+    *,
+    many: frozenset[str] = frozenset(),
+    anywhere: bool = False,
+) -> tuple[Options, list[str]]:
+    """Return the options in front of *words*, or *anywhere* among them, and the other words.
+
+    *flags* maps each spelling to "name" or, where a value follows, "name=".
+    """
+    options = Options()
+    rest = list(words)
+    others: list[str] = []
+    while rest and (word := rest.pop(0)) != "--":
+        if not word.startswith("-") or word == "-":
+            others.append(word)
+            if anywhere:
+                continue
+            break
+        spelling, equals, value = word.partition("=")
+        meaning = flags.get(spelling.lstrip("-"))
+        if meaning is None:
+            raise UsageError(f"there is no option {spelling}")
+        name = meaning.rstrip("=")
+        if not equals:
+            value = "true"
+            if meaning.endswith("="):
+                if not rest:
+                    raise UsageError(f"--{name} needs a value")
+                value = rest.pop(0)
+        options[name] = f"{options[name]}\0{value}" if name in many and name in options else value
+    return options, others + rest
+
 
 ROOT = "/run/swarmlet-oci"
 FAILED = 1
@@ -218,7 +290,6 @@ class Command:
         for name in EXEC_UNSUPPORTED:
             if options.get(name, "false") not in ("", "false"):
                 raise UsageError(f"exec: --{name} is not supported")
-        from swarmlet.runtime.oci.processes import process_of, subgroups_of
 
         container_id, args = rest[0], tuple(rest[1:])
         runtime = self.maker
@@ -294,7 +365,7 @@ class Command:
 
         from swarmlet.runtime.host import probe
         from swarmlet.runtime.oci.reports import features
-        from swarmlet.runtime.seccomp_profile import ACTIONS, OPERATORS
+        from swarmlet.runtime.seccompprofile import ACTIONS, OPERATORS
 
         print(json.dumps(features(probe(), sorted(ACTIONS), sorted(OPERATORS)), indent=2))
         return 0
@@ -512,3 +583,72 @@ def run() -> int:
 
 if __name__ == "__main__":
     main()
+
+
+# The process of an `exec`: a document of its own or the container's, with flags.
+
+
+def process_of(
+    options: Options, args: tuple[str, ...], config: Config, read: Callable[[str], Any]
+) -> Process:
+    """Return what to run: the process of a file or the container's own, changed by the flags."""
+    if "process" in options:
+        base = _of_file(Field(read(options["process"]), "process"), config.process)
+    elif config.process is not None and args:
+        base = changed(config.process, terminal=False)
+    else:
+        raise UsageError("exec: give a command, or --process FILE")
+    capabilities = base.capabilities
+    for name in options.all("cap"):
+        if name not in defaults.CAPABILITY_NUMBERS:
+            raise SpecError("--cap", f"there is no {name!r}")
+        held = ("bounding", "effective", "permitted")
+        more = {kind: (*getattr(capabilities, kind), name) for kind in held}
+        capabilities = changed(capabilities, **more)
+    user = base.user
+    if "user" in options:
+        uid, _, gid = options["user"].partition(":")
+        user = changed(user, user=uid, group=gid or user.group)
+    groups = (*user.additional_groups, *options.all("additional-gids"))
+    process = changed(
+        base,
+        args=args or base.args,
+        env=(*base.env, *options.all("env")),
+        cwd=plain_path(options.get("cwd", base.cwd)),
+        user=changed(user, additional_groups=groups),
+        capabilities=capabilities,
+        terminal=base.terminal or options.flag("tty"),
+        apparmor=options.get("apparmor", "") or base.apparmor,
+        no_new_privileges=options.flag("no-new-privs", base.no_new_privileges),
+    )
+    validate_process(process)
+    return process
+
+
+def _of_file(node: Field, first: Process | None) -> Process:
+    """As runc: what the file does not say of confinement is as for the *first* process."""
+    process = read_process(node)
+    if first is None:
+        return process
+    return changed(
+        process,
+        apparmor=node["apparmorProfile"].text("") or first.apparmor,
+        rlimits=process.rlimits or first.rlimits,
+        capabilities=(process if node["capabilities"].is_given else first).capabilities,
+    )
+
+
+def subgroups_of(options: Options) -> dict[str, str]:
+    """Return the paths of `--cgroup [CONTROLLER,…:]PATH` by controller; "" stands for all."""
+    given = options.all("cgroup")
+    found: dict[str, str] = {}
+    for text in given:
+        controllers, colon, path = text.partition(":") if ":" in text else ("", "", text)
+        parts = [part for part in path.split("/") if part not in ("", ".")]
+        if ".." in parts:
+            raise UsageError(f"--cgroup: {path!r} leads out of the container's group")
+        for name in controllers.split(","):
+            if name in found or (not name and (colon or len(given) > 1)):
+                raise UsageError("--cgroup: give one PATH, or CONTROLLER:PATH once for each")
+            found[name] = "".join(f"/{part}" for part in parts)
+    return found

@@ -18,7 +18,7 @@ from swarmlet.runtime.oci.resources import (
     read_resources,
     read_rules,
 )
-from swarmlet.runtime.parts import (
+from swarmlet.runtime.specparts import (
     Capabilities,
     Device,
     DeviceRule,

@@ -14,12 +14,12 @@ import stat
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.memory import memory_file
 from swarmlet.runtime import syscalls
+from swarmlet.runtime.cgroupfiles import read_if_there, without_missing_groups
 from swarmlet.runtime.channels import STREAM, Channel, recv_fd, send_fds
 from swarmlet.runtime.child import MASTER, READY
 from swarmlet.runtime.cloning import Newborn, bear, make_namespace, unshare_time
-from swarmlet.runtime.controls import read_if_there, without_missing_groups
 from swarmlet.runtime.failures import RuntimeFailure, of_step
-from swarmlet.runtime.light import signal, suppress
+from swarmlet.runtime.ministdlib import signal, suppress
 from swarmlet.runtime.mounts import MountPoint
 from swarmlet.runtime.oci import bundleplan
 from swarmlet.runtime.oci.bundlechild import HOOKS, BundleChild, state_file
@@ -43,9 +43,9 @@ from swarmlet.runtime.oci.records import (
     state_of,
 )
 from swarmlet.runtime.oci.steps import CheckCommand, MountCopy
-from swarmlet.runtime.parts import Process
 from swarmlet.runtime.plan import Clone, map_text
 from swarmlet.runtime.rootfs import KINDS
+from swarmlet.runtime.specparts import Process
 from swarmlet.runtime.steps import JoinCgroup, wire
 from swarmlet.runtime.values import changed, named_value
 from swarmlet.util.plainjson import dumps, loads

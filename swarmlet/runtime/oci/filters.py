@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 
 from swarmlet import VERSION
-from swarmlet.runtime.light import suppress
+from swarmlet.runtime.ministdlib import suppress
 from swarmlet.util.plainjson import dumps
 
 TYPE_CHECKING = False
@@ -39,7 +39,7 @@ def filter_of(root: str, profile: str, host: Host, capabilities: Iterable[str]) 
             return program
     # It and libseccomp take a third of the time that a call lives.
     from swarmlet.runtime.seccomp import compile_profile
-    from swarmlet.runtime.seccomp_profile import read_profile
+    from swarmlet.runtime.seccompprofile import read_profile
 
     program = compile_profile(read_profile(profile, "linux.seccomp"), host, frozenset(held))
     with suppress(OSError):  # the next call makes it again

@@ -9,7 +9,7 @@ import select
 import termios
 
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.light import contextmanager, signal, suppress
+from swarmlet.runtime.ministdlib import contextmanager, signal, suppress
 from swarmlet.runtime.terminals import keep_open
 
 TYPE_CHECKING = False

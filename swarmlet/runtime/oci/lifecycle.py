@@ -15,7 +15,7 @@ from swarmlet.files.trees import remove_tree
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.channels import Channel
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
-from swarmlet.runtime.light import contextmanager, signal, suppress
+from swarmlet.runtime.ministdlib import contextmanager, signal, suppress
 from swarmlet.runtime.oci.records import DEFAULT_PARENT, GO, START, Record, Store, state_of
 from swarmlet.runtime.steps import KillCgroup, RemoveCgroup, RemoveTree
 from swarmlet.util.plainjson import dumps, loads
@@ -48,11 +48,11 @@ class Runtime:
         return self._host
 
     def _prepare(self, record: Record, steps: Sequence[Any]) -> list[int]:
-        from swarmlet.runtime import hostside
+        from swarmlet.runtime import hoststeps
 
         try:
-            return hostside.execute(list(steps))
-        except hostside.StepFailure as failed:
+            return hoststeps.execute(list(steps))
+        except hoststeps.StepFailure as failed:
             raise failed.explained(record.id) from failed.failure
 
     def _config_with(self, kind: str, record: Record) -> Config | None:
@@ -220,7 +220,7 @@ class Runtime:
 
     def update(self, container_id: str, asked: Field) -> None:
         """Change the limits that *asked* names, of the running container."""
-        from swarmlet.runtime import cgroups, controls
+        from swarmlet.runtime import cgroupfiles, cgroups
         from swarmlet.runtime.oci.updating import plan_update
 
         record = self.store.read(container_id)
@@ -231,9 +231,9 @@ class Runtime:
             new, writes = plan_update(asked, driver, record.group)
             self._prepare(record, driver.groups(record.group, new, more=cgroups.COUNTED))
             late = driver.joins(record.group, new, more=cgroups.COUNTED)
-            controls.move_processes(driver.unified(record.group), late)
+            cgroupfiles.move_processes(driver.unified(record.group), late)
             try:
-                controls.apply_limits(writes)
+                cgroupfiles.apply_limits(writes)
             except OSError as failure:
                 text = f"{failure.filename}: {failure.strerror}"
                 raise RuntimeFailure(container_id, text) from None

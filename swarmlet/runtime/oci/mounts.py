@@ -6,7 +6,7 @@ from swarmlet.fields.reader import Field
 from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.mounts import ATTRIBUTES, PROPAGATION, SAFE, SETS, MountPoint
 from swarmlet.runtime.overlayfs import completed
-from swarmlet.runtime.parts import IdMapping
+from swarmlet.runtime.specparts import IdMapping
 from swarmlet.runtime.validation import MAPPINGS_MAX
 
 #: Option: flag to take back.

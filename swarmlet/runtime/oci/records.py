@@ -17,7 +17,7 @@ import fcntl
 import os
 
 from swarmlet.runtime.failures import NoSuchContainer
-from swarmlet.runtime.light import contextmanager, suppress
+from swarmlet.runtime.ministdlib import contextmanager, suppress
 from swarmlet.runtime.pids import read_stat
 from swarmlet.runtime.values import named_value
 from swarmlet.util.plainjson import dumps, loads
@@ -88,7 +88,7 @@ class Store:
 
     def make(self, container_id: str) -> str:
         """Make the folder of a new container; FileExistsError if there is one."""
-        from swarmlet.runtime.hostside import make_directory
+        from swarmlet.runtime.hoststeps import make_directory
 
         make_directory(self.root, 0o711)
         folder = self.folder(container_id)

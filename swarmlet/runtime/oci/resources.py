@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Field
-from swarmlet.runtime.light import fits
-from swarmlet.runtime.parts import DeviceRule, HugetlbLimit, IoLimit, Resources
+from swarmlet.runtime.ministdlib import fits
+from swarmlet.runtime.specparts import DeviceRule, HugetlbLimit, IoLimit, Resources
 from swarmlet.runtime.validation import validate_resources
 from swarmlet.runtime.values import value
 

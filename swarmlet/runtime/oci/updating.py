@@ -10,12 +10,12 @@ from __future__ import annotations
 import os
 
 from swarmlet.fields.reader import Field
+from swarmlet.runtime.cgroupfiles import read_if_there, read_number
 from swarmlet.runtime.cgroups import V1_UNLIMITED, Driver, HybridDriver
 from swarmlet.runtime.cgroupvalues import RATES
-from swarmlet.runtime.controls import read_if_there, read_number
 from swarmlet.runtime.oci.bundleplan import written
 from swarmlet.runtime.oci.resources import check_resources, read_rates, read_resources
-from swarmlet.runtime.parts import Resources
+from swarmlet.runtime.specparts import Resources
 from swarmlet.runtime.steps import SetLimit
 from swarmlet.runtime.values import changed
 

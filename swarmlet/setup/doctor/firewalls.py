@@ -14,10 +14,10 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from overlay import netlink
+from overlay.dockeruser import dropping
 from overlay.hostbridges import named_links
 from overlay.naming import Naming
 from overlay.nftables import LEGACY_TABLES, Nft, open_nft
-from overlay.passage import dropping
 from overlay.rtnetlink import NetlinkSocket
 from swarmlet.agent.cards import source_toward
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature

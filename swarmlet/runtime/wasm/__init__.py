@@ -1,0 +1,1 @@
+"""WebAssembly modules as the commands of containers."""
