@@ -37,7 +37,7 @@ LINK_LOCAL_NAMESPACE = f"link-local{_BRIDGE_MARK}"
 LINK_LOCAL_PORT = "link-local"
 #: The namespace of the WireGuard device, and of the sockets whose packets it is to encrypt.
 TUNNEL_NAMESPACE = f"wireguard{_BRIDGE_MARK}"
-#: Addresses on the detour by which hosts are reached that can only dial out (agent/detours.py).
+#: Addresses on the detour by which hosts are reached that can only dial out (network/natpeers.py).
 #: No network has them: they were kept for later (RFC 1112).
 DETOURS = IPv4Network("240.0.0.0/4")
 #: 'S' in the top byte of connection marks, packet marks and routing tables that lead back to

@@ -17,7 +17,7 @@ address in the tunnel of its own. Others send to either while they learn of it; 
 to the new one, and the old one goes. So a change of keys loses no packet.
 
 A second device, the detour, is in the host's own namespace: hosts that can only dial out are
-reached by it (swarmlet/agent/detours.py).
+reached by it (swarmlet/network/natpeers.py).
 """
 
 from __future__ import annotations

@@ -29,9 +29,9 @@ NETWORKS = [
     f"tests/overlay/test_{name}.py"
     for name in ("tunnel", "sctp", "clashes", "lan", "mesh_by_ipv6", "large_datagrams")
 ]
-DEFAULT = ["tests/runtime", "tests/standalone/test_one_truth.py", *NETWORKS, "-m", "level4"]
+DEFAULT = ["tests/runtime", "tests/engine/test_export_commit_diff.py", *NETWORKS, "-m", "level4"]
 #: Of level 5 only what needs this kernel: daemons are slow there.
-WITH_DAEMONS = ["tests/standalone/test_ipvlan.py"]
+WITH_DAEMONS = ["tests/engine/test_ipvlan.py"]
 STORIES = ["tests", "-m", "level6"]
 #: Seconds for the tests of one file: the slowest takes a tenth on an idle core.
 FILE_SECONDS = 3600.0

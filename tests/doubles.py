@@ -18,10 +18,10 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.imaging import UnpackedImage
+from swarmlet.agent.images import UnpackedImage
 from swarmlet.agent.worker import Worker
 from swarmlet.api.calls.http import Respond
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.daemon.overlays import SwarmNetworks
 from swarmlet.images.config import ImageConfig
 from swarmlet.runtime.failures import NoSuchContainer

@@ -34,15 +34,18 @@ MAY_IMPORT = {
     "runtime": "docker",
     "images": "",
     "manager": "cluster model identity transport docker",
-    "agent": "overlay cluster model transport runtime images docker",
-    "build": "agent images runtime model grpc docker",
-    "api": "manager agent build images runtime cluster model transport grpc docker",
+    "network": "overlay agent engine cluster model runtime images docker",
+    "engine": "overlay agent network cluster model runtime images docker",
+    "agent": "engine network overlay cluster model transport runtime images docker",
+    "build": "engine images runtime model grpc docker",
+    "api": "manager agent engine network build images runtime cluster model transport grpc docker",
     "stack": "api.convert addons.ingress cli.parsing model docker",
     "addons": "api cli.parsing images model grpc docker",
-    "setup": "overlay agent runtime api.client",
+    "setup": "overlay engine network runtime api.client",
     "cli": "stack addons setup daemon api.client api.plainhttp api.convert build.patterns images "
     "model docker",
-    "daemon": "raft overlay api agent manager build images runtime cluster transport identity swim "
+    "daemon": "raft overlay api agent engine network "
+    "manager build images runtime cluster transport identity swim "
     "model docker",
 }
 #: These packages, and any module whose docstring says "Pure", only decide. So they import nothing

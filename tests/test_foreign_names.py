@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.surroundings import programs_of
+from swarmlet.network.host import programs_of
 from swarmlet.runtime.audit import command as audit
 from swarmlet.runtime.pids import is_same_process, start_ticks
 from swarmlet.runtime.supervisor import read_stats

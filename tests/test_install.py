@@ -17,13 +17,13 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.agent.standalone.records import NETWORKS_FILE, LocalNetwork, LocalNetworks
-from swarmlet.agent.standalone.store import write_record
 from swarmlet.cli.entry import run
+from swarmlet.engine.records import NETWORKS_FILE, LocalNetwork, LocalNetworks
 from swarmlet.runtime import syscalls
 from swarmlet.setup import install, uninstall
 from swarmlet.setup.install import Places
 from swarmlet.setup.uninstall import mounts_below, remove_folder
+from swarmlet.util.recordfile import write_record
 from tests.lab import Host, Lab, eventually, kernel, residue, systemd
 from tests.lab.rootfs import write_rootfs
 from tests.test_trees import make_chain

@@ -11,10 +11,9 @@ from hypothesis import strategies as st
 
 from overlay.topology import Name
 from overlay.topology import NetworkId as OverlayId
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.checking import check_asked
-from swarmlet.agent.topology import build
+from swarmlet.agent.validation import check_asked
 from swarmlet.api.convert.create import read_create
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, NodeView
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import (
@@ -40,6 +39,7 @@ from swarmlet.model.validation import (
     check_network_spec,
     check_service,
 )
+from swarmlet.network.topology import build
 
 TASK = TaskTemplate(container=ContainerTemplate(image="busybox:1"))
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import pytest
 
 #: These have most of the stories, and start most of the daemons.
-FOLDERS = ("tests/e2e/", "tests/standalone/")
+FOLDERS = ("tests/e2e/", "tests/engine/")
 #: Files there whose stories run each time, unless marked costly: the first release, the manual, and
 #: what must never be lost.
 EVERY_RUN = (

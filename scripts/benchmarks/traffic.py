@@ -28,7 +28,7 @@ from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from scripts.benchmarks.report import OURS, ROOT, Report
 from scripts.benchmarks.sides import IMAGE, Side
 from scripts.benchmarks.talk import Target
-from swarmlet.agent.discovery import ip
+from swarmlet.network.discovery import ip
 from tests.lab import Host, Lab, eventually
 from tests.overlay.lab import laboratory, run_in
 

@@ -14,22 +14,15 @@ from dataclasses import replace
 
 import trio
 
-from swarmlet.agent.assignment import Assignment, Receiver
-from swarmlet.agent.booting import is_booting
-from swarmlet.agent.copies import keep_copies
-from swarmlet.agent.heldimages import HeldImages
-from swarmlet.agent.imaging import Images
+from swarmlet.agent.bindings import Replicas
+from swarmlet.agent.exited import by_task
+from swarmlet.agent.images import Images, keep_copies
 from swarmlet.agent.journal import Journal
-from swarmlet.agent.link import Link, ReachNode
-from swarmlet.agent.network import HostNetwork
-from swarmlet.agent.remains import by_task
-from swarmlet.agent.replicas import Replicas
-from swarmlet.agent.standalone.amendments import Amendments
-from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.agent.storing import Storing
+from swarmlet.agent.link import HeldImages, Link, ReachNode
+from swarmlet.agent.persistence import AssignmentWriter, UnreadyNote
 from swarmlet.agent.templates import Place
-from swarmlet.agent.unready import UnreadyNote
 from swarmlet.agent.worker import Worker
+from swarmlet.cluster.assignment import Assignment, Receiver
 from swarmlet.cluster.session import (
     Assign,
     ClusterView,
@@ -40,8 +33,12 @@ from swarmlet.cluster.session import (
     NodeView,
     Welcome,
 )
+from swarmlet.engine.host import is_booting
+from swarmlet.engine.overrides import Overrides
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
+from swarmlet.network.controller import HostNetwork
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.transport import FrameStream, Peer
 from swarmlet.util.boundary import Boundary
@@ -59,7 +56,7 @@ class Agent:
         node: NodeId,
         node_name: str,
         volumes: Volumes,
-        amendments: Amendments,
+        amendments: Overrides,
         network: HostNetwork,
         journal: Journal,
         supervisor: Supervisor,
@@ -94,7 +91,7 @@ class Agent:
         if self._receiver.current.remembered:
             self._is_told.set()
         self._receiving = trio.Lock()
-        self._storing = Storing(journal, self._receiver.current)
+        self._storing = AssignmentWriter(journal, self._receiver.current)
         self.images = Images(images, node, dial_sync, distance)
         self.network = network
         self._underlay = underlay or address

@@ -28,7 +28,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
-from swarmlet.agent.assignment import Assignment, Difference, load
+from swarmlet.cluster.assignment import Assignment, Difference, load
 from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
 from swarmlet.files.durable import is_damage, sync_file, sync_folder
 from swarmlet.files.trees import remove_all

@@ -1,7 +1,7 @@
 """When a running task may be sent connections, and when the last one has ended.
 
-A shell around doors.py, health.py and probes.py. It looks at the sockets in the task's own network
-namespace.
+A shell around readyports.py, checker.py and probes.py. It looks at the sockets in the task's own
+network namespace.
 """
 
 from __future__ import annotations
@@ -20,14 +20,19 @@ from overlay.netlink import read_addresses
 from overlay.rtnetlink import NetlinkSocket
 from overlay.sockets import read_connected, read_listeners, stop_refusing
 from overlay.topology import Protocol
-from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_IPV6, Doors
-from swarmlet.agent.entry import Entry, Part
-from swarmlet.agent.health import Health, HealthLog
-from swarmlet.agent.notes import leave_note, read_note
-from swarmlet.agent.probes import Gate, Probes, gate_of
-from swarmlet.agent.reaching import look_inside, sockets_of
-from swarmlet.agent.standing import Standing, keep_standing, recall_standing
+from swarmlet.agent.readyports import PATIENCE, PATIENCE_WITH_IPV6, ReadyPorts
+from swarmlet.agent.task import LocalTask, Part
+from swarmlet.engine.health.checker import (
+    Health,
+    HealthLog,
+    SavedHealth,
+    keep_standing,
+    recall_standing,
+)
+from swarmlet.engine.health.probes import Gate, Probes, gate_of
+from swarmlet.engine.notes import leave_note, read_note
 from swarmlet.model import ContainerTemplate, Healthcheck, TaskState
+from swarmlet.network.sockets import look_inside, sockets_of
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.records import dataclass
@@ -67,7 +72,10 @@ class _Pace:
 
 
 def await_readiness(
-    entry: Entry, template: ContainerTemplate, check: Healthcheck | None, doors: Doors | None
+    entry: LocalTask,
+    template: ContainerTemplate,
+    check: Healthcheck | None,
+    doors: ReadyPorts | None,
 ) -> tuple[TaskState, str]:
     """Note what a container that is being started has to pass; return its state and message."""
     entry.gate, entry.health, entry.awaits = gate_of(template), HealthLog(), None
@@ -84,16 +92,16 @@ def await_readiness(
 
 
 def note_readiness(
-    supervisor: Supervisor, entry: Entry, coming: tuple[TaskState, str] | None = None
+    supervisor: Supervisor, entry: LocalTask, coming: tuple[TaskState, str] | None = None
 ) -> None:
     """Leave for the next daemon what has changed of a task's containers.
 
     Also before a start, which may outlive this daemon: then with the *coming* state and message.
     """
     state, message = coming or (entry.reached, entry.message)
-    containers: list[Entry | Part] = [entry, *entry.parts.values()]
+    containers: list[LocalTask | Part] = [entry, *entry.parts.values()]
     for one in containers:
-        standing = Standing(
+        standing = SavedHealth(
             health=one.health.status,
             is_closed=one.gate.is_closed,
             has_started=one.gate.has_started,
@@ -109,13 +117,15 @@ def note_readiness(
                 held=None if coming else entry.held,  # it may get ready unseen
                 ready_since=entry.ready_since,
             )
-        noted = one.noted or (one.container, Standing())
+        noted = one.noted or (one.container, SavedHealth())
         if one.container and (one.container, standing) != noted:
             keep_standing(supervisor, one.container, standing)
             one.noted = one.container, standing
 
 
-def recall_checks(supervisor: Supervisor, one: Entry | Part, state: ContainerState) -> Standing:
+def recall_checks(
+    supervisor: Supervisor, one: LocalTask | Part, state: ContainerState
+) -> SavedHealth:
     """Give *one* what an earlier daemon's checks had found of its container."""
     found = recall_standing(supervisor, state)
     one.health, one.noted = HealthLog(found.health), (state.id, found)
@@ -126,7 +136,7 @@ def recall_checks(supervisor: Supervisor, one: Entry | Part, state: ContainerSta
 
 async def follow_readiness(
     supervisor: Supervisor,
-    entry: Entry,
+    entry: LocalTask,
     template: ContainerTemplate,
     check: Healthcheck | None,
     reach: Callable[[TaskState, str], None],
@@ -158,7 +168,7 @@ async def follow_readiness(
 
 
 async def _wait_open(
-    entry: Entry, container: ContainerState, reach: Callable[[TaskState, str], None]
+    entry: LocalTask, container: ContainerState, reach: Callable[[TaskState, str], None]
 ) -> None:
     """Open the task to connections once its program listens for them."""
     pace = _Pace()
@@ -181,8 +191,8 @@ async def _wait_open(
 
 async def count_ports(
     supervisor: Supervisor,
-    entry: Entry,
-    tell: Callable[[Entry], None],
+    entry: LocalTask,
+    tell: Callable[[LocalTask], None],
     turn: trio.Lock,
     usual: int = 0,
 ) -> None:

@@ -1,4 +1,4 @@
-"""Anonymous volumes that belong to a replica, so that its next task finds the same data.
+"""Names the anonymous volumes of a replica, so that its next task finds the same data.
 
 These are the mounts without a source and the paths that the image declares with VOLUME. Each is
 named for its service, slot and path, and stays until a user removes it. Jobs and services with
@@ -11,9 +11,9 @@ import re
 import zlib
 from dataclasses import replace
 
-from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
-from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.cluster.session import TaskAssignment
+from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
+from swarmlet.engine.volumes.store import Volumes
 
 #: How much of the path is in a volume's name, which has at most 200 characters.
 PATH_CHARACTERS = 50

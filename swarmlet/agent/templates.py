@@ -14,7 +14,6 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any
 
-from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.cluster.session import PayloadView, TaskAssignment
 from swarmlet.docker.template import Budget, Template, TemplateError
 from swarmlet.docker.templatefunctions import FUNCTIONS, join
@@ -23,6 +22,7 @@ from swarmlet.model import TEMPLATED, ContainerTemplate, Mount, TaskTemplate
 from swarmlet.model.secretvariables import PLACEHOLDER
 from swarmlet.model.validation import path_of
 from swarmlet.util.records import dataclass
+from swarmlet.util.unusable import UnusableTemplate
 
 #: What a secret, a config, or all templates in a task's spec together may make, and the work that
 #: they may take: some 200,000 steps.

@@ -1,4 +1,4 @@
-"""Worker: carries out on this host what was assigned, one loop a task; none blocks another.
+"""The worker carries out the tasks of this node, each in a loop of its own.
 
 A shell around lifecycle.next_operation: decide, perform, look again. What fails on a task, also by
 a fault of ours, is a status of that task, never the end of the daemon. Needs no manager: the stored
@@ -10,30 +10,29 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import field, replace
 from functools import partial
+from pathlib import Path
+from typing import TypeAlias
 
 import trio
 
-from swarmlet.agent import container as containers
-from swarmlet.agent import filling
-from swarmlet.agent.adoption import Adoption
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.companions import Companions
-from swarmlet.agent.endings import Endings
-from swarmlet.agent.entry import Entry, newer
-from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.health import HealthLog
-from swarmlet.agent.hooks import is_running, run_after_start
-from swarmlet.agent.ids import companion_of, container_id
-from swarmlet.agent.imaging import Images
+from swarmlet.agent import taskconfig as containers
+from swarmlet.agent import taskvolumes
+from swarmlet.agent.exited import ExitedContainers, by_task, is_own_end, recall_failure
+from swarmlet.agent.factory import ContainerFactory
+from swarmlet.agent.images import Images
 from swarmlet.agent.lifecycle import (
     DRAIN_SECONDS,
+    LINGER_SECONDS,
     Create,
+    Exit,
     Finish,
     Operation,
     Phase,
     Prepare,
+    Progress,
     Restart,
     Start,
     Stop,
@@ -41,33 +40,459 @@ from swarmlet.agent.lifecycle import (
     next_operation,
     restarted,
 )
-from swarmlet.agent.limits import adjust_limits
-from swarmlet.agent.making import Making
-from swarmlet.agent.network import HostNetwork, NetworkFailed
-from swarmlet.agent.readiness import await_readiness, note_readiness
-from swarmlet.agent.remains import Remains, recall_failure
-from swarmlet.agent.standalone.amendments import Amendments
-from swarmlet.agent.standalone.errors import command_failure
-from swarmlet.agent.standalone.volumes import Volumes
-from swarmlet.agent.stopping import Stopping
+from swarmlet.agent.readiness import (
+    await_readiness,
+    count_ports,
+    follow_readiness,
+    note_readiness,
+    recall_checks,
+    wait_delivered,
+    wait_unused,
+)
+from swarmlet.agent.readyports import NOT_KNOWN
+from swarmlet.agent.sidecars import Sidecars
+from swarmlet.agent.task import LocalTask, Part, newer
+from swarmlet.agent.taskconfig import resources_of
 from swarmlet.agent.templates import Place
-from swarmlet.agent.watching import Watching
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, ServiceView, TaskAssignment
+from swarmlet.engine.errors import command_failure
+from swarmlet.engine.health.checker import HealthLog
+from swarmlet.engine.hooks import is_running, is_signalled, run_after_start, stop_politely
+from swarmlet.engine.notes import NO_CAUSE, WITH_HOST
+from swarmlet.engine.overrides import Overrides
+from swarmlet.engine.taskids import attempt_of, companion_of, container_id
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
+    HOST_NETWORK,
     Desired,
     Observation,
     TaskId,
     TaskState,
 )
-from swarmlet.runtime.failures import RuntimeFailure
-from swarmlet.runtime.state import Status
+from swarmlet.network.controller import HostNetwork, NetworkFailed
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
 from swarmlet.util.boundary import Boundary
-from swarmlet.util.waiting import Bell, leaf_of
+from swarmlet.util.records import dataclass
+from swarmlet.util.unusable import UnusableTemplate
+from swarmlet.util.waiting import Bell, FairTurns, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
+
+# Taking over the containers of tasks that outlived the daemon: how far had each task come?
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Adoption:
+    """*why* puts a failure into words, *note_exit* notes that a task's container has ended."""
+
+    supervisor: Supervisor
+    network: HostNetwork
+    volumes: Volumes
+    making: ContainerFactory
+    remains: ExitedContainers
+    companions: Sidecars
+    why: Callable[[str, BaseException], str]
+    note_exit: Callable[[LocalTask, str], Awaitable[None]]
+
+    async def run(self, assignment: Assignment, entries: dict[TaskId, LocalTask]) -> None:
+        """Add each assigned task that has containers to *entries*; remove those of other tasks."""
+        for task_id, states in by_task(self.supervisor.containers.values()).items():
+            try:
+                task = assignment.find(Kind.TASK, task_id, TaskAssignment)
+                entry = LocalTask(task_id, task, changed_at=time.time())
+                if task is not None:
+                    await self._find_again(entry, task, states)
+                    entries[entry.id] = entry
+                    continue
+            except* Exception as failures:
+                # The task begins again, as if it had had no containers.
+                reason = self.why(f"task/{task_id}", failures)
+                logger.warning("containers not taken over task=%s reason=%s", task_id, reason)
+            for state in states:
+                await self.remains.remove(state.id)
+            if assignment.find(Kind.TASK, task_id, TaskAssignment) is None:
+                await taskvolumes.clear_volumes(self.volumes, task_id)
+
+    async def _find_again(
+        self, entry: LocalTask, task: TaskAssignment, states: list[ContainerState]
+    ) -> None:
+        """Fill *entry* in by its containers, which are sorted by attempt."""
+        for state in sorted(states, key=lambda state: state.created_at):
+            self.remains.recall_cause(entry, state.id)
+            if name := companion_of(state.id):
+                part = entry.parts.setdefault(name, Part())
+                part.made.append(state.id)
+                recall_checks(self.supervisor, part, state)
+        own = [state for state in states if not companion_of(state.id)]
+        running = [state for state in states if state.status.running]
+        if own and _is_lost_unstarted(entry, own[-1]):
+            states = [state for state in states if state is not own[-1]]
+            await self.remains.remove(own.pop().id)
+        self.remains.recall_ends(entry, states)
+        attempt = attempt_of(states[-1].id) if states else 0
+        if own and attempt_of(own[-1].id) == attempt:
+            await self.remains.find_again(entry, own[:-1])
+            await self._take_over(entry, task, own[-1])
+            return
+        # An own container that never ran does not outlast its zygote, nor a failure of one that
+        # comes first.
+        await self.remains.find_again(entry, own)
+        entry.progress = Progress(attempt=attempt, recent=_restarts_of(entry))
+        failed = self.companions.failed(entry, task)
+        if failed is not None and not entry.exit_of(failed).lost:
+            entry.reached = TaskState.STARTING
+            # It is gone, but names the attempt's end.
+            entry.container = container_id(entry.id, attempt)
+            await self.note_exit(entry, failed.id)
+        elif not running:
+            await self.companions.clear(entry)  # after a reboot all begin again
+        if running:
+            self._keep_network(entry, task, running[0])
+
+    async def _take_over(
+        self, entry: LocalTask, task: TaskAssignment, state: ContainerState
+    ) -> None:
+        attempt = attempt_of(state.id)
+        phase, last = _how_far(
+            state,
+            self.companions.failed(entry, task),
+            exit_of=entry.exit_of,
+            others_began=self.companions.have_begun(entry, attempt),
+            others_go_on=self.companions.go_on(entry, task, state.id),
+        )
+        entry.container, entry.config = state.id, self.making.recall(task, state)
+        if phase is Phase.NEW or any(end.container == state.id for end in entry.ends):
+            await self._begin_again(entry, state)
+            return
+        entry.progress = Progress(phase=phase, attempt=attempt, recent=_restarts_of(entry))
+        entry.reached = TaskState.STARTING if state.status is Status.CREATED else TaskState.RUNNING
+        is_to_stop = task.desired > Desired.RUNNING
+        if phase is Phase.RUNNING:
+            entry.stopping = is_to_stop
+            self._run_on(entry, task, state)
+        elif phase is Phase.EXITED:
+            entry.stopping = is_to_stop and is_signalled(self.supervisor, last.id)
+            await self.note_exit(entry, last.id)
+            entry.changed_at = entry.exit_of(last).at
+        else:
+            entry.message = "starting"
+        self.network.serve(entry.id, entry.ready)
+        self._keep_network(entry, task, state)
+        logger.info("container adopted id=%s status=%s", state.id, state.status.value)
+
+    def _run_on(self, entry: LocalTask, task: TaskAssignment, state: ContainerState) -> None:
+        found = recall_checks(self.supervisor, entry, state)
+        self.companions.expect(entry, task)
+        entry.awaits = NOT_KNOWN if found.is_opening else None
+        entry.reached = TaskState.STARTING if found.is_starting else TaskState.RUNNING
+        entry.message, entry.held, entry.ready_since = found.message, found.held, found.ready_since
+        entry.pid, entry.changed_at = state.pid, state.started_at
+
+    async def _begin_again(self, entry: LocalTask, state: ContainerState) -> None:
+        if state.exit is None:
+            await self.remains.forget(entry)
+        else:
+            entry.log_tail = await self.remains.tail(state.id)
+            await self.remains.lay_aside(entry, entry.exit_of(state))
+            entry.log_tail = ()
+            if entry.parts:  # once they are cleared away, only this tells that the attempt is over
+                await self.remains.note_ends(entry, state.id)
+        entry.progress = Progress(attempt=attempt_of(state.id) + 1)
+
+    def _keep_network(self, entry: LocalTask, task: TaskAssignment, state: ContainerState) -> None:
+        entry.netns = state.spec.namespaces.network
+        if entry.netns in ("host", "private"):
+            return
+        # A task that is kept for its log has none: it would be made only to be removed again.
+        is_over = entry.progress.phase is Phase.EXITED and task.desired > Desired.RUNNING
+        if not is_over or Path(entry.netns).exists():
+            self.network.adopt([entry.id])
+
+
+def _how_far(
+    own: ContainerState,
+    failed: ContainerState | None,
+    *,
+    exit_of: Callable[[ContainerState], Exit],
+    others_began: bool,
+    others_go_on: bool,
+) -> tuple[Phase, ContainerState]:
+    """Return a task's phase, and which container tells it: its *own* or a *failed* one. Pure."""
+    if own.status.running or others_go_on:
+        return Phase.RUNNING, own
+    is_beginning = own.status is Status.CREATED and others_began
+    # Before the own container runs, and after it has ended well, others can fail the task.
+    last = failed if failed is not None and (is_beginning or exit_of(own).succeeded) else own
+    if last.status is Status.EXITED and last.exit is not None and not exit_of(last).lost:
+        return Phase.EXITED, last
+    # Half made, or gone down with its host: a new one is made, which is not a failure.
+    return Phase.CREATED if is_beginning else Phase.NEW, own
+
+
+def _is_lost_unstarted(entry: LocalTask, state: ContainerState) -> bool:
+    return entry.exit_of(state).lost and not state.started_at
+
+
+def _restarts_of(entry: LocalTask) -> tuple[float, ...]:
+    return tuple(end.at for end in entry.ends if is_own_end(end))
+
+
+# Tasks that end take turns: hundreds at once would keep all other work of the daemon waiting.
+#
+# A shell. Each service is a group in the lines, and a slow task keeps its turn only so long.
+
+
+#: Tasks at one step of their end. A start takes a hundred rounds of the loop, and in each of
+#: them every one of these has its turn.
+ENDING_AT_ONCE = 8
+#: Sandboxes that one pass of the network takes away. A new container waits for two passes.
+PARTING_AT_ONCE = 32
+#: Seconds after which one that is slow to stop, to lose its network, or to be cleared away lets
+#: the next begin.
+STOPPING_TURN, PARTING_TURN, TIDYING_TURN = 0.05, 15.0, 1.0
+#: Seconds that a network outlasts its task at most: TCP repeats a segment three times in them. A
+#: client that has vanished costs all of them, and the task's successor may be waiting.
+DELIVERY_SECONDS = 2.0
+
+Work: TypeAlias = Callable[[], Awaitable[object]]
+
+
+class StopQueue:
+    def __init__(self, network: HostNetwork) -> None:
+        self._network = network
+        # Apart, so that ends are reported close together: each report costs a new assignment.
+        self._stopping, self._tidying = FairTurns(ENDING_AT_ONCE), FairTurns(ENDING_AT_ONCE)
+        self._parting = FairTurns(PARTING_AT_ONCE)
+
+    async def stop(self, service: str, work: Work) -> None:
+        await self._stopping.begin(service, work, STOPPING_TURN)
+
+    async def note(self, service: str, work: Work) -> None:
+        await self._stopping.begin(service, work, TIDYING_TURN)
+
+    async def deliver(self, service: str, netns: str) -> None:
+        """Let the kernel repeat what was lost of an ended task's last answers.
+
+        Once the network is gone, a client that only waits would not even be reset.
+        """
+
+        async def work() -> None:
+            with trio.move_on_after(DELIVERY_SECONDS):
+                await wait_delivered(Path(netns))
+
+        if netns.startswith("/") and Path(netns).exists():  # noqa: ASYNC240 (in memory)
+            await self._stopping.begin(service, work, STOPPING_TURN)
+
+    async def part(self, service: str, task: str, report: Work) -> None:
+        """Take the network of *task* away.
+
+        Its *report* is within the turn: upon that the leader takes the task's endpoints away.
+        """
+
+        async def work() -> None:
+            await report()
+            self._network.detach(task)
+            with trio.move_on_after(PARTING_TURN), suppress(NetworkFailed):
+                await self._network.wait_attached(task)  # until it is as wished: gone
+
+        await self._parting.begin(service, work, PARTING_TURN)
+
+    async def tidy(self, service: str, work: Work) -> None:
+        await self._tidying.begin(service, work, TIDYING_TURN)
+
+
+async def let_clients_leave(
+    task: TaskAssignment,
+    service: ServiceView | None,
+    container: ContainerState | None,
+    *,
+    was_ready: bool,
+    pids: Callable[[], list[int]] | None = None,
+) -> None:
+    """Return when a task that is to stop may be given its signal. *pids* gives its processes."""
+    is_dnsrr = service is not None and not all(network.address for network in service.networks)
+    if was_ready and (is_dnsrr or task.template.drain):
+        await trio.sleep(LINGER_SECONDS)
+    elif task.endpoints and not task.drained:
+        await trio.sleep(DRAIN_SECONDS)
+    if task.template.drain and container is not None:
+        with trio.move_on_after(task.template.drain):
+            await wait_unused(
+                container, pids if task.template.network_mode == HOST_NETWORK else None
+            )
+
+
+# A task's limits change while its container runs.
+
+
+async def adjust_limits(
+    supervisor: Supervisor, amendments: Overrides | None, entry: LocalTask, task: TaskAssignment
+) -> bool:
+    """Give the container the limits that the task has now; False if its entry now says why not."""
+    wanted = resources_of(task.template)
+    if amendments is not None:
+        wanted = await amendments.resources_of(task) or wanted
+    state = supervisor.state_of(entry.container)
+    if state is None or not state.status.alive or wanted in (state.spec.resources, entry.refused):
+        return True
+    try:
+        await supervisor.update(entry.container, wanted)
+    except RuntimeFailure as failure:
+        entry.refused = wanted
+        entry.message = f"started, with its limits as before: {failure}"
+        logger.warning("limits not changed id=%s reason=%s", entry.id, failure)
+        return False
+    return True
+
+
+# Stopping the containers of a task: first its clients leave, then they get their signals.
+
+
+#: Seconds for which a host that shuts down waits for open connections, whatever a service allows.
+HALT_DRAIN_MAX = 60.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskStopper:
+    """*tell* is the worker's."""
+
+    supervisor: Supervisor
+    companions: Sidecars
+    endings: StopQueue
+    remains: ExitedContainers
+    tell: Callable[[LocalTask], None]
+
+    async def drain(
+        self,
+        entry: LocalTask,
+        task: TaskAssignment,
+        service: ServiceView | None,
+        *,
+        was_ready: bool,
+    ) -> None:
+        """Return when the task may be given its signal, or at once if it has had that."""
+        if not is_signalled(self.supervisor, entry.container):
+            container = self.supervisor.state_of(entry.container)
+            pids = partial(self._pids_of, entry)
+            await let_clients_leave(task, service, container, was_ready=was_ready, pids=pids)
+
+    def _pids_of(self, entry: LocalTask) -> list[int]:
+        return [pid for id_ in entry.containers for pid in self.supervisor.driver.processes(id_)]
+
+    async def stop(self, entry: LocalTask, task: TaskAssignment) -> None:
+        """End the task's own container, after the companions that would die with it."""
+        own = task.template.container
+
+        async def stop() -> None:
+            try:
+                await stop_politely(self.supervisor, entry.container, own.pre_stop, own.stop_grace)
+            except* NoSuchContainer:
+                logger.warning("container vanished id=%s", entry.container)
+
+        await self.companions.end_dependent(entry, task)
+        await self.endings.stop(task.service, stop)
+
+    async def halt(
+        self, entry: LocalTask, task: TaskAssignment, service: ServiceView | None
+    ) -> None:
+        """The host shuts down. The task is only said not to be ready: it goes on after the boot."""
+        if entry.progress.phase is Phase.ENDED:
+            return
+        was_ready, entry.stopping = entry.ready, True
+        entry.error = "its host shuts down"
+        self.tell(entry)
+        if is_running(self.supervisor, entry.container):
+            with trio.move_on_after(HALT_DRAIN_MAX):
+                if was_ready and task.endpoints:
+                    # No leader says when all nodes have followed: it has not stopped this task.
+                    await trio.sleep(LINGER_SECONDS)
+                await self.drain(entry, task, service, was_ready=False)
+        for state in filter(None, map(self.supervisor.state_of, entry.containers)):
+            if state.status.alive and entry.cause_of(state.id) == NO_CAUSE:
+                await self.remains.note_cause(entry, state.id, WITH_HOST)
+        if is_running(self.supervisor, entry.container):
+            await self.stop(entry, task)
+        await self.companions.end(entry)
+
+
+# Watching a task that runs: its container's end, its checks, and its companions.
+
+
+#: Seconds until checks begin again after a fault of ours.
+CHECK_AGAIN = 300.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskWatcher:
+    """*why*, *tell* and *reach* are the worker's."""
+
+    supervisor: Supervisor
+    making: ContainerFactory
+    companions: Sidecars
+    why: Callable[[str, BaseException], str]
+    tell: Callable[[LocalTask], None]
+    reach: Callable[[LocalTask, TaskState, str], None]
+    counting: trio.Lock = field(default_factory=trio.Lock)
+
+    async def run(self, entry: LocalTask, task: TaskAssignment, rung: int) -> str:
+        """Return why the task is unhealthy; "" when it has ended or its bell is beyond *rung*."""
+        reason, checking = "", trio.CancelScope()
+
+        async def follow() -> None:
+            try:
+                await self.supervisor.wait(entry.container)
+            except NoSuchContainer:
+                logger.warning("container vanished id=%s", entry.container)
+            checking.cancel()
+            if self.companions.go_on(entry, task, entry.container):
+                await trio.sleep_forever()  # one may be in the middle of its start or its hook
+
+        async def check() -> None:
+            nonlocal reason
+            with checking:
+                reason = await self._keep_checking(entry, task) or "its check failed"
+                return
+            await trio.sleep_forever()
+
+        waits: list[Callable[[], Awaitable[object]]] = [partial(entry.wait_news, rung)]
+        if not self.companions.go_on(entry, task, entry.container):
+            waits += [follow, check]
+        if task.template.companions:
+            waits.append(partial(self.companions.keep, entry, task))
+        await wait_any(waits)
+        return reason
+
+    async def _keep_checking(self, entry: LocalTask, task: TaskAssignment) -> str:
+        while True:
+            try:
+                return await self._check(entry, task)
+            except* Exception as failures:
+                # The container runs all the same.
+                reason = self.why(entry.key, failures)
+                logger.warning("health not checked id=%s reason=%s", entry.container, reason)
+            await trio.sleep(CHECK_AGAIN)
+
+    async def _check(self, entry: LocalTask, task: TaskAssignment) -> str:
+        image = entry.image or await self.making.recall_image(task)
+        entry.image = image if image.digest else None
+        own, reach = task.template.container, partial(self.reach, entry)
+        health = containers.healthcheck_of(own, image.config)
+        doors = self.making.doors_of(task, image)
+        if entry.awaits is NOT_KNOWN and doors is not None:
+            entry.awaits = doors
+        async with trio.open_nursery() as nursery:
+            if health is None and doors is not None and not doors.awaited:
+                count = partial(count_ports, self.supervisor, entry, self.tell)
+                nursery.start_soon(count, self.counting, doors.usual)
+            reason = await follow_readiness(self.supervisor, entry, own, health, reach)
+            nursery.cancel_scope.cancel()
+        return reason
+
 
 #: Seconds until a task whose container could not be made, for a reason of this host, is tried
 #: again while no manager can be asked for another place.
@@ -96,7 +521,7 @@ class Worker:
         connected: Callable[[], bool],
         report: Callable[[TaskId, Observation], None],
         boundary: Boundary,
-        amendments: Amendments | None = None,
+        amendments: Overrides | None = None,
         wait_connected: Callable[[], Awaitable[None]] = trio.sleep_forever,
     ) -> None:
         self._amendments = amendments
@@ -108,12 +533,14 @@ class Worker:
         self._report = report
         self._boundary = boundary
         is_removed = amendments.is_removed if amendments else lambda _: False
-        self._remains = Remains(supervisor, volumes, self._why, is_removed)
-        self._making = Making(supervisor, images, place, volumes, network, lambda: self._assignment)
-        self._companions = Companions(
+        self._remains = ExitedContainers(supervisor, volumes, self._why, is_removed)
+        self._making = ContainerFactory(
+            supervisor, images, place, volumes, network, lambda: self._assignment
+        )
+        self._companions = Sidecars(
             supervisor, self._making, self._remains, boundary, why=self._why, tell=self._tell
         )
-        self._watching = Watching(
+        self._watching = TaskWatcher(
             supervisor=supervisor,
             making=self._making,
             companions=self._companions,
@@ -121,12 +548,12 @@ class Worker:
             tell=self._tell,
             reach=self._reach,
         )
-        self._entries: dict[TaskId, Entry] = {}
+        self._entries: dict[TaskId, LocalTask] = {}
         self._cleared = Bell()
         self._assigned = Bell()
         self._ended = Bell()
-        self._endings = Endings(network)
-        self._stopping = Stopping(
+        self._endings = StopQueue(network)
+        self._stopping = TaskStopper(
             supervisor=supervisor,
             companions=self._companions,
             endings=self._endings,
@@ -144,7 +571,7 @@ class Worker:
         return refused | {id_: entry.observation() for id_, entry in self._entries.items()}
 
     @property
-    def tasks(self) -> Mapping[TaskId, Entry]:
+    def tasks(self) -> Mapping[TaskId, LocalTask]:
         return self._entries
 
     async def adopt(self, assignment: Assignment) -> None:
@@ -207,7 +634,7 @@ class Worker:
         entry = self._entries.get(id_)
         if entry is None:
             assert self._nursery is not None
-            entry = self._entries[id_] = Entry(id_, task, held=0.0, changed_at=time.time())
+            entry = self._entries[id_] = LocalTask(id_, task, held=0.0, changed_at=time.time())
             self._nursery.start_soon(self._run_task, entry)
         elif entry.task is not task and entry.task != task:  # most are the same object
             is_news = entry.is_news(task)
@@ -241,7 +668,7 @@ class Worker:
 
     # One task.
 
-    async def _run_task(self, entry: Entry) -> None:
+    async def _run_task(self, entry: LocalTask) -> None:
         """Decide, perform, look again, until the task is gone from the assignment.
 
         The boundary round the task: whatever happens in here is its own failure.
@@ -258,7 +685,7 @@ class Worker:
         if self._assignment.find(Kind.TASK, entry.id, TaskAssignment):
             self.assign(self._assignment)  # it has come back meanwhile
 
-    async def _look(self, entry: Entry) -> None:
+    async def _look(self, entry: LocalTask) -> None:
         """Do what is next for the task."""
         await self._making.pass_volumes_to_replica(entry)
         await self._making.claim_volumes(entry)
@@ -274,7 +701,7 @@ class Worker:
         if task.log_only and entry.progress.phase is Phase.ENDED:
             if entry.has_files:
                 await self._keep_logs(entry, task.service)
-            await filling.clear_volumes(self._volumes, entry.id)
+            await taskvolumes.clear_volumes(self._volumes, entry.id)
         operation = next_operation(
             task.desired,
             entry.progress,
@@ -306,7 +733,7 @@ class Worker:
         failure = leaf_of(failures)
         return str(failure) if isinstance(failure, WORLD) else self._boundary.explain(key, failures)
 
-    async def _wait(self, entry: Entry, task: TaskAssignment, rung: int) -> None:
+    async def _wait(self, entry: LocalTask, task: TaskAssignment, rung: int) -> None:
         """Return when the assignment changed, or the container did something."""
         if entry.progress.phase is not Phase.RUNNING:
             await entry.wait_news(rung)
@@ -331,7 +758,7 @@ class Worker:
             failed = self._companions.failed(entry, task)
             await self._note_exit(entry, failed.id if failed else entry.container)
 
-    async def _perform(self, entry: Entry, task: TaskAssignment, operation: Operation) -> None:
+    async def _perform(self, entry: LocalTask, task: TaskAssignment, operation: Operation) -> None:
         match operation:
             case Prepare():
                 await self._interruptible(entry, lambda: self._prepare(entry, task))
@@ -351,7 +778,7 @@ class Worker:
             case Finish(state, error):
                 await self._finish(entry, state, error)
 
-    async def _interruptible(self, entry: Entry, work: Callable[[], Awaitable[None]]) -> bool:
+    async def _interruptible(self, entry: LocalTask, work: Callable[[], Awaitable[None]]) -> bool:
         """Do *work*; False if the task was to stop before it was done."""
         if self._halted is not None:
             return False
@@ -360,13 +787,13 @@ class Worker:
         cut_off, entry.interrupt = entry.interrupt.cancelled_caught, None
         return not cut_off
 
-    async def _prepare(self, entry: Entry, task: TaskAssignment) -> None:
+    async def _prepare(self, entry: LocalTask, task: TaskAssignment) -> None:
         task = await self._making.fill_in(task)
         self._reach(entry, TaskState.PREPARING, "preparing")
         tell = partial(self._reach, entry, TaskState.PREPARING)
         entry.image = await self._making.image_of(task, tell)
         await self._wait_for_secrets(task, tell)
-        await filling.wait_for_mounts(task.template, self._volumes, tell)
+        await taskvolumes.wait_for_mounts(task.template, self._volumes, tell)
         host = await self._making.host_of(task, "private")
         await self._making.announce(task, entry.image)
         entry.netns = await self._making.attach(task, host)
@@ -381,7 +808,7 @@ class Worker:
             tell("waiting for a manager: the stored secrets were sealed to another machine")
             await self._assigned.wait()
 
-    async def _create(self, entry: Entry, task: TaskAssignment) -> None:
+    async def _create(self, entry: LocalTask, task: TaskAssignment) -> None:
         is_ready = entry.image is not None and entry.netns
         if not (is_ready or await self._interruptible(entry, partial(self._prepare, entry, task))):
             return  # it is to stop
@@ -395,7 +822,7 @@ class Worker:
         async def make() -> None:
             if entry.progress.attempt:  # a server may have gone since it was prepared
                 tell = partial(self._reach, entry, TaskState.PREPARING)
-                await filling.wait_for_mounts(task.template, self._volumes, tell)
+                await taskvolumes.wait_for_mounts(task.template, self._volumes, tell)
             host = await self._making.host_of(task, entry.netns)
             entry.config = await self._making.make(container, task, image, host)
             entry.container = container
@@ -407,7 +834,7 @@ class Worker:
         entry.progress = replace(entry.progress, phase=Phase.CREATED)
         self._reach(entry, TaskState.READY, "prepared")
 
-    async def _begin(self, entry: Entry, task: TaskAssignment) -> bool:
+    async def _begin(self, entry: LocalTask, task: TaskAssignment) -> bool:
         """Wait for what comes before the task's own container; return whether that may start."""
         if entry.data and not await self._interruptible(entry, partial(self._await_volumes, entry)):
             return False
@@ -424,7 +851,7 @@ class Worker:
             return False
         return True
 
-    def _others_of_replica(self, task: TaskAssignment) -> list[Entry]:
+    def _others_of_replica(self, task: TaskAssignment) -> list[LocalTask]:
         return [
             other
             for other in self._entries.values()
@@ -432,7 +859,7 @@ class Worker:
             if (other.task.service, other.task.slot) == (task.service, task.slot)
         ]
 
-    async def _await_volumes(self, entry: Entry) -> None:
+    async def _await_volumes(self, entry: LocalTask) -> None:
         """Wait until no earlier task writes to the volumes of *entry*.
 
         The leader starts a task after its predecessor has ended, but gives up on one that it does
@@ -442,7 +869,7 @@ class Worker:
             self._reach(entry, entry.reached, "waits until an earlier task has left its volumes")
             await self._ended.wait()
 
-    async def _start(self, entry: Entry, task: TaskAssignment) -> None:
+    async def _start(self, entry: LocalTask, task: TaskAssignment) -> None:
         entry.image = entry.image or await self._making.image_of(task, lambda _: None)
         await self._making.announce(task, entry.image)
         checked = containers.healthcheck_of(task.template.container, entry.image.config)
@@ -457,7 +884,7 @@ class Worker:
         entry.progress = replace(entry.progress, phase=Phase.RUNNING)
         self._reach(entry, *reached)
 
-    async def _after_start(self, entry: Entry, task: TaskAssignment) -> None:
+    async def _after_start(self, entry: LocalTask, task: TaskAssignment) -> None:
         """Run what the service wants run; if that fails, so does the container."""
         hooks = task.template.container.post_start
         if fault := await run_after_start(self._supervisor, entry.container, hooks):
@@ -466,7 +893,7 @@ class Worker:
             entry.owes_hooks = False
             self._tell(entry)
 
-    async def _stop(self, entry: Entry, task: TaskAssignment) -> None:
+    async def _stop(self, entry: LocalTask, task: TaskAssignment) -> None:
         was_ready, entry.stopping = entry.ready, True
         self._tell(entry)
         await self._stopping.drain(entry, task, self._service_of(task), was_ready=was_ready)
@@ -476,7 +903,7 @@ class Worker:
     def _service_of(self, task: TaskAssignment) -> ServiceView | None:
         return self._assignment.find(Kind.SERVICE, task.service, ServiceView)
 
-    async def _restart(self, entry: Entry, at: float, attempt: int) -> None:
+    async def _restart(self, entry: LocalTask, at: float, attempt: int) -> None:
         if entry.container:
             assert entry.progress.exit is not None, "an exited container has an exit"
             await self._remains.lay_aside(entry, entry.progress.exit)
@@ -494,7 +921,7 @@ class Worker:
         entry.health = HealthLog()
         logger.info("task started again id=%s attempt=%d", entry.id, attempt)
 
-    async def _finish(self, entry: Entry, state: TaskState, error: str) -> None:
+    async def _finish(self, entry: LocalTask, state: TaskState, error: str) -> None:
         await self._companions.end(entry)  # before the report, upon which a successor starts
         # Not by *state*: the next daemon is told to shut down a task that has completed.
         task, exited = entry.task, entry.progress.exit
@@ -523,18 +950,18 @@ class Worker:
             await self._companions.remove_groups(entry)
         logger.info("task ended id=%s state=%s error=%s", entry.id, state.name, entry.error)
 
-    async def _keep_logs(self, entry: Entry, service: str) -> None:
+    async def _keep_logs(self, entry: LocalTask, service: str) -> None:
         entry.has_files = False
         await self._endings.tidy(service, partial(self._remains.keep_log, entry, entry.container))
         await self._companions.keep_logs(entry)
 
-    async def _note_exit(self, entry: Entry, container: str) -> None:
+    async def _note_exit(self, entry: LocalTask, container: str) -> None:
         """The container ended under this daemon, which alone knows whether a user did that."""
         if (cause := entry.cause_of(container)).by_hand:
             await self._remains.note_cause(entry, container, cause)
         await self._take_exit(entry, container)
 
-    async def _take_exit(self, entry: Entry, container: str) -> None:
+    async def _take_exit(self, entry: LocalTask, container: str) -> None:
         """Keep the exit status and the last output of a container that has ended."""
         exited = entry.exit_of(self._supervisor.state_of(container))
         entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=exited)
@@ -546,7 +973,7 @@ class Worker:
         entry.changed_at = time.time()
         self._tell(entry)
 
-    async def _fail(self, entry: Entry, failure: BaseException, reason: str) -> None:
+    async def _fail(self, entry: LocalTask, failure: BaseException, reason: str) -> None:
         """An operation failed: give the task back with the reason, or try again alone."""
         entry.interrupt = None
         if isinstance(failure, RuntimeFailure) and entry.progress.phase is Phase.CREATED:
@@ -580,7 +1007,7 @@ class Worker:
             state = TaskState.SHUTDOWN
         await self._finish(entry, state, entry.error)
 
-    async def _clear(self, entry: Entry) -> None:
+    async def _clear(self, entry: LocalTask) -> None:
         """The task is gone from the assignment: leave nothing of it."""
         task = entry.gone
         if entry.progress.phase is Phase.RUNNING and task is not None:
@@ -601,12 +1028,12 @@ class Worker:
         for end in entry.ends:
             await self._remains.remove(end.container)
         self._network.detach(entry.id)
-        await filling.clear_volumes(self._volumes, entry.id)
+        await taskvolumes.clear_volumes(self._volumes, entry.id)
         self._entries.pop(entry.id, None)
         self._ended.ring()
         self._cleared.ring()
 
-    def _reach(self, entry: Entry, state: TaskState, message: str) -> None:
+    def _reach(self, entry: LocalTask, state: TaskState, message: str) -> None:
         # What its checks say of a task that runs, as after the daemon's start, changes no state.
         runs_on = entry.progress.phase is Phase.RUNNING and entry.reached is TaskState.RUNNING
         if not runs_on or state.is_terminal:
@@ -616,7 +1043,7 @@ class Worker:
         entry.message = message
         self._tell(entry)
 
-    def _tell(self, entry: Entry) -> None:
+    def _tell(self, entry: LocalTask) -> None:
         entry.is_told = True
         seen = entry.observation(trio.current_time())
         if entry.progress.phase is Phase.RUNNING and not entry.stopping:

@@ -13,11 +13,11 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import field
 from typing import TYPE_CHECKING, Protocol
 
-from swarmlet.agent.health import HealthLog
-from swarmlet.agent.standalone.records import ContainerConfig, PublishedPort
 from swarmlet.api.gossipstate import GossipState
 from swarmlet.api.raftstate import Recovery
 from swarmlet.api.sharing import Sharing
+from swarmlet.engine.health.checker import HealthLog
+from swarmlet.engine.records import ContainerConfig, PublishedPort
 from swarmlet.model import (
     AUTOMATIC,
     Availability,
@@ -46,9 +46,9 @@ from swarmlet.util.records import dataclass
 if TYPE_CHECKING:
     import trio
 
-    from swarmlet.agent.standalone.engine import Engine
     from swarmlet.build.builder import Builder
     from swarmlet.cluster.session import HostView
+    from swarmlet.engine.engine import Engine
     from swarmlet.images.reference import Digest
     from swarmlet.images.store import ImageStore
     from swarmlet.manager.view import View

@@ -12,13 +12,13 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.agent.emulators import is_emulated
-from swarmlet.agent.standalone.rootfs import Folder, Stored
 from swarmlet.build import work
 from swarmlet.build.copying import Transfer
 from swarmlet.build.errors import BuildError
 from swarmlet.build.plan import SCRATCH
 from swarmlet.build.site import Site
+from swarmlet.engine.files.rootfs import Folder, Stored
+from swarmlet.engine.host import is_emulated
 from swarmlet.images.builds import draft_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BadReference, BlobNotFound, ImageError, ImageNotFound, NoPlatform

@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.standalone.engine import Engine
 from swarmlet.build import work
 from swarmlet.build.bases import Bases
 from swarmlet.build.contexts import Contexts
@@ -41,6 +40,7 @@ from swarmlet.build.request import BuildRequest
 from swarmlet.build.site import Site
 from swarmlet.build.solver import Solver
 from swarmlet.build.usage import FOLDER, Usage, folder_of, measure
+from swarmlet.engine.engine import Engine
 from swarmlet.files.trees import remove_tree, size_of
 from swarmlet.images.builds import AGE_MAX
 from swarmlet.images.catalog import ImageRecord

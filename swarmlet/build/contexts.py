@@ -27,8 +27,8 @@ from collections.abc import Container, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from swarmlet.agent.standalone.rootfs import PATH_DIRECTORY, parent_of
 from swarmlet.build.errors import BuildError
+from swarmlet.engine.files.rootfs import PATH_DIRECTORY, parent_of
 from swarmlet.files.boots import boot_id
 from swarmlet.files.trees import remove_tree, size_of
 

@@ -1,7 +1,7 @@
 """COPY and ADD: which files are meant, what they hold, and how they get into a root file system.
 
 Sync: it runs in the build's own process. Both sides are strangers': every path is opened by the
-kernel below its root (agent/standalone/rootfs.py), so that no link of a context, of an image or of
+kernel below its root (engine/files/rootfs.py), so that no link of a context, of an image or of
 a step leads to a file of the host's.
 """
 
@@ -18,24 +18,24 @@ from functools import partial
 from itertools import accumulate, takewhile
 from typing import TYPE_CHECKING
 
-from swarmlet.agent.standalone.errors import LocalError
-from swarmlet.agent.standalone.filecopy import copy_content, copy_xattrs
-from swarmlet.agent.standalone.rootfs import (
+from swarmlet.build.errors import BuildError
+from swarmlet.build.modes import apply_mode
+from swarmlet.build.patterns import WILD, Excluded, Ignored, translate
+from swarmlet.engine.errors import LocalError
+from swarmlet.engine.files.filecopy import copy_content, copy_xattrs
+from swarmlet.engine.files.rootfs import (
     PATH_DIRECTORY,
     READ_DIRECTORY,
     Folder,
     Stored,
+    find_user,
     make_folders,
     open_in,
     opened_in,
     parent_of,
     real_path,
 )
-from swarmlet.agent.standalone.tarin import extract_for_build
-from swarmlet.agent.standalone.users import find_user
-from swarmlet.build.errors import BuildError
-from swarmlet.build.modes import apply_mode
-from swarmlet.build.patterns import WILD, Excluded, Ignored, translate
+from swarmlet.engine.files.tarin import extract_for_build
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.placing import keeps_xattr

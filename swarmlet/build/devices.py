@@ -11,10 +11,10 @@ from dataclasses import replace
 
 import trio
 
-from swarmlet.agent.cdi import NoDevice, Registry
-from swarmlet.agent.vendordevices import read_registry
 from swarmlet.build.evaluation import Evaluated, Step
 from swarmlet.build.instructions import Device, Run
+from swarmlet.engine.cdi import NoDevice, Registry
+from swarmlet.engine.cdifiles import read_registry
 
 #: `--allow device`, or `--allow device=nvidia.com/gpu` and `--allow device=nvidia.com/gpu=0`.
 DEVICE = "device"

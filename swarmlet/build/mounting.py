@@ -24,9 +24,6 @@ from typing import Protocol
 
 import trio
 
-from swarmlet.agent.standalone.records import MountKind as PointKind
-from swarmlet.agent.standalone.records import MountPoint
-from swarmlet.agent.standalone.rootfs import Folder, Stored
 from swarmlet.build import work
 from swarmlet.build.agents import forward, open_agent
 from swarmlet.build.copying import Transfer
@@ -35,6 +32,9 @@ from swarmlet.build.hands import Hands
 from swarmlet.build.instructions import Mount, MountKind, Run
 from swarmlet.build.plan import Stage
 from swarmlet.build.request import BuildRequest
+from swarmlet.engine.files.rootfs import Folder, Stored
+from swarmlet.engine.records import MountKind as PointKind
+from swarmlet.engine.records import MountPoint
 from swarmlet.files.trees import remove_tree
 from swarmlet.runtime.spec import File
 from swarmlet.util.records import dataclass

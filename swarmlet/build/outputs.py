@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from swarmlet.agent.standalone.archives import Send, send_root
-from swarmlet.agent.standalone.rootfs import Stored
+from swarmlet.engine.files.archives import Send, send_root
+from swarmlet.engine.files.rootfs import Stored
 from swarmlet.images.manifest import (
     DEPTH_MAX,
     INDEXES,

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Protocol
 from urllib.parse import quote
 
-from swarmlet.agent.standalone.records import Limits
 from swarmlet.build.downloads import GIT_SECRETS, is_repository
 from swarmlet.build.errors import DOCKERFILE, BuildError
+from swarmlet.engine.records import Limits
 from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.results import Claim, no_claim

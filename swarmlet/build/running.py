@@ -12,17 +12,17 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.standalone.errors import LocalError
-from swarmlet.agent.standalone.records import DEFAULT_NETWORK, ContainerConfig, DeviceRequest
-from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
 from swarmlet.build.evaluation import Step, environment
 from swarmlet.build.instructions import Run
 from swarmlet.build.mounting import SCRIPT
 from swarmlet.build.plan import HOSTNAME
 from swarmlet.build.request import BuildRequest
+from swarmlet.engine.container import Container
+from swarmlet.engine.engine import Engine
+from swarmlet.engine.errors import LocalError
+from swarmlet.engine.files.rootfs import Stored
+from swarmlet.engine.records import DEFAULT_NETWORK, ContainerConfig, DeviceRequest
 from swarmlet.runtime.spec import File
 
 PIECE_BYTES = 64 * 1024

@@ -20,10 +20,6 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from swarmlet.agent.building import DEFAULT_PATH
-from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.standalone.rootfs import Folder as FolderView
-from swarmlet.agent.standalone.rootfs import Stored
 from swarmlet.build import work
 from swarmlet.build.bases import Bases, can_run
 from swarmlet.build.cacheform import INLINE, write_inline
@@ -43,6 +39,10 @@ from swarmlet.build.request import EMPTY_WARNING, HOST_NETWORK, HOST_WARNING, IN
 from swarmlet.build.running import USUAL_HOSTNAME, command, config_of, placed
 from swarmlet.build.site import Site
 from swarmlet.build.snapshot import Snapshot, snapshot_of
+from swarmlet.engine.engine import Engine
+from swarmlet.engine.files.rootfs import Folder as FolderView
+from swarmlet.engine.files.rootfs import Stored
+from swarmlet.engine.spec import DEFAULT_PATH
 from swarmlet.images.builds import Done, chain_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import ImageConfig, encode_config

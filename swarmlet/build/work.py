@@ -16,19 +16,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from swarmlet.agent.standalone.changes import RUNTIME_PLACES
-from swarmlet.agent.standalone.errors import LocalError
-from swarmlet.agent.standalone.layerfile import store_layer
-from swarmlet.agent.standalone.rootfs import (
-    Folder,
-    Stored,
-    look,
-    open_in,
-    opened_in,
-    parent_of,
-    real_path,
-)
-from swarmlet.agent.standalone.tarin import extract_for_build
 from swarmlet.build.copying import (
     USTAR,
     Copier,
@@ -54,6 +41,18 @@ from swarmlet.build.patterns import (
     read_patterns,
 )
 from swarmlet.build.reading import DOCKERFILE_BYTES_MAX
+from swarmlet.engine.errors import LocalError
+from swarmlet.engine.files.changes import RUNTIME_PLACES, store_layer
+from swarmlet.engine.files.rootfs import (
+    Folder,
+    Stored,
+    look,
+    open_in,
+    opened_in,
+    parent_of,
+    real_path,
+)
+from swarmlet.engine.files.tarin import extract_for_build
 from swarmlet.files.trees import remove_tree
 from swarmlet.images.compression import sniff
 from swarmlet.images.manifest import Descriptor

@@ -18,10 +18,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.assignment import ADVICE_FOR_AHEAD
-from swarmlet.agent.network import HostNetwork
-from swarmlet.agent.standalone.amendments import Amendments
-from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.backend import (
     InitRequest,
     JoinRequest,
@@ -31,6 +27,7 @@ from swarmlet.api.backend import (
     ManagerAddress,
 )
 from swarmlet.api.calls.http import Respond
+from swarmlet.cluster.assignment import ADVICE_FOR_AHEAD
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.daemon import twins
 from swarmlet.daemon.config import IDENTITY_FOLDER, RAFT_FOLDER, BadState, Membership, Settings
@@ -46,6 +43,8 @@ from swarmlet.daemon.raftlog import discard_superseded_log
 from swarmlet.daemon.removal import removed_text
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.daemon.taskcontainers import TaskContainers
+from swarmlet.engine.overrides import Overrides
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.identity import (
     Credentials,
     DamagedIdentity,
@@ -57,6 +56,7 @@ from swarmlet.identity import (
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
 from swarmlet.model import ClusterId, NodeId, Role
+from swarmlet.network.controller import HostNetwork
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import Stopped, leaf_of, run_unless, wait_any
@@ -110,7 +110,7 @@ class Belonging:
         images: ImageStore,
         supervisor: Supervisor,
         volumes: Volumes,
-        amendments: Amendments,
+        amendments: Overrides,
         network: HostNetwork,
         respond: Respond,
         nursery: trio.Nursery,

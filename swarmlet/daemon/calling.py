@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarmlet.agent.cards import way_to
 from swarmlet.api.calls.kept import Kept, Way
 from swarmlet.cluster.session import ManagerView, NodeView
 from swarmlet.daemon.config import ANY_ADDRESS, parse_address
@@ -13,6 +12,7 @@ from swarmlet.daemon.removal import give_up_if_removed, removed_text
 from swarmlet.identity import Reason
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
+from swarmlet.network.interfaces import way_to
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import FrameStream, PeerRefused, Protocol
 

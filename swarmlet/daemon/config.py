@@ -19,10 +19,10 @@ from pathlib import Path
 from overlay.hostbridges import named_links
 from overlay.naming import Naming
 from overlay.tunnel import is_there
-from swarmlet.agent.cards import is_own, prefer_lasting
 from swarmlet.files.durable import write_atomically
 from swarmlet.files.trees import remove_all
 from swarmlet.model import detour_port, tunnel_port
+from swarmlet.network.interfaces import is_own, prefer_lasting
 from swarmlet.streams.addresses import format_address
 from swarmlet.util.ipv6 import read_six_addresses
 from swarmlet.util.numerals import is_number

@@ -18,12 +18,6 @@ import trio
 
 from overlay.savedsettings import SavedSettings
 from swarmlet import VERSION
-from swarmlet.agent.cards import can_listen_at
-from swarmlet.agent.latenames import LateNames
-from swarmlet.agent.network import HostNetwork
-from swarmlet.agent.room import make_room
-from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.standalone.networks import pools_of
 from swarmlet.api.backend import (
     InitRequest,
     JoinRequest,
@@ -43,11 +37,17 @@ from swarmlet.daemon.passwords import Passwords
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.daemon.taskimages import images_of_tasks
+from swarmlet.engine.engine import Engine
+from swarmlet.engine.networks.addressing import pools_of
+from swarmlet.engine.resolvconf import ResolvConfWatcher
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId, TaskId
+from swarmlet.network.controller import HostNetwork
+from swarmlet.network.interfaces import can_listen_at
+from swarmlet.network.sysctls import make_room
 from swarmlet.runtime.host import probe
 from swarmlet.runtime.oom import watch_oom_kills
 from swarmlet.runtime.supervisor import Supervisor
@@ -156,7 +156,7 @@ class Daemon:
             await self.standalone.load()
             self._passwords.publish(self.settings.run_dir, self.settings.registry_port)
             await foundation.start(self.standalone.run)
-            late_names = LateNames(self.supervisor, self._takes_domains)
+            late_names = ResolvConfWatcher(self.supervisor, self._takes_domains)
             foundation.start_soon(self.boundary.keep_up, late_names.run)
             foundation.start_soon(
                 collect_images,

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
-from swarmlet.agent.building import MARK
-from swarmlet.agent.container import TASK_NAME
-from swarmlet.agent.health import OF_CHECK
-from swarmlet.agent.standalone.records import event_attributes
+from swarmlet.agent.taskconfig import TASK_NAME
 from swarmlet.api.backend import Event
+from swarmlet.engine.health.checker import OF_CHECK
+from swarmlet.engine.records import event_attributes
+from swarmlet.engine.spec import MARK
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary
@@ -184,7 +184,7 @@ class EventBus:
 
 
 class TaskEvents:
-    """Publishes what happens to the containers of tasks; agent/standalone does so for the others.
+    """Publishes what happens to the containers of tasks; the engine does so for the others.
 
     *describe* gives name and image of a task's container, *renamed* the name that a user gave it.
     """

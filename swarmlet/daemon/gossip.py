@@ -18,13 +18,13 @@ from typing import TypeAlias
 
 import trio
 
-from swarmlet.agent.booting import booted_at
-from swarmlet.agent.detours import is_detour
 from swarmlet.agent.journal import Journal
 from swarmlet.cluster import wire
 from swarmlet.cluster.session import ManagerView, NodeView, Reach
 from swarmlet.daemon.facts import own_facts, read_facts
+from swarmlet.engine.host import booted_at
 from swarmlet.model import NodeId, Role
+from swarmlet.network.natpeers import is_detour
 from swarmlet.swim.config import TICK
 from swarmlet.swim.events import Reason
 from swarmlet.swim.gossip import Gossip

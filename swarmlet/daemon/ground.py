@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from overlay import modules
-from swarmlet.agent.standalone.latedisks import advice_for_disk, missing_disk, wait_during_boot
+from swarmlet.engine.volumes.mounts import advice_for_disk, missing_disk, wait_during_boot
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.host import HostError, permitted_capabilities
 

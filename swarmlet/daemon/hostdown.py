@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.causes import WITH_HOST, leave_cause, read_cause
-from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.standalone.lifecycle import Stage
+from swarmlet.engine.container import Container
+from swarmlet.engine.engine import Engine
+from swarmlet.engine.lifecycle import Stage
+from swarmlet.engine.notes import WITH_HOST, leave_cause, read_cause
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.waiting import leaf_of

@@ -18,9 +18,8 @@ from pathlib import Path
 import trio
 
 from swarmlet import VERSION
-from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.disk import advice_for
 from swarmlet.agent.journal import Journal, files_of
+from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import JoinRequest
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.daemon.config import (
@@ -36,6 +35,7 @@ from swarmlet.daemon.config import (
     remove_log,
 )
 from swarmlet.daemon.doors import open_doors
+from swarmlet.engine.host import advice_for
 from swarmlet.files.trees import remove_all
 from swarmlet.identity import (
     Credentials,

@@ -7,9 +7,9 @@ import platform
 from functools import cache
 
 from swarmlet import VERSION
-from swarmlet.agent.memory import memory_bytes
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.model import ARCHITECTURES, NodeFacts
+from swarmlet.util.hostmemory import memory_bytes
 
 
 @cache

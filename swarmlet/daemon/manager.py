@@ -24,7 +24,6 @@ from raft.machine import ChangeRefused, NotLeader, ReadTimedOut, ReplicaStatus, 
 from raft.membership import Change, ChangeKind, ServerChange
 from raft.messages import ServerId
 from raft.replica import Replica
-from swarmlet.agent.cards import is_unplugged
 from swarmlet.cluster.session import RESTORE_GAP, ManagerView, Redirect
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.cluster.store import ChangeConflict, OutcomeUnknown, Store
@@ -68,6 +67,7 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
+from swarmlet.network.interfaces import is_unplugged
 from swarmlet.swim.settings import read_settings
 from swarmlet.transport import FrameStream, Transport
 from swarmlet.util.boundary import Boundary

@@ -17,16 +17,12 @@ from typing import TYPE_CHECKING
 import trio
 
 from swarmlet.agent.agent import Agent
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.detours import elsewhere
-from swarmlet.agent.imaging import serve_blobs
-from swarmlet.agent.network import HostNetwork
-from swarmlet.agent.standalone.amendments import Amendments
-from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.agent.images import serve_blobs
 from swarmlet.api.calls.clients import Clients
 from swarmlet.api.calls.exchange import Peer as ApiPeer
 from swarmlet.api.calls.http import Respond
 from swarmlet.api.calls.listening import serve_peer
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import BlobRequest, ManagerView, Twin, Welcome
 from swarmlet.cluster.state import ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
@@ -42,10 +38,14 @@ from swarmlet.daemon.roots import RootFollower
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.daemon.superseded import Superseded, ask_epoch, is_promoted_again
 from swarmlet.daemon.twins import Twins
+from swarmlet.engine.overrides import Overrides
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Role
+from swarmlet.network.controller import HostNetwork
+from swarmlet.network.natpeers import elsewhere
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.streams.addresses import is_loopback
 from swarmlet.streams.tls import TlsStream
@@ -99,7 +99,7 @@ class Node:
         supervisor: Supervisor,
         images: ImageStore,
         volumes: Volumes,
-        amendments: Amendments,
+        amendments: Overrides,
         network: HostNetwork,
         boundary: Boundary,
         respond: Respond,

@@ -6,16 +6,16 @@ from collections.abc import Callable, Collection
 from typing import Any
 from urllib.parse import quote
 
-from swarmlet.agent.standalone.errors import NoSuch, Refused
-from swarmlet.agent.standalone.records import Attachment, SwarmNetwork
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.calls.http import Respond
 from swarmlet.daemon.asking import ask
+from swarmlet.engine.errors import NoSuch, Refused
+from swarmlet.engine.records import Attachment, SwarmNetwork
 from swarmlet.util.numerals import SHORT_ID
 
 
 class SwarmNetworks:
-    """swarmlet.agent.standalone.overlays.Swarm of this host.
+    """swarmlet.engine.networks.overlays.Swarm of this host.
 
     Args:
         respond: This node's API, which has the leader answer.

@@ -3,7 +3,7 @@
 A manager refuses its sessions, for it is not in the list of nodes. That alone proves little: a
 manager that is behind, or of a cluster that was made again, does not know every node either. So the
 node asks a manager that it knows whether it was removed, and takes the answer as an assignment of
-nothing, which removes work only under the same guard as any other (agent/assignment.py).
+nothing, which removes work only under the same guard as any other (cluster/assignment.py).
 """
 
 from __future__ import annotations

@@ -6,23 +6,23 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
 from swarmlet.agent.agent import Agent
-from swarmlet.agent.causes import Cause
-from swarmlet.agent.container import TASK_NAME, limits_of, part_of
-from swarmlet.agent.discovery import ip, ipv6_of
-from swarmlet.agent.entry import Entry
-from swarmlet.agent.ids import task_of
-from swarmlet.agent.standalone.records import (
+from swarmlet.agent.task import LocalTask
+from swarmlet.agent.taskconfig import TASK_NAME, limits_of, part_of
+from swarmlet.api.backend import TaskContainer
+from swarmlet.cluster.session import NetworkView, TaskAssignment
+from swarmlet.engine.notes import Cause
+from swarmlet.engine.records import (
     DEFAULT_NETWORK,
     Attachment,
     ContainerConfig,
     PortRequest,
     PublishedPort,
 )
-from swarmlet.api.backend import TaskContainer
-from swarmlet.cluster.session import NetworkView, TaskAssignment
+from swarmlet.engine.taskids import task_of
 from swarmlet.model import HOST_NETWORK, Endpoint, TaskId
 from swarmlet.model.identifiers import row_id
 from swarmlet.model.subnets import length_of
+from swarmlet.network.discovery import ip, ipv6_of
 
 
 class TaskContainers:
@@ -46,13 +46,13 @@ class TaskContainers:
         if (entry := self._entry_of(container)) is not None:
             entry.causes.setdefault(container, Cause(by_hand=True))
 
-    def _entry_of(self, container: str) -> Entry | None:
+    def _entry_of(self, container: str) -> LocalTask | None:
         agent = self._agent()
         return agent.worker.tasks.get(task_of(container)) if agent is not None else None
 
 
 def containers_of(
-    entry: Entry, find_network: Callable[[str], NetworkView | None]
+    entry: LocalTask, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[tuple[TaskId, TaskContainer]]:
     """Return each container by the id of its row."""
     task, made_from = entry.task, entry.config
@@ -111,7 +111,7 @@ def _as_assigned(config: ContainerConfig, task: TaskAssignment) -> ContainerConf
 
 
 def _companions_of(
-    entry: Entry, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
+    entry: LocalTask, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
 ) -> Iterator[tuple[TaskId, TaskContainer]]:
     for companion in task.template.companions:
         part = entry.parts.get(companion.name)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.container import TASK_ID
+from swarmlet.agent.taskconfig import TASK_ID
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.images.layers import folder_name
 from swarmlet.images.store import ImageStore

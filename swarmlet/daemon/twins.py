@@ -21,12 +21,12 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.agent.booting import BOOT_SECONDS
-from swarmlet.agent.cards import is_lost
 from swarmlet.cluster.session import Twin, TwinVerdict
 from swarmlet.daemon.config import COPY_NOTE
+from swarmlet.engine.host import BOOT_SECONDS
 from swarmlet.files.durable import write_atomically
 from swarmlet.model import NodeId
+from swarmlet.network.interfaces import is_lost
 from swarmlet.swim.messages import Address
 from swarmlet.transport import EndOfStream, FrameStream
 from swarmlet.util.codec import BadMessage

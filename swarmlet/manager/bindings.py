@@ -4,7 +4,7 @@ Pure. A replica that starts on another node finds an empty volume and looks heal
 than a replica that waits. So the scheduler puts each new task of a bound replica on the same node,
 or on none, until the user abandons the data.
 
-Nodes report the replicas whose volumes they have (agent/replicas.py), and `record` copies that into
+Nodes report the replicas whose volumes they have (agent/bindings.py), and `record` copies that into
 the replicated state. There it outlives the replica's tasks, its service, the leader and the node's
 membership. Before a node has reported, the replica's last task tells the node.
 """

@@ -108,8 +108,8 @@ def _cannot(node: Node) -> str:
 def next_step(view: View) -> Step:
     """Tell the nodes that are changing their WireGuard keys when all nodes know those keys.
 
-    Only then do they take their next step (agent/tunnelkeys.py). There is no time limit, and nodes
-    that are down count: one that reaches no manager still sends to the keys that it knows.
+    Only then do they take their next step (network/tunnelkeys.py). There is no time limit, and
+    nodes that are down count: one that reaches no manager still sends to the keys that it knows.
     """
     state, cluster = view.state, view.state.cluster
     if cluster is None or not levels.has(state, levels.SAFE_DEFAULTS):

@@ -1,6 +1,6 @@
 """Devices that are asked for by what they are: `nvidia.com/gpu=0`, or `gpu=all` of any vendor.
 
-Pure. What they mean on a host its vendors' files say (agent/cdi.py). `nvidia.com/gpu:2` are two of
+Pure. What they mean on a host its vendors' files say (engine/cdi.py). `nvidia.com/gpu:2` are two of
 them that no other task has.
 """
 

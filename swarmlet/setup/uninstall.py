@@ -29,9 +29,9 @@ from overlay import dockeruser, tunnel
 from overlay.naming import Naming, is_return_mark
 from overlay.nftables import Nft, open_nft
 from overlay.savedsettings import SavedSettings
-from swarmlet.agent.cards import is_own
-from swarmlet.agent.standalone.interfaces import giving_addresses, release
+from swarmlet.engine.networks.interfaces import giving_addresses, release
 from swarmlet.files.trees import remove_all
+from swarmlet.network.interfaces import is_own
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.runtime.state import read_state

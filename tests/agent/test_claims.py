@@ -9,8 +9,8 @@ from unittest.mock import AsyncMock
 import pytest
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from swarmlet.agent import filling
-from swarmlet.agent.assignment import Assignment
+from swarmlet.agent import taskvolumes
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
 from swarmlet.model import Desired, Mount, MountType
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
@@ -31,7 +31,7 @@ def with_volumes(desired: Desired) -> Assignment:
 async def test_a_task_that_waits_for_its_restart_keeps_its_volumes(
     autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: Assignment
 ) -> None:
-    monkeypatch.setattr(filling, "fill_volumes", AsyncMock())
+    monkeypatch.setattr(taskvolumes, "fill_volumes", AsyncMock())
     host = Host(tmp_path)
     async with host.daemon(with_volumes(Desired.RUNNING)) as worker:
         await until(lambda: bool(host.runtime.starts))

@@ -8,13 +8,18 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.endings import ENDING_AT_ONCE, PARTING_AT_ONCE, PARTING_TURN, STOPPING_TURN
-from swarmlet.agent.following import Following
-from swarmlet.agent.making import MAKING_AT_ONCE, MAKING_TURN, Making
-from swarmlet.agent.watching import Watching
-from swarmlet.agent.worker import Worker
+from swarmlet.agent.factory import MAKING_AT_ONCE, MAKING_TURN, ContainerFactory
+from swarmlet.agent.worker import (
+    ENDING_AT_ONCE,
+    PARTING_AT_ONCE,
+    PARTING_TURN,
+    STOPPING_TURN,
+    TaskWatcher,
+    Worker,
+)
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.model import Desired, TaskId
+from swarmlet.network.controller import AppliedVersion
 from swarmlet.util.waiting import CROWD_AT_ONCE, Bell, FairTurns
 from tests.agent.test_worker_faults import Host, assigned, until
 from tests.doubles import do_without_threads
@@ -118,7 +123,7 @@ async def test_a_change_of_all_tasks_wakes_a_few_in_each_round_and_a_label_none(
 ) -> None:
     host, rounds, watched = Host(tmp_path), 0, []
     ids = [TaskId(f"t{number}") for number in range(5 * CROWD_AT_ONCE)]
-    watch = Watching.run
+    watch = TaskWatcher.run
 
     async def note(*arguments):
         watched.append(rounds)
@@ -127,7 +132,7 @@ async def test_a_change_of_all_tasks_wakes_a_few_in_each_round_and_a_label_none(
     async with host.daemon(assigned(*ids)) as worker:
         await until(lambda: len(host.runtime.starts) == len(ids))
         await trio.sleep(60)
-        monkeypatch.setattr(Watching, "run", note)
+        monkeypatch.setattr(TaskWatcher, "run", note)
         worker.assign(changed(assigned(*ids), service_labels={"shift": "night"}))
         await trio.sleep(60)
         assert not watched
@@ -141,7 +146,7 @@ async def test_a_change_of_all_tasks_wakes_a_few_in_each_round_and_a_label_none(
 
 
 def test_an_index_is_applied_when_the_last_sandbox_has_it_though_changes_keep_coming() -> None:
-    following, applied = Following(), []
+    following, applied = AppliedVersion(), []
     for index, behind in enumerate(["", "bc", "ca", "ab", "bc", "ca", ""], 1):
         following.note(index, frozenset(behind))
         applied.append(following.applied)
@@ -158,9 +163,11 @@ async def test_containers_are_made_a_few_at_a_time_and_none_waits_for_one_that_h
         begun.append(trio.current_time())
         await trio.sleep_forever()
 
-    monkeypatch.setattr(Making, "make", make)
+    monkeypatch.setattr(ContainerFactory, "make", make)
     # Its thread would let the clock jump.
-    monkeypatch.setattr(Making, "host_of", AsyncMock(return_value=Mock(users_refused="none")))
+    monkeypatch.setattr(
+        ContainerFactory, "host_of", AsyncMock(return_value=Mock(users_refused="none"))
+    )
     async with host.daemon(assigned(*ids)):
         await until(lambda: len(begun) == len(ids))
     turns = [round((at - begun[0]) / MAKING_TURN) for at in begun]

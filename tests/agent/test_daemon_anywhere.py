@@ -11,8 +11,8 @@ from functools import partial
 import pytest
 import trio
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.ids import companion_of
+from swarmlet.cluster.assignment import Assignment
+from swarmlet.engine.taskids import companion_of
 from swarmlet.model import Companion, RestartCondition, RestartPolicy, TaskState
 from tests.agent.test_next_daemon import CHECKED, PLAIN, run_daemon, shut_down, with_one
 from tests.agent.test_worker_faults import VICTIM

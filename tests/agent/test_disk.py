@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmlet.agent.disk import disk_fault
+from swarmlet.engine.host import disk_fault
 
 MIB = 1 << 20
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from swarmlet.agent.assignment import Assignment, Receiver
+from swarmlet.cluster.assignment import Assignment, Receiver
 from swarmlet.cluster.session import RESTORE_GAP, Assign, ImageView, Item, ItemKey, Kind
 from swarmlet.util.codec import encoder_of, pack, unpack_untrusted
 

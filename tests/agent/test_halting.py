@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from swarmlet.agent.ids import companion_of
-from swarmlet.agent.stopping import HALT_DRAIN_MAX
+from swarmlet.agent.worker import HALT_DRAIN_MAX
+from swarmlet.engine.taskids import companion_of
 from swarmlet.model import Companion, Desired, Hook, RestartCondition, RestartPolicy, TaskState
 from tests.agent.test_next_daemon import FIRST, PLAIN, run_daemon, shut_down, stop_slowly, with_one
 from tests.agent.test_worker_faults import NEIGHBOUR, VICTIM, assigned
@@ -83,7 +83,7 @@ async def test_it_does_not_wait_for_an_image_or_a_restart(autojump_clock, host):
 
 async def test_open_connections_hold_it_only_so_long(autojump_clock, host, monkeypatch):
     signals = stop_slowly(host, monkeypatch)
-    monkeypatch.setattr("swarmlet.agent.endings.wait_unused", for_ever)
+    monkeypatch.setattr("swarmlet.agent.worker.wait_unused", for_ever)
     await halt_under(host, with_one(PLAIN, drain=3600))
     assert [at for at, _ in signals] == [1 + HALT_DRAIN_MAX]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.heldimages import HeldImages, newest_that_fit, news_of
+from swarmlet.agent.link import HeldImages, newest_that_fit, news_of
 from swarmlet.cluster.session import IMAGES_BYTES_MAX, HeldImage, Images
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST

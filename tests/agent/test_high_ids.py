@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.container import users_of
+from swarmlet.agent.taskconfig import users_of
 from swarmlet.model import ContainerTemplate, FileReference, Mount, MountType, TaskTemplate
 
 

@@ -8,12 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.filling import clear_volumes, remove_unused
-from swarmlet.agent.ids import companion_id
-from swarmlet.agent.imagevolumes import free_places, plan
-from swarmlet.agent.standalone.rootfs import Folder
-from swarmlet.agent.standalone.volumes import Volumes
+from swarmlet.agent.taskvolumes import clear_volumes, free_places, plan, remove_unused
 from swarmlet.cluster.session import Kind, TaskAssignment
+from swarmlet.engine.files.rootfs import Folder
+from swarmlet.engine.taskids import companion_id
+from swarmlet.engine.volumes.store import Volumes
 from tests.agent.test_worker_faults import VICTIM, assigned
 
 LINKS = {"/link": "/var/db", "/var/run": "/run"}

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from swarmlet.agent.ids import companion_of
+from swarmlet.engine.taskids import companion_of
 from swarmlet.model import (
     HOST_NETWORK,
     NetworkAttachment,
@@ -18,7 +18,7 @@ from swarmlet.model import (
 from swarmlet.util.boundary import Boundary
 from tests.agent.test_daemon_anywhere import cut_power, running
 from tests.agent.test_next_daemon import FIRST, PLAIN, run_daemon, shut_down, stop_slowly, with_one
-from tests.agent.test_side_cars import MIGRATE, PROXY, SECOND
+from tests.agent.test_sidecars import MIGRATE, PROXY, SECOND
 from tests.agent.test_worker_faults import VICTIM
 
 JOB = with_one(PLAIN, companions=(MIGRATE,), restart=RestartPolicy(condition=RestartCondition.NONE))

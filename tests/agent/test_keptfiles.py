@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.agent.keptfiles import Room, surplus
-from swarmlet.agent.standalone.errors import Conflict
-from swarmlet.agent.standalone.taskfiles import require_files
+from swarmlet.agent.exited import Room, surplus
+from swarmlet.engine.errors import Conflict
+from swarmlet.engine.tasks import require_files
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, ExitStatus, KeptFiles, Status
 

@@ -12,7 +12,7 @@ import trio
 from overlay.netns import enter_new, run_in_thread
 from overlay.sockets import stop_refusing
 from swarmlet.agent import readiness
-from swarmlet.agent.endings import DELIVERY_SECONDS
+from swarmlet.agent.worker import DELIVERY_SECONDS
 from swarmlet.model import Desired
 from tests.agent.test_worker_faults import VICTIM, Host, assigned, until
 from tests.doubles import do_without_threads

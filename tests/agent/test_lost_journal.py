@@ -15,18 +15,19 @@ import trio
 from trio.testing import MockClock
 
 from overlay.topology import Topology
-from swarmlet.agent import agent, network
+from swarmlet.agent import agent
 from swarmlet.agent.agent import UNTOLD_PATIENCE, Agent
 from swarmlet.agent.journal import Journal
-from swarmlet.agent.network import HostNetwork
 from swarmlet.cluster.session import Assign, Item
 from swarmlet.model import NodeId, TaskId
+from swarmlet.network import controller
+from swarmlet.network.controller import HostNetwork
 from swarmlet.util.codec import pack
 from swarmlet.util.waiting import Bell
-from tests.agent.test_network import Names, SlowKernel
-from tests.agent.test_storing import Plain
+from tests.agent.test_persistence import Plain
 from tests.agent.test_worker_faults import Host, assigned, until
 from tests.doubles import Images, do_without_threads
+from tests.network.test_controller import Names, SlowKernel
 
 WEB = TaskId("web")
 WORK = Assign(
@@ -64,8 +65,8 @@ async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Star
 
     patch.setattr(SlowKernel, "converge", converge)
     patch.setattr(SlowKernel, "given", lambda *_: nullcontext(), raising=False)
-    patch.setattr(network, "Reconciler", SlowKernel)
-    patch.setattr(network, "Resolver", Names)
+    patch.setattr(controller, "Reconciler", SlowKernel)
+    patch.setattr(controller, "Resolver", Names)
     patch.setattr(agent, "Images", lambda *_: HeldImages())
     own = HostNetwork(
         address=lambda: "10.0.0.1",

@@ -7,18 +7,18 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.standalone.errors import Invalid
-from swarmlet.agent.standalone.holdings import Holdings
-from swarmlet.agent.standalone.networks import attach, topology_of
-from swarmlet.agent.standalone.records import Attachment, ContainerRecord, SwarmNetwork
 from swarmlet.cluster.state import SCHEMA
+from swarmlet.engine.errors import Invalid
+from swarmlet.engine.networks.addressing import attach, topology_of
+from swarmlet.engine.records import Attachment, ContainerRecord, SwarmNetwork
+from swarmlet.engine.state import EngineState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.networks import with_ids
 from swarmlet.model import ContainerTemplate, NetworkSpec
-from tests.agent.test_topology import built, usual
+from tests.engine.test_networks import YARD, record
 from tests.manager.test_levels import create_network, world_of
 from tests.manager.world import on_network, service_spec, with_task
-from tests.standalone.test_networks import YARD, record
+from tests.network.test_topology import built, usual
 
 NO_IPV6 = {"net.ipv6.conf.all.disable_ipv6": "1"}
 ON_YARD = Attachment(network=YARD.id, name="yard", interface="eth5")
@@ -67,4 +67,4 @@ def test_an_overlay_with_ipv6_alone_refuses_a_service_without_it() -> None:
 
 def test_a_container_without_ipv6_has_no_such_address_for_its_hosts_file() -> None:
     on = replace(on_overlay("10.1.0.0/24"), address="10.1.0.2", address_ipv6="fd01::2")
-    assert Holdings.addresses_of(Mock(), without_ipv6(on)) == (on.address,)
+    assert EngineState.addresses_of(Mock(), without_ipv6(on)) == (on.address,)

@@ -9,9 +9,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.causes import Cause
-from swarmlet.agent.ids import companion_of
+from swarmlet.cluster.assignment import Assignment
+from swarmlet.engine.notes import Cause
+from swarmlet.engine.taskids import companion_of
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
     Companion,

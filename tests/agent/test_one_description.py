@@ -12,11 +12,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent import building, container
-from swarmlet.agent.hostfiles import HostFiles
-from swarmlet.agent.standalone.container import Phase
-from swarmlet.agent.standalone.devices import Handed
-from swarmlet.agent.standalone.records import Attachment, ContainerConfig, ContainerRecord
+from swarmlet.agent import taskconfig
 from swarmlet.api import client
 from swarmlet.api.containers.found import Found
 from swarmlet.api.convert.containers import (
@@ -29,6 +25,11 @@ from swarmlet.api.convert.create import read_create
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli.entry import run
 from swarmlet.cluster.session import TaskAssignment
+from swarmlet.engine import spec as building
+from swarmlet.engine.container import Phase
+from swarmlet.engine.devices import HostDevices
+from swarmlet.engine.hostfiles import HostFiles
+from swarmlet.engine.records import Attachment, ContainerConfig, ContainerRecord
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import Desired, NodeId, ServiceId, TaskId
 from swarmlet.runtime.apparmor import profile_of
@@ -80,7 +81,7 @@ def task_of(body: Any) -> TaskAssignment:
     )
 
 
-HOST = container.Host(
+HOST = taskconfig.Host(
     node="node",
     node_name="box",
     volumes=VOLUMES,
@@ -94,8 +95,8 @@ HOST = container.Host(
 
 def as_task(body: Any) -> Any:
     task = task_of(body)
-    config = container.configure(task, IMAGE, HOST)
-    return container.build(task, config, ("/layer",), HOST).to_json()
+    config = taskconfig.configure(task, IMAGE, HOST)
+    return taskconfig.build(task, config, ("/layer",), HOST).to_json()
 
 
 def shown(config: ContainerConfig) -> Any:
@@ -115,7 +116,7 @@ def as_container(body: Any) -> Any:
     record = ContainerRecord(
         id="0123456789abcdef", name="web", created_at=0, config=config, image="box", image_id=""
     )
-    around = building.Surroundings(
+    around = building.SpecInputs(
         layers=("/layer",),
         netns=NETNS,
         addresses=(ADDRESS,),
@@ -206,7 +207,7 @@ def test_inspect_shows_an_option_alike(
 
     def task(options: str) -> Any:
         body = typed.body(f"service create -d --name web {options} box")
-        return shown(container.configure(task_of(body), IMAGE, HOST))
+        return shown(taskconfig.configure(task_of(body), IMAGE, HOST))
 
     def own(options: str) -> Any:
         line = f"create --security-opt no-new-privileges {options} box"  # as services have it
@@ -260,7 +261,7 @@ def test_variables_that_every_container_has_can_be_taken_away() -> None:
     assert building.as_image(config, IMAGE).env == ("PATH=/opt/bin:/bin",)
     # Whoever makes the container again from what `inspect` shows must take away the same.
     assert set(config.env) == {"PATH=/opt/bin:/bin", "HOSTNAME", "TERM", "LEVEL"}
-    assert "HOSTNAME" in Handed(env=("GPU=0",)).added_to(config).env
+    assert "HOSTNAME" in HostDevices(env=("GPU=0",)).added_to(config).env
 
 
 def test_a_task_shows_its_name_servers_and_asks_the_resolver(
@@ -268,7 +269,7 @@ def test_a_task_shows_its_name_servers_and_asks_the_resolver(
 ) -> None:
     typed = Typed(monkeypatch)
     body = typed.body("service create -d --name web --dns 192.0.2.7 box")
-    config = container.configure(task_of(body), IMAGE, HOST)
+    config = taskconfig.configure(task_of(body), IMAGE, HOST)
     assert shown(config)["HostConfig"]["Dns"] == ["192.0.2.7"]
     assert "ndots:0" in as_task(body)["resolv_conf"]
     assert as_task(body) == as_task(typed.body("service create -d --name web box"))

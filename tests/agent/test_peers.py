@@ -12,8 +12,8 @@ from typing import NamedTuple
 import pytest
 import trio
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.imaging import Images, PeerSource, serve_blob, serve_blobs
+from swarmlet.agent.images import Images, PeerSource, serve_blob, serve_blobs
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import BlobAnswer, BlobRequest, ImageView, ItemKey, Kind, NodeView
 from swarmlet.images.errors import BlobNotFound
 from swarmlet.images.manifest import OCI_LAYER, Descriptor

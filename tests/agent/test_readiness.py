@@ -15,11 +15,11 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.agent import readiness
-from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_SOME, doors_of
-from swarmlet.agent.entry import Entry, Part
 from swarmlet.agent.lifecycle import Phase, Progress
-from swarmlet.agent.probes import Gate
 from swarmlet.agent.readiness import await_readiness, count_ports, wait_unused
+from swarmlet.agent.readyports import PATIENCE, PATIENCE_WITH_SOME, doors_of
+from swarmlet.agent.task import LocalTask, Part
+from swarmlet.engine.health.probes import Gate
 from swarmlet.model import ContainerTemplate, TaskId
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
@@ -78,14 +78,14 @@ async def test_ports_are_counted_ever_more_rarely_and_told_when_they_change(
         count = ports(container.seconds_up)
         return ended if count is None else set(range(count))
 
-    def tell(entry: Entry) -> None:
+    def tell(entry: LocalTask) -> None:
         told.append(entry.observation().listens)
         assert told[-1] or trio.current_time() >= PATIENCE, "it may listen yet"
 
     monkeypatch.setattr(readiness, "_look", look)
     supervisor = supervisor_in(tmp_path, monkeypatch)
     with trio.move_on_after(24 * 3600):
-        await count_ports(supervisor, Entry(TaskId("web1"), None), tell, trio.Lock())
+        await count_ports(supervisor, LocalTask(TaskId("web1"), None), tell, trio.Lock())
     assert told == counts
     assert len(looks) <= looks_max
 
@@ -113,7 +113,7 @@ async def test_a_port_that_is_open_now_and_then_does_not_count_for_the_next_daem
     for until in (800, 1100):
         told.clear()
         with trio.move_on_at(until):
-            entry, turn = Entry(TaskId("web1"), None), trio.Lock()
+            entry, turn = LocalTask(TaskId("web1"), None), trio.Lock()
             await count_ports(
                 supervisor_in(tmp_path, monkeypatch), entry, lambda e: told.append(e.listens), turn
             )
@@ -134,7 +134,7 @@ async def test_the_ports_of_one_task_are_counted_at_a_time(
 
     monkeypatch.setattr(readiness, "_look", look)
     supervisor = supervisor_in(tmp_path, monkeypatch)
-    entries = [Entry(TaskId(f"web{number}"), None) for number in range(5)]
+    entries = [LocalTask(TaskId(f"web{number}"), None) for number in range(5)]
     with trio.move_on_after(1):
         async with trio.open_nursery() as nursery:
             for entry in entries:
@@ -153,7 +153,7 @@ async def test_a_server_of_udp_is_open_once_it_has_its_port(
             return look() if container.seconds_up >= 2 else ended
 
         monkeypatch.setattr(readiness, "_look", look)
-        entry, container = Entry(TaskId("syslog1"), None), cast("Any", Aging())
+        entry, container = LocalTask(TaskId("syslog1"), None), cast("Any", Aging())
         await_readiness(entry, ContainerTemplate(image="syslog"), None, doors)
         entry.progress = Progress(phase=Phase.RUNNING)
         assert entry.observation().opening
@@ -197,7 +197,7 @@ async def test_a_task_with_many_sockets_is_looked_at_less_often(
         return drains or ended
 
     monkeypatch.setattr(readiness, "_look", look)
-    entry, container = Entry(TaskId("turn1"), None), cast("Any", SimpleNamespace(seconds_up=0))
+    entry, container = LocalTask(TaskId("turn1"), None), cast("Any", SimpleNamespace(seconds_up=0))
     entry.awaits = doors_of([], ["3478/udp"])
     with trio.move_on_after(20):
         if drains:

@@ -17,8 +17,8 @@ from trio.testing import MockClock
 
 from overlay.netns import run_in_netns
 from swarmlet.agent import readiness
-from swarmlet.agent.doors import PATIENCE, PATIENCE_WITH_IPV6, Doors
-from swarmlet.agent.entry import Entry
+from swarmlet.agent.readyports import PATIENCE, PATIENCE_WITH_IPV6, ReadyPorts
+from swarmlet.agent.task import LocalTask
 from swarmlet.model import TaskId
 from tests.agent.test_readiness import Aging
 from tests.doubles import do_without_threads
@@ -88,8 +88,8 @@ async def test_a_port_of_ipv6_counts_when_none_of_ipv4_follows(
 
     if has_ipv6:
         container.give_ipv6()
-    entry, said = Entry(TaskId("web1"), None), list[str]()
-    entry.awaits = Doors(published=frozenset({80}))
+    entry, said = LocalTask(TaskId("web1"), None), list[str]()
+    entry.awaits = ReadyPorts(published=frozenset({80}))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(serve)
         await readiness._wait_open(entry, cast("Any", container), lambda _, text: said.append(text))

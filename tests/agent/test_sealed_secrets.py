@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.assignment import Assignment, Difference, load
 from swarmlet.agent.journal import Journal
+from swarmlet.cluster.assignment import Assignment, Difference, load
 from swarmlet.cluster.session import ItemKey, Kind, PayloadView, TaskAssignment
 from swarmlet.identity import machine
 from swarmlet.identity.machine import MachineSeal

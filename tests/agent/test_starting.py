@@ -9,10 +9,10 @@ from unittest.mock import Mock
 import pytest
 
 from overlay.names import views
-from swarmlet.agent.needs import Needs
 from swarmlet.cluster.session import Kind, ServiceNetwork, ServiceView
 from swarmlet.model import Desired, ServiceId
-from tests.agent.test_topology import GATEWAY, SERVICE, SHOP, built, endpoint, task, usual
+from swarmlet.network.needs import Needs
+from tests.network.test_topology import GATEWAY, SERVICE, SHOP, built, endpoint, task, usual
 
 
 @pytest.mark.parametrize(("ready", "backend"), [(True, "10.128.0.5"), (False, "10.128.0.7")])

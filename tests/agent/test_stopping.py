@@ -10,8 +10,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.agent.assignment import Assignment
 from swarmlet.agent.lifecycle import LINGER_SECONDS
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, ServiceNetwork, ServiceView
 from swarmlet.model import Desired, Hook, NetworkId, ServiceId
 from swarmlet.runtime.state import Status
@@ -58,7 +58,7 @@ async def test_a_hook_that_fails_is_logged_and_the_stop_goes_on(autojump_clock, 
 async def test_a_task_that_drains_its_connections_outlives_its_name(
     autojump_clock, host, monkeypatch
 ):
-    monkeypatch.setattr("swarmlet.agent.endings.wait_unused", AsyncMock())
+    monkeypatch.setattr("swarmlet.agent.worker.wait_unused", AsyncMock())
     given = with_one(PLAIN, drain=30)
     async with host.daemon(given) as worker:
         await until(lambda: worker.observations[VICTIM].ready)

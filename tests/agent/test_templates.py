@@ -8,8 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from swarmlet.agent import templates
-from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.making import Making
+from swarmlet.agent.factory import ContainerFactory
 from swarmlet.agent.templates import Place, check_content, contents, expand, fill_in
 from swarmlet.cluster.session import PayloadView, TaskAssignment
 from swarmlet.model import (
@@ -24,6 +23,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
+from swarmlet.util.unusable import UnusableTemplate
 
 PLACE = Place("n7", "pump", "x86_64")
 
@@ -214,7 +214,7 @@ async def test_a_node_fills_in_templates_outside_of_its_loop(monkeypatch) -> Non
     payload = PayloadView(id="c1", data=b'{{env "SLOT"}}', is_template=True)
     assignment.find = lambda _kind, id_, _class: payload if id_ == payload.id else None
     others = {name: MagicMock() for name in ("supervisor", "images", "volumes", "network")}
-    making = Making(place=PLACE, assignment=lambda: assignment, **others)
+    making = ContainerFactory(place=PLACE, assignment=lambda: assignment, **others)
     config = FileReference(id="c1", name="conf", target="/conf")
     filled = await making.fill_in(task("SLOT={{.Task.Slot}}", configs=(config,)))
     assert (await making.host_of(filled, "private")).payloads == {"c1": b"2"}

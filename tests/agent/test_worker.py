@@ -15,11 +15,11 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.agent.worker import Worker
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.model import (
     ContainerTemplate,

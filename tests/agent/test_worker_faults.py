@@ -15,11 +15,11 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.agent.templates import Place
 from swarmlet.agent.worker import Worker
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import ItemKey, Kind, TaskAssignment
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import (
     ContainerTemplate,
     Desired,
@@ -183,7 +183,7 @@ async def test_each_step(
 
 async def test_a_fault_is_told_with_the_task(autojump_clock: MockClock, tmp_path: Path) -> None:
     host, faults = Host(tmp_path), Faults(of=VICTIM)
-    faults.arm("swarmlet.agent.container:build", "KeyError")
+    faults.arm("swarmlet.agent.taskconfig:build", "KeyError")
     async with host.daemon(assigned(NEIGHBOUR)) as worker:
         with heeding(faults):
             worker.assign(assigned(NEIGHBOUR, VICTIM))

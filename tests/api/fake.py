@@ -19,11 +19,7 @@ from typing import Any
 import trio
 import trio.testing
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.container import config_in
-from swarmlet.agent.localtopology import NOTHING_LOCAL
-from swarmlet.agent.standalone.engine import Engine
-from swarmlet.agent.surroundings import Surroundings
+from swarmlet.agent.taskconfig import config_in
 from swarmlet.api.backend import (
     InitRequest,
     JoinRequest,
@@ -40,8 +36,10 @@ from swarmlet.api.convert.task import task_name
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.api.sharing import Shared
 from swarmlet.build.builder import Builder
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import NodeView
 from swarmlet.daemon.events import EventBus
+from swarmlet.engine.engine import Engine
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
@@ -53,6 +51,8 @@ from swarmlet.model import (
     Role,
     TaskId,
 )
+from swarmlet.network.host import HostObserver
+from swarmlet.network.local import NOTHING_LOCAL
 from swarmlet.runtime.external.programs import Programs
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.logs.follow import read_pieces
@@ -205,7 +205,7 @@ def engine_of(folder: Path, supervisor: Any, images: ImageStore) -> Engine:
         encryption_fault="",
         wait_assigned=trio.lowlevel.checkpoint,
         path_of=str,
-        surroundings=Surroundings(gateway, folder),
+        surroundings=HostObserver(gateway, folder),
         local=NOTHING_LOCAL,
         set_local=lambda *_: None,
         set_configs=lambda *_: None,

@@ -9,14 +9,14 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from swarmlet.agent.standalone.errors import Conflict, Taken
-from swarmlet.agent.standalone.lifecycle import Stage
-from swarmlet.agent.standalone.networks import free_address
-from swarmlet.agent.standalone.records import Attachment, ContainerConfig, SwarmNetwork
+from swarmlet.engine.errors import Conflict, Taken
+from swarmlet.engine.lifecycle import Stage
+from swarmlet.engine.networks.addressing import free_address
+from swarmlet.engine.records import Attachment, ContainerConfig, SwarmNetwork
 from tests.api.fake import H1
 from tests.api.serving import Api, open_api
-from tests.standalone.test_networks import record
-from tests.standalone.test_ways_out import NETWORKS
+from tests.engine.test_gateways import NETWORKS
+from tests.engine.test_networks import record
 
 MAC = "02:00:00:00:00:09"
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.building import mount_of
-from swarmlet.agent.standalone.records import BY_MOUNT, ContainerRecord, MountKind, MountPoint
 from swarmlet.api.convert.containers import command_text, write_host_config
 from swarmlet.api.convert.create import discarded_of_host, read_create, read_exposed
 from swarmlet.api.convert.hostwording import with_empty_as_sent
 from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
+from swarmlet.engine.records import BY_MOUNT, ContainerRecord, MountKind, MountPoint
+from swarmlet.engine.spec import mount_of
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.runtime import spec as runtime

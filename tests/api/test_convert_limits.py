@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.agent.standalone.records import IoLimit
 from swarmlet.api.convert.limits import discarded, merge_limits, read_first_limits, read_limits
+from swarmlet.engine.records import IoLimit
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 

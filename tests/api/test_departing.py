@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent.container import TASK_ID
+from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.host.departing import GONE_WITHIN
 from swarmlet.api.host.volumes import remove_volume
 

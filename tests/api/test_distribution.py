@@ -15,7 +15,7 @@ from urllib.request import urlopen
 import pytest
 import trio
 
-from swarmlet.agent.imaging import PeerSource
+from swarmlet.agent.images import PeerSource
 from swarmlet.api.calls.exchange import Answer, ApiError, Request
 from swarmlet.api.calls.listening import serve_tcp
 from swarmlet.api.distribution.mirroring import Mirror

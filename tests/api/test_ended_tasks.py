@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.ids import companion_id, with_key
+from swarmlet.engine.taskids import companion_id, with_key
 from swarmlet.model import Desired
 from swarmlet.runtime.spec import Mount
 from swarmlet.runtime.values import changed

@@ -6,7 +6,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.containers.exectable import (
     EXECS_KEPT,
@@ -16,6 +15,7 @@ from swarmlet.api.containers.exectable import (
     Exec,
     ExecTable,
 )
+from swarmlet.engine.errors import NoSuch
 from swarmlet.runtime.spec import Process
 
 TRUE = Process(args=("true",))

@@ -16,7 +16,6 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.agent.standalone.loops import Loops
 from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.calls.filters import with_pattern
 from swarmlet.api.containers.queries import _Ancestors
@@ -25,6 +24,7 @@ from swarmlet.cli.container import moment
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.expressions import matching
 from swarmlet.docker.times import parse_timestamp
+from swarmlet.engine.monitor import Monitor
 from tests.api.fake import H1, H2, H3
 from tests.api.serving import Api
 from tests.api.test_node_calls import rootfs
@@ -38,7 +38,7 @@ MIDNIGHT = 1_767_312_000  # 2026-01-02 in UTC
 @pytest.fixture(autouse=True)
 def containers_at_rest(monkeypatch: pytest.MonkeyPatch) -> None:
     """No container is started here, so the engine need not run to follow them."""
-    monkeypatch.setattr(Loops, "follow", lambda *_: None)
+    monkeypatch.setattr(Monitor, "follow", lambda *_: None)
 
 
 def with_filters(path: str, filters: object) -> str:

@@ -9,7 +9,6 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.agent.ids import companion_id
 from swarmlet.api.calls.exchange import Peer
 from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.containers.logoptions import (
@@ -22,6 +21,7 @@ from swarmlet.api.containers.logoptions import (
 from swarmlet.docker.loglines import read_details, source_name, write_places
 from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.taskids import companion_id
 from swarmlet.model import (
     NodeId,
     Outcome,

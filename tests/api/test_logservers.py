@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.api.containers import logservers
+from swarmlet.engine.records import ContainerConfig
 
 
 async def notices(driver: str, address: str, **more: str) -> str:

@@ -9,12 +9,12 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.agent.assignment import Assignment
-from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.api.backend import TaskContainer
 from swarmlet.api.containers import found
 from swarmlet.api.host import turns
+from swarmlet.cluster.assignment import Assignment
 from swarmlet.daemon.taskimages import images_of_tasks
+from swarmlet.engine.records import ContainerConfig
 from swarmlet.runtime.spec import Root
 from swarmlet.runtime.state import Status
 from tests.api.fake import H1

@@ -6,8 +6,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.agent.standalone.records import PROJECT
 from swarmlet.api.containers.projects import LISTENER_SECONDS, ONE_OFF, Projects
+from swarmlet.engine.records import PROJECT
 
 SERVICE = {PROJECT: "shop", ONE_OFF: "False"}
 

@@ -7,10 +7,10 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.agent.standalone.container import Container
 from swarmlet.api.calls.exchange import ApiError, Body
 from swarmlet.api.calls.http import BODY_SECONDS
 from swarmlet.api.containers.files import _receive_giving_way
+from swarmlet.engine.container import Container
 
 
 @pytest.mark.parametrize("start_at", [5, 600])

@@ -8,16 +8,16 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent.standalone.lifecycle import Stage
 from swarmlet.api.backend import LocalState
 from swarmlet.api.calls.exchange import json_response
 from swarmlet.api.cluster import networks as swarm
 from swarmlet.api.host import networks
 from swarmlet.daemon.overlays import SwarmNetworks
+from swarmlet.engine.lifecycle import Stage
 from swarmlet.manager.errors import Unavailable
 from tests.api.fake import H1, H3
 from tests.api.serving import Api
-from tests.standalone.test_networks import record
+from tests.engine.test_networks import record
 
 
 async def test_a_long_list_of_the_leader_is_not_left_out(api: Api, monkeypatch) -> None:

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent import emulators
 from swarmlet.build.bases import can_run
 from swarmlet.build.errors import BuildError
 from swarmlet.build.layouts import FolderStore
 from swarmlet.build.plan import platform_arguments
+from swarmlet.engine import host
 from swarmlet.images.manifest import (
     DOCKER_LAYER,
     OCI_LAYER,
@@ -212,8 +212,8 @@ def test_platforms_as_people_write_them() -> None:
 def test_emulators_count_if_containers_can_use_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(emulators, "EMULATORS", tmp_path)
-    monkeypatch.setattr(emulators, "FILE_SYSTEMS", tmp_path / "filesystems")
+    monkeypatch.setattr(host, "EMULATORS", tmp_path)
+    monkeypatch.setattr(host, "FILE_SYSTEMS", tmp_path / "filesystems")
     (tmp_path / "filesystems").write_text("nodev\tbinfmt_misc\n")
     assert can_run(HERE, Platform("linux", "386"))
     assert not can_run(HERE, ARM)
@@ -223,4 +223,4 @@ def test_emulators_count_if_containers_can_use_them(
     (tmp_path / "qemu-aarch64").write_text(said.format("OCF"))
     assert can_run(HERE, ARM)
     assert not can_run(HERE, Platform("darwin", "arm64"))
-    assert emulators.emulated() == ("arm64",)
+    assert host.emulated() == ("arm64",)

@@ -17,7 +17,7 @@ from swarmlet.build.patterns import Ignored
 from swarmlet.cli.app import Failure
 from swarmlet.cli.buildcontext import PIECE_BYTES, describe_files, find_files, send_folder
 from tests.damage import DAMAGES, damage
-from tests.standalone.box import box
+from tests.engine.box import box
 
 
 def listed(root: Path, *ignored: str) -> tuple[list[str], bytes]:

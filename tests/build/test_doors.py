@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from tests.engine.box import Box, box
 from tests.lab import Completed, eventually
 from tests.pages import DOCS, run_examples
-from tests.standalone.box import Box, box
 
 pytestmark = pytest.mark.level5
 

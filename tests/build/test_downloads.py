@@ -20,11 +20,11 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.standalone.rootfs import Folder
 from swarmlet.build import work
 from swarmlet.build.copying import Transfer
 from swarmlet.build.downloads import is_link, is_repository
 from swarmlet.build.errors import BuildError
+from swarmlet.engine.files.rootfs import Folder
 from tests.build.yard import Yard, archive
 from tests.images.registries import free_port, running_server
 

@@ -27,8 +27,8 @@ from swarmlet.build.kit.sessions import CHECK_AGENT, FORWARD_AGENT, SECRET, UPLO
 from swarmlet.grpc.connection import Call, Code, Connection, Status
 from swarmlet.images.manifest import Platform
 from tests.build.yard import Yard, archive
+from tests.engine.box import box
 from tests.lab import eventually
-from tests.standalone.box import box
 
 #: Where scripts/test puts buildx and Compose.
 PLUGINS = Path(__file__).parents[2] / "build" / "plugins"

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.standalone.archives import Send
 from swarmlet.build.kit.exports import Target, export_folder
 from swarmlet.build.kit.protocol import session
+from swarmlet.engine.files.archives import Send
 from swarmlet.grpc.connection import Call, Code, Status
 from tests.grpc.test_connection import client_of
 

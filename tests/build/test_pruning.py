@@ -16,7 +16,7 @@ from swarmlet.images.builds import Builds, Done
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
 from tests.build.test_kit import PLUGINS, needs_buildx
-from tests.standalone.box import box
+from tests.engine.box import box
 
 #: Ages and sizes.
 FOUND = [(10.0, 100), (30.0, 100), (20.0, 100)]

@@ -15,9 +15,9 @@ from swarmlet.build.kit.exporters import read_exporter
 from swarmlet.build.request import BuildRequest
 from tests.build.test_kit import Client
 from tests.build.yard import archive
+from tests.engine.box import box
 from tests.images.registries import running_registry
 from tests.lab import eventually
-from tests.standalone.box import box
 
 DOCKERFILE = "FROM busybox\nCOPY Dockerfile /\n"
 

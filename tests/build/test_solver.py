@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.agent.building import DEFAULT_PATH
-from swarmlet.agent.vendordevices import read_registry
 from swarmlet.build.bases import Bases
 from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
 from swarmlet.build.events import Noted
 from swarmlet.build.pruning import STEPS
+from swarmlet.engine.cdifiles import read_registry
+from swarmlet.engine.spec import DEFAULT_PATH
 from swarmlet.images.errors import ImageNotFound, NoSpace
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import parse_reference

@@ -16,13 +16,13 @@ from typing import Any
 import pytest
 import trio
 
-from swarmlet.agent.standalone.rootfs import Folder, Stored
 from swarmlet.build import copying, work
 from swarmlet.build.copying import Transfer
 from swarmlet.build.errors import BuildError
 from swarmlet.build.hands import Lender
 from swarmlet.build.kit import files
 from swarmlet.build.kit.protocol import session
+from swarmlet.engine.files.rootfs import Folder, Stored
 from tests.build.yard import Yard
 
 pytestmark = pytest.mark.level4

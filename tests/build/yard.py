@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.agent.standalone.engine import Engine
 from swarmlet.build.builder import Builder
 from swarmlet.build.events import Ended, Event, Planned, Said
 from swarmlet.build.request import BuildRequest
+from swarmlet.engine.engine import Engine
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.store import ImageStore
-from tests.standalone.engines import open_engine
+from tests.engine.engines import open_engine
 
 
 @dataclass

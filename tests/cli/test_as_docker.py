@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.container import limits_of
+from swarmlet.agent.taskconfig import limits_of
 from swarmlet.api.convert.build import read_build
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.build.request import BuildRequest

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Compose's commands on a project, whatever its version: see tests/standalone/test_compose.py.
+# Compose's commands on a project, whatever its version: see tests/engine/test_compose.py.
 # With a second word also those that are seldom used.
 set -eux
 program=$1 long=${2:-}

@@ -13,8 +13,8 @@ import pytest
 
 from tests.clients.groups import PATIENCE
 from tests.e2e.test_private_registry import configure_registry
+from tests.engine.box import box
 from tests.seeds import IS_LONG
-from tests.standalone.box import box
 
 ROOT = Path(__file__).parents[2]
 HERE, CLIENTS = ROOT / "tests/clients", ROOT / "build/clients"

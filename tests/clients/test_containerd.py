@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.engine.box import box
 from tests.images.busybox import busybox_rootfs
 from tests.lab import eventually
-from tests.standalone.box import box
 
 pytestmark = [
     pytest.mark.level5,

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.addons.cri.cluster import TUNABLES
+from tests.engine.box import LIBRARIES, Box, box
 from tests.lab import eventually
-from tests.standalone.box import LIBRARIES, Box, box
 
 BUILD = Path(__file__).parents[2] / "build"
 DOCKERD, DOCKER = BUILD / "clients/bin/dockerd", BUILD / "clients/bin/docker"

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.clients.test_clients import CLIENTS, HERE, PROGRAMS, ROOT
+from tests.engine.box import Box
 from tests.lab import Host, Lab, eventually
 from tests.lab.release import write_command
 from tests.seeds import IS_LONG
-from tests.standalone.box import Box
 
 OPENSSH, PLUGINS = ROOT / "build/ssh/usr", ROOT / "build/plugins"
 pytestmark = [

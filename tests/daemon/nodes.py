@@ -7,11 +7,11 @@ from ipaddress import ip_network
 from pathlib import Path
 from unittest.mock import Mock
 
-from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.backend import InitRequest
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.daemon.founding import found_cluster
 from swarmlet.daemon.node import Node
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.identity import Vault
 from tests.manager.leading import NO_FILES
 

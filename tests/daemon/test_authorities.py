@@ -25,7 +25,7 @@ async def test_a_manager_does_not_ask_itself_at_a_translated_address(
 ) -> None:
     with closing(await founder(tmp_path)) as node:
         node._membership = replace(node.membership, advertise="192.0.2.7")
-        monkeypatch.setattr("swarmlet.agent.cards.is_own", lambda _: False)
+        monkeypatch.setattr("swarmlet.network.interfaces.is_own", lambda _: False)
         assert [m.address[0] for m in node._authorities()] == ["127.0.0.1"]
 
 
@@ -35,7 +35,7 @@ async def test_a_manager_with_a_translated_address_calls_itself_where_it_listens
 ) -> None:
     with closing(await founder(tmp_path)) as node:
         node._membership = replace(node.membership, advertise="192.0.2.7", listen=listen)
-        monkeypatch.setattr("swarmlet.agent.cards.is_own", lambda _: False)
+        monkeypatch.setattr("swarmlet.network.interfaces.is_own", lambda _: False)
         monkeypatch.setattr(node.agent, "find_node", lambda _: node)
         assert node.calls._way_to(node.id).address == (dialled, 7947)
         assert [m.address for m in node._authorities()] == [(dialled, 7947)]

@@ -9,9 +9,9 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.agent.health import OF_CHECK
-from swarmlet.agent.standalone.records import event_attributes
 from swarmlet.daemon.events import CHECKS_WAITING_MAX, PAST_CHARACTERS_MAX, EventBus, TaskEvents
+from swarmlet.engine.health.checker import OF_CHECK
+from swarmlet.engine.records import event_attributes
 from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor

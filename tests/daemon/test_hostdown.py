@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.agent.causes import WITH_HOST, Cause, leave_cause, read_cause
 from swarmlet.daemon import hostdown
 from swarmlet.daemon.main import GRACE
+from swarmlet.engine.notes import WITH_HOST, Cause, leave_cause, read_cause
 from swarmlet.runtime.state import Status
 from swarmlet.setup.install import STOP_SECONDS
 from swarmlet.setup.uninstall import HALT_SECONDS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock, patch
 
-from swarmlet.agent.imaging import Images, serve_blobs
+from swarmlet.agent.images import Images, serve_blobs
 from swarmlet.cluster.session import HeldImage
 from swarmlet.daemon.sharing import NodeSharing
 from swarmlet.model import NodeId

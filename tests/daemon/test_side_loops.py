@@ -17,15 +17,16 @@ from overlay import Reconciler, monitor
 from overlay.naming import Naming
 from overlay.netlink import PROTOCOL
 from overlay.reconciler import NOTICES_AGAIN_SECONDS
-from swarmlet.agent import copies, sixports
+from swarmlet.agent import images as copies
 from swarmlet.agent.agent import Agent
-from swarmlet.agent.encryption import Encryption
-from swarmlet.agent.standalone import loops
 from swarmlet.daemon import daemon
 from swarmlet.daemon.node import Node
+from swarmlet.engine import monitor as loops
+from swarmlet.network import ipv6proxy
+from swarmlet.network.encryption import Encryption
 from swarmlet.util.boundary import LOOP_PAUSE, Boundary
-from tests.agent.test_network import SLOW, slow_host
-from tests.agent.test_sixports import PORT, topology
+from tests.network.test_controller import SLOW, slow_host
+from tests.network.test_ipv6proxy import PORT, topology
 
 
 @pytest.fixture
@@ -118,9 +119,9 @@ async def test_a_port_for_ipv6_keeps_its_socket(
     boundary: Boundary,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(sixports, "_serve_streams", broken)
-    monkeypatch.setattr(sixports, "_listen", lambda _: trio.socket.socket())
-    ports = sixports.SixPorts(boundary)
+    monkeypatch.setattr(ipv6proxy, "_serve_streams", broken)
+    monkeypatch.setattr(ipv6proxy, "_listen", lambda _: trio.socket.socket())
+    ports = ipv6proxy.Ipv6Proxy(boundary)
     ports.update(topology(PORT))
     await for_a_while(ports.run)
     assert broken.call_count == 3
@@ -139,7 +140,7 @@ async def test_loops_beside_containers(
     own.starter.unstored.run = idle
     set_at(own, f"{side}.run", broken)
     monkeypatch.setattr(loops, "unmount_idle", broken if side == "volumes" else idle)
-    await for_a_while(loops.Loops.run, Mock(_own=own, _follow_supervisor=idle))
+    await for_a_while(loops.Monitor.run, Mock(_own=own, _follow_supervisor=idle))
     assert broken.call_count == 3
 
 
@@ -179,7 +180,7 @@ async def test_counting_kills_for_memory(
     boundary: Boundary,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for name in ("make_router", "NodeRegistry", "TaskEvents", "LateNames"):
+    for name in ("make_router", "NodeRegistry", "TaskEvents", "ResolvConfWatcher"):
         monkeypatch.setattr(daemon, name, lambda *_: Mock(run=idle))
     monkeypatch.setattr(daemon, "lasting_listener", lambda *_: nullcontext())
     monkeypatch.setattr(daemon, "watch_oom_kills", broken)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from swarmlet.agent.container import TASK_NAME
-from swarmlet.agent.entry import Entry, Part
-from swarmlet.agent.ids import companion_id
-from swarmlet.agent.standalone.records import ContainerConfig
+from swarmlet.agent.task import LocalTask, Part
+from swarmlet.agent.taskconfig import TASK_NAME
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.daemon.taskcontainers import containers_of
+from swarmlet.engine.records import ContainerConfig
+from swarmlet.engine.taskids import companion_id
 from swarmlet.model import (
     Companion,
     ContainerTemplate,
@@ -35,7 +35,7 @@ TASK = TaskAssignment(
 
 
 def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() -> None:
-    entry = Entry(
+    entry = LocalTask(
         TASK.id,
         TASK,
         container=f"{TASK.id}.1",
@@ -55,7 +55,7 @@ def test_an_older_container_of_a_companion_has_its_image() -> None:
     task = replace(TASK, template=replace(TASK.template, companions=(side,)))
     made = [companion_id(f"{TASK.id}.0", "side", life) for life in range(2)]
     config = ContainerConfig(image="")
-    entry = Entry(TASK.id, task, config=config, parts={"side": Part(made[1], made, config)})
+    entry = LocalTask(TASK.id, task, config=config, parts={"side": Part(made[1], made, config)})
     images = {one.container: one.config.image for _, one in containers_of(entry, lambda _: None)}
     assert images == dict.fromkeys(made, "proxy")
 
@@ -63,7 +63,7 @@ def test_an_older_container_of_a_companion_has_its_image() -> None:
 def test_a_task_that_has_left_its_networks_is_not_shown_on_the_default_bridge() -> None:
     def networks_of(*asked: NetworkAttachment) -> list[str]:
         task = replace(TASK, template=replace(TASK.template, networks=asked))
-        entry = Entry(TASK.id, task, container=f"{TASK.id}.0", config=ContainerConfig(image=""))
+        entry = LocalTask(TASK.id, task, container=f"{TASK.id}.0", config=ContainerConfig(image=""))
         ((_, shown),) = containers_of(entry, lambda _: None)
         return [attachment.name for attachment in shown.config.attachments]
 

@@ -7,11 +7,11 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair
 
-from swarmlet.agent.booting import BOOT_SECONDS
 from swarmlet.cluster import wire
 from swarmlet.cluster.session import Twin
 from swarmlet.daemon import twins
 from swarmlet.daemon.twins import PAUSE_LATER, Twins, stays
+from swarmlet.engine.host import BOOT_SECONDS
 from swarmlet.transport import EndOfStream, FrameStream, Protocol
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.waiting import Bell

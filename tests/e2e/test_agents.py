@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from tests.e2e.cluster import STOPS_SOON, swarm
-from tests.standalone.box import LIBRARIES
+from tests.engine.box import LIBRARIES
 
 pytestmark = pytest.mark.level5
 

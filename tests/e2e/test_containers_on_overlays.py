@@ -12,8 +12,8 @@ import pytest
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming
 from swarmlet.model.attachments import SYSCTLS_OPTION
 from tests.e2e.cluster import SERVE_NAME, swarm
+from tests.engine.test_compose import PROGRAMS
 from tests.lab import Host, eventually
-from tests.standalone.test_compose import PROGRAMS
 
 pytestmark = pytest.mark.level5
 

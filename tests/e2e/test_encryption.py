@@ -15,9 +15,9 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from swarmlet.agent.encryption import KEYS_FILE, REVIEW
-from swarmlet.agent.standalone.store import read_record
-from swarmlet.agent.tunnelkeys import TunnelKey, TunnelKeys
+from swarmlet.network.encryption import KEYS_FILE, REVIEW
+from swarmlet.network.tunnelkeys import TunnelKey, TunnelKeys
+from swarmlet.util.recordfile import read_record
 from tests.e2e.cluster import WAITS_FOR_NODE, Swarm, swarm
 from tests.lab import Host, Lab, eventually
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.standalone.loops import STARTS_MAX
+from swarmlet.engine.monitor import STARTS_MAX
 from tests.e2e.cluster import swarm
 from tests.images.registries import make_certificate
 from tests.lab import Host, eventually, silent

@@ -7,10 +7,10 @@ import time
 import pytest
 import trio
 
-from swarmlet.agent.ids import with_key
 from swarmlet.daemon.config import Membership
+from swarmlet.engine.taskids import with_key
+from tests.engine.box import Box, box
 from tests.lab import eventually
-from tests.standalone.box import Box, box
 
 pytestmark = pytest.mark.level5
 #: Longer than a host has ever waited that gave up.

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.engine.box import Box, box
 from tests.lab import eventually
-from tests.standalone.box import Box, box
 
 pytestmark = pytest.mark.level5
 
@@ -45,9 +45,7 @@ async def test_one_fault_is_one_objects() -> None:
         await b.swarmlet("service", "rm", "victim")
         await eventually(lambda: _pids(b), until=lambda pids: pids == running)
 
-        await restart_with(
-            b, "victim", "swarmlet.agent.standalone.starting:Starter.spec", "AssertionError"
-        )
+        await restart_with(b, "victim", "swarmlet.engine.start:Starter.spec", "AssertionError")
         said = await b.refused("run", "-d", "--name", "victim", *SLEEP, code=125)
         assert "AssertionError" in said
         await b.swarmlet("rm", "-f", "victim", check=False)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.engine.box import box
 from tests.lab import eventually
-from tests.standalone.box import box
 
 pytestmark = pytest.mark.level5
 

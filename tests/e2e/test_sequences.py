@@ -23,7 +23,7 @@ import trio
 from overlay import dns
 from overlay.naming import overlay_namespace
 from overlay.netns import run_in_netns
-from swarmlet.agent.encryption import can_encrypt
+from swarmlet.network.encryption import can_encrypt
 from tests.e2e.chaos import left_on
 from tests.e2e.cluster import Swarm, a_few_at_once, swarm
 from tests.e2e.netmodel import (

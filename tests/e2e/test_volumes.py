@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.agent.standalone.archives import ARCHIVES_MAX
+from swarmlet.engine.files.archives import ARCHIVES_MAX
 from tests.e2e.cluster import swarm
 from tests.lab import Host, eventually, silent
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.agent.heldimages import HeldImages
+from swarmlet.agent.link import HeldImages
 from swarmlet.images.manifest import OCI_INDEX, Platform
 from swarmlet.images.store import ImageStore
 from swarmlet.images.whole import fetch_parts

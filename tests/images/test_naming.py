@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from swarmlet.agent.imaging import Images
+from swarmlet.agent.images import Images
 from swarmlet.api.calls.exchange import Response
 from swarmlet.api.distribution.mirroring import Mirror
 from swarmlet.images import pressure, registry

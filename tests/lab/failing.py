@@ -1,6 +1,6 @@
 """A program: the daemon, in which one function raises when it is called for one object.
 
-`python tests/lab/failing.py "victim swarmlet.agent.container:build KeyError" daemon --option…` is
+`python tests/lab/failing.py "victim swarmlet.agent.taskconfig:build KeyError" daemon --option…` is
 `swarmlet daemon --option…` with that fault, once.
 """
 

@@ -12,8 +12,8 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.cluster import wire
+from swarmlet.cluster.assignment import Assignment, Receiver
 from swarmlet.cluster.session import (
     Assign,
     Farewell,

@@ -6,7 +6,6 @@ import dataclasses
 
 import pytest
 
-from swarmlet.agent.tunnelkeys import known_to_all
 from swarmlet.cluster.session import ItemKey, Kind
 from swarmlet.manager.encrypting import (
     NEW,
@@ -20,6 +19,7 @@ from swarmlet.manager.levels import SAFE_DEFAULTS
 from swarmlet.manager.rowviews import node_view
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, Network, NodeId, PortConfig
+from swarmlet.network.tunnelkeys import known_to_all
 from tests.manager.test_allocator import publish
 from tests.manager.test_assignments import told
 from tests.manager.world import World, on_network, service_spec

@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 from trio.testing import memory_stream_pair
 
-from swarmlet.agent.assignment import Assignment, Receiver, load
 from swarmlet.cluster import wire
+from swarmlet.cluster.assignment import Assignment, Receiver, load
 from swarmlet.cluster.session import EndpointView, ItemKey, Kind, TaskAssignment
 from swarmlet.manager.packing import Packer
 from swarmlet.manager.scheduler import schedule

@@ -8,9 +8,6 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.standalone.errors import Invalid
-from swarmlet.agent.standalone.pools import pool_in
-from swarmlet.agent.standalone.records import Pool
 from swarmlet.api.convert.network import (
     addresses_on,
     read_network_spec,
@@ -19,6 +16,9 @@ from swarmlet.api.convert.network import (
 )
 from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.cluster.state import SCHEMA
+from swarmlet.engine.errors import Invalid
+from swarmlet.engine.networks.table import pool_in
+from swarmlet.engine.records import Pool
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.allocator import Allocator

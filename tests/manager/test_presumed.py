@@ -6,9 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from swarmlet.agent.assignment import Assignment, Receiver, load
-from swarmlet.agent.storing import NOTHING
-from swarmlet.agent.unready import UnreadyNote
+from swarmlet.agent.persistence import NOTHING, UnreadyNote
+from swarmlet.cluster.assignment import Assignment, Receiver, load
 from swarmlet.cluster.session import Assign, EndpointView, Item, Kind
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.view import View

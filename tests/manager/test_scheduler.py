@@ -7,7 +7,6 @@ from ipaddress import ip_network
 
 import pytest
 
-from swarmlet.agent.surroundings import Surroundings
 from swarmlet.cluster.session import HostView
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.manager.hosts import usable_host
@@ -33,6 +32,7 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
+from swarmlet.network.host import HostObserver
 from tests.manager.world import World, service_spec, with_task
 
 
@@ -283,7 +283,7 @@ def test_a_global_service_gets_its_room_on_a_new_node_before_replicas_that_wait(
 
 @pytest.mark.parametrize(("subnet", "by_hand"), [("10.9.0.0/20", 1018), ("10.9.0.0/29", 3)])
 async def test_tasks_get_what_a_host_has_left_of_its_bridge(subnet, by_hand, tmp_path) -> None:
-    around = Surroundings(ip_network(subnet), tmp_path)
+    around = HostObserver(ip_network(subnet), tmp_path)
     around.sandboxes = by_hand
     world = World(2)
     world.hosts[NodeId("n1")] = usable_host(await around.look())

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 from trio.testing import memory_stream_pair
 
-from swarmlet.agent.assignment import Assignment, Receiver
 from swarmlet.cluster import wire
+from swarmlet.cluster.assignment import Assignment, Receiver
 from swarmlet.cluster.session import RECORDS_MAX, Assign, Item, ItemKey, Kind
 from swarmlet.cluster.state import Draft
 from swarmlet.manager import parcels, payloads

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.agent import surroundings
 from swarmlet.cluster.session import HostView
 from swarmlet.manager.hosts import usable_host
 from swarmlet.manager.survey import AGAIN, PATIENCE, LookUp, Survey
 from swarmlet.model import NodeId, Placement, ServiceId
+from swarmlet.network import host
 from swarmlet.util.boundary import UNMARKED
 from tests.lab import eventually
 from tests.manager.world import World, service_spec, with_task
@@ -181,8 +181,8 @@ async def test_tasks_are_placed_without_an_answer_and_later_ones_ask_again(
 async def test_a_host_tells_of_its_emulators(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(surroundings, "emulated", lambda: ("arm64",))
-    around = surroundings.Surroundings(ip_network("172.31.192.0/20"), tmp_path)
+    monkeypatch.setattr(host, "emulated", lambda: ("arm64",))
+    around = host.HostObserver(ip_network("172.31.192.0/20"), tmp_path)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(around.run)
         await eventually(around.look, until=lambda view: view.emulates == ("arm64",))

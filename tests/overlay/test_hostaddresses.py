@@ -15,10 +15,10 @@ import trio
 from overlay import netns
 from overlay.hostaddresses import PUBLIC_ROUTES_MAX, HostPrefix, read_surroundings
 from overlay.naming import Naming
-from swarmlet.agent.cards import can_listen_at, is_own
-from swarmlet.agent.surroundings import Surroundings
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
 from swarmlet.daemon.gateway import settle_gateway
+from swarmlet.network.host import HostObserver
+from swarmlet.network.interfaces import can_listen_at, is_own
 from tests.lab import eventually
 
 pytestmark = pytest.mark.level4
@@ -111,8 +111,8 @@ def test_the_leader_hears_of_lan_and_vpn_among_a_thousand_routes(tmp_path, monke
         look=lambda: read_surroundings(Naming()),
     )
     assert sum(one.subnet.is_global for one in found) == PUBLIC_ROUTES_MAX
-    monkeypatch.setattr("swarmlet.agent.surroundings.read_surroundings", lambda _: found)
-    view = trio.run(Surroundings(ip_network(GATEWAY_SUBNET), tmp_path).look)
+    monkeypatch.setattr("swarmlet.network.host.read_surroundings", lambda _: found)
+    view = trio.run(HostObserver(ip_network(GATEWAY_SUBNET), tmp_path).look)
     assert {one.subnet for one in view.surroundings} > {"192.168.1.0/24", GATEWAY_SUBNET, *far}
 
 
@@ -129,13 +129,13 @@ def test_private_routes_have_a_bound_that_spares_the_own_lan(monkeypatch) -> Non
 
 def test_a_look_reads_the_links_only_after_a_change(tmp_path: Path, monkeypatch) -> None:
     reads = Mock(wraps=read_surroundings)
-    monkeypatch.setattr("swarmlet.agent.surroundings.read_surroundings", reads)
-    monkeypatch.setattr("swarmlet.agent.surroundings.LOOKS", 600)
+    monkeypatch.setattr("swarmlet.network.host.read_surroundings", reads)
+    monkeypatch.setattr("swarmlet.network.host.LOOKS", 600)
     # Trio's threads are kept for all tests, and are in the machine's namespace.
     monkeypatch.setattr(trio.to_thread, "run_sync", AsyncMock(side_effect=lambda f, *a: f(*a)))
 
     async def look() -> None:
-        around = Surroundings(ip_network(GATEWAY_SUBNET), tmp_path)
+        around = HostObserver(ip_network(GATEWAY_SUBNET), tmp_path)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(around.run)
             await eventually(lambda: around.view.surroundings, until=bool)

@@ -27,7 +27,7 @@ from overlay.modules import has_module
 from overlay.naming import TUNNEL_NAMESPACE, tunnel_address
 from overlay.topology import Network, NetworkId, Topology
 from overlay.tunnel import DISCARD_PORT, MISSING, Device, Peer, Program, Tunnel, _create, changes
-from swarmlet.agent.encryption import is_made
+from swarmlet.network.encryption import is_made
 from swarmlet.runtime.syscalls import pidfd_open, pidfd_send_signal
 from tests.lab import eventually
 from tests.overlay.lab import (

@@ -18,10 +18,10 @@ from swarmlet.runtime.audit.outside import NAMESPACES, Look, examine
 from swarmlet.runtime.audit.reach import Mounted, devices, folders, mounted_of
 from swarmlet.runtime.plan import device_rules
 from swarmlet.runtime.spec import DeviceRule, Namespaces, Resources
+from tests.engine.box import box
 from tests.lab import eventually
 from tests.runtime.bundles import Bench
 from tests.runtime.lab import Lab, cgroup_roots
-from tests.standalone.box import box
 
 #: What --privileged opens on any kernel; a module or a disk may not be there to be reached.
 OPENED = {

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.engine.box import box
 from tests.images.busybox import busybox_rootfs
 from tests.pages import DOCS, run_examples
-from tests.standalone.box import box
 
 PAGE = DOCS / "containers.md"
 

@@ -12,10 +12,10 @@ from swarmlet.runtime import cgroups
 from swarmlet.runtime.plan import exec_plan
 from swarmlet.runtime.spec import Namespaces, Process, User
 from swarmlet.runtime.values import changed
+from tests.engine.box import box
 from tests.runtime.lab import Lab, output, run, wait_for_output
 from tests.runtime.recorder import FILTER, HYBRID, PLACE, kinds, make, spec_of
 from tests.runtime.test_sessions import read_all
-from tests.standalone.box import box
 
 pytestmark = pytest.mark.level4
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
-from swarmlet.agent import keptfiles
-from swarmlet.agent.keptfiles import Keeper, Room
+from swarmlet.agent import exited
+from swarmlet.agent.exited import Keeper, Room
 from tests.lab import eventually
 
 pytestmark = pytest.mark.level4
@@ -16,8 +16,8 @@ MB = 1_000_000
 
 async def test_files_go_when_the_disk_fills_and_do_not_come_back(lab, monkeypatch):
     free = [Room(100 * MB, 10_000)]
-    monkeypatch.setattr(keptfiles, "_free_at", lambda _: free[0])
-    monkeypatch.setattr(keptfiles, "LOOK_EVERY", 0.05)
+    monkeypatch.setattr(exited, "_free_at", lambda _: free[0])
+    monkeypatch.setattr(exited, "LOOK_EVERY", 0.05)
 
     async def dumps():
         found = lab.state_dir.glob("containers/*/upper/dump")

@@ -18,7 +18,7 @@ from unittest.mock import Mock
 import msgpack
 import pytest
 
-from swarmlet.agent.logoptions import log_config
+from swarmlet.engine.logoptions import log_config
 from swarmlet.runtime.children import Container
 from swarmlet.runtime.logs import connection
 from swarmlet.runtime.logs.journald import JournalLog

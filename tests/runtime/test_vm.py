@@ -23,10 +23,10 @@ from typing import Any
 import pytest
 import trio
 
-from swarmlet.agent import building
-from swarmlet.agent.hostfiles import HostFiles
-from swarmlet.agent.standalone.errors import NOT_EXECUTABLE, NOT_FOUND, command_failure
-from swarmlet.agent.standalone.records import ContainerConfig, ContainerRecord, PortRequest
+from swarmlet.engine import spec as building
+from swarmlet.engine.errors import NOT_EXECUTABLE, NOT_FOUND, command_failure
+from swarmlet.engine.hostfiles import HostFiles
+from swarmlet.engine.records import ContainerConfig, ContainerRecord, PortRequest
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import PortConfig, Protocol
 from swarmlet.runtime import channels, rootfs
@@ -215,7 +215,7 @@ def test_a_machine_is_told_its_published_and_exposed_udp_ports() -> None:
         image="", command=("true",), ports=ports, exposed=("50000-50001/udp", "50002")
     )
     record = ContainerRecord(id="c", name="c", created_at=0, config=config, image="", image_id="")
-    around = building.Surroundings(
+    around = building.SpecInputs(
         layers=("/layer",),
         netns="private",
         addresses=(),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from swarmlet.agent import container
-from swarmlet.agent.hostfiles import HostFiles
+from swarmlet.agent import taskconfig
 from swarmlet.agent.templates import Place, fill_in
 from swarmlet.cluster.session import TaskAssignment
+from swarmlet.engine.hostfiles import HostFiles
 from swarmlet.images.config import ImageConfig
 from swarmlet.runtime.seccomp import Filters
 from swarmlet.runtime.spec import ContainerSpec
@@ -20,7 +20,7 @@ IMAGE = ImageConfig(architecture="amd64", entrypoint=("sh",))
 def build(task: TaskAssignment) -> ContainerSpec:
     """Make all that a node computes of *task* before it asks its kernel."""
     files = task.template.container
-    host = container.Host(
+    host = taskconfig.Host(
         node="n1",
         node_name="n1",
         volumes="/volumes",
@@ -31,7 +31,7 @@ def build(task: TaskAssignment) -> ContainerSpec:
         payloads={reference.id: b"a" for reference in (*files.secrets, *files.configs)},
     )
     task = fill_in(task, Place("n1", "n1", "x86_64"))
-    spec = container.build(task, container.configure(task, IMAGE, host), ("/layer",), host)
+    spec = taskconfig.build(task, taskconfig.configure(task, IMAGE, host), ("/layer",), host)
     plan(spec)
     return spec
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.container import _host_entry
-from swarmlet.agent.standalone.records import ContainerRecord
+from swarmlet.agent.taskconfig import _host_entry
 from swarmlet.api.convert.containers import write_host_config
 from swarmlet.api.convert.create import read_create
+from swarmlet.engine.records import ContainerRecord
 
 BIND = {"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": True}
 VOLUME = {"Type": "volume", "Source": "v", "Target": "/v"}

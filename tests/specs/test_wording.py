@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.standalone.records import Pool
 from swarmlet.api.convert.network import write_unused
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.cluster.state import Draft
+from swarmlet.engine.records import Pool
 from swarmlet.manager import levels
 from tests.specs.leader import Leader, leader
 

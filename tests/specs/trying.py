@@ -10,7 +10,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeAlias
 
-from swarmlet.agent.errors import UnusableTemplate
 from swarmlet.api.convert.create import read_create
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import read_node_spec
@@ -20,6 +19,7 @@ from swarmlet.api.convert.swarm import read_cluster_spec
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import ClusterSpec
 from swarmlet.util.codec import pack, unpack_untrusted
+from swarmlet.util.unusable import UnusableTemplate
 from tests.specs import documents
 from tests.specs.hosting import build
 from tests.specs.leader import Leader

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
-from swarmlet.agent.container import configure, users_of
+from swarmlet.agent.taskconfig import configure, users_of
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.model import Healthcheck
 from swarmlet.model.specs import IMAGE_USER

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.agent import netprobes
+from swarmlet.network.check import probes
 from swarmlet.streams import tcpinfo
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import Protocol, Stalled
@@ -65,4 +65,4 @@ async def test_net_check_takes_a_late_answer_of_a_port(
         return MagicMock()
 
     monkeypatch.setattr(trio, "open_tcp_stream", connect_late)
-    assert await netprobes.connect("127.0.0.1", 1) == ""
+    assert await probes.connect("127.0.0.1", 1) == ""

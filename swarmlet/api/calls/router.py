@@ -24,9 +24,6 @@ from urllib.parse import unquote
 
 import trio
 
-from swarmlet.agent.errors import UnusableTemplate
-from swarmlet.agent.network import NetworkFailed
-from swarmlet.agent.standalone.errors import LocalError, Taken
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import ENDS, Call, Handler, OnAnyManager, Route
 from swarmlet.api.calls.exchange import (
@@ -45,6 +42,7 @@ from swarmlet.api.calls.rights import Forward, Refuse, Right, Serve, decide
 from swarmlet.api.calls.upstream import FORWARDED
 from swarmlet.api.containers.exectable import ExecTable
 from swarmlet.api.containers.projects import Projects
+from swarmlet.engine.errors import LocalError, Taken
 from swarmlet.images.errors import (
     AmbiguousImage,
     BadArchive,
@@ -63,7 +61,9 @@ from swarmlet.images.errors import (
     RegistryUnavailable,
 )
 from swarmlet.manager.errors import ControlError, NotFound, SpecError, Unavailable, Unclear
+from swarmlet.network.controller import NetworkFailed
 from swarmlet.runtime.failures import NoLog, NoSuchContainer, RuntimeFailure, ZygoteLost, explained
+from swarmlet.util.unusable import UnusableTemplate
 from swarmlet.util.waiting import leaf_of
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from contextlib import suppress
 from ipaddress import ip_address
 
-from swarmlet.agent.checking import check_defaults
+from swarmlet.agent.validation import check_defaults
 from swarmlet.api.backend import LocalState, LocalStatus
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, json_response

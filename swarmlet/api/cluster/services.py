@@ -10,10 +10,9 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.checking import check_asked
-from swarmlet.agent.container import high_id_notices
-from swarmlet.agent.standalone.names import generate
+from swarmlet.agent.taskconfig import high_id_notices
 from swarmlet.agent.templates import has_templates
+from swarmlet.agent.validation import check_asked
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
@@ -43,6 +42,7 @@ from swarmlet.api.convert.task import state_of
 from swarmlet.api.convert.wording import with_wording, write_as_written
 from swarmlet.cluster.state import by_service
 from swarmlet.docker.placement import spread_faults
+from swarmlet.engine.names import generate
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.bindings import Bindings
 from swarmlet.manager.errors import NoPreviousSpec, SpecError

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmlet.agent.checking import check_defaults
+from swarmlet.agent.validation import check_defaults
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.once import Once

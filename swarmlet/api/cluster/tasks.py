@@ -8,7 +8,6 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.ids import task_of
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
 from swarmlet.api.calls.filters import (
@@ -31,6 +30,7 @@ from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
 from swarmlet.api.host.turns import in_turns
 from swarmlet.cluster.state import ClusterState, by_service
+from swarmlet.engine.taskids import task_of
 from swarmlet.manager.errors import NotFound
 from swarmlet.manager.fitting import version_id
 from swarmlet.manager.hosts import faults_by_task, holders_in

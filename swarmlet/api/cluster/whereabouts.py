@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from swarmlet.agent.ids import dotted, task_of
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, json_response
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.convert.task import task_name
+from swarmlet.engine.taskids import dotted, task_of
 from swarmlet.manager.errors import Ambiguous, NotFound
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import Service, Task, TaskId, TaskState

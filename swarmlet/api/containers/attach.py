@@ -9,8 +9,6 @@ from functools import partial
 
 import trio
 
-from swarmlet.agent.standalone.container import Attacher
-from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.api.calls.rights import Right
@@ -20,6 +18,8 @@ from swarmlet.api.containers.logoptions import LogOptions, write_entries
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import Wanted, carry, read_keys
 from swarmlet.docker.multiplexing import content_type
+from swarmlet.engine.container import Attacher
+from swarmlet.engine.errors import NoSuch
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logs.follow import read_pieces
 from swarmlet.runtime.logs.reader import LogEnd, end_of

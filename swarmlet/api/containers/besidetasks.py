@@ -8,11 +8,11 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.records import OF_CONTAINER, ContainerConfig, MountKind
-from swarmlet.agent.standalone.starting import lent
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.found import Found, find_container
+from swarmlet.engine.errors import NoSuch
+from swarmlet.engine.records import OF_CONTAINER, ContainerConfig, MountKind
+from swarmlet.engine.start import lent
 from swarmlet.fields.paths import plain_path
 
 

@@ -17,15 +17,15 @@ from contextlib import aclosing, suppress
 
 import trio
 
-from swarmlet.agent.reaching import bound_addresses, connect_inside, own_addresses
-from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.found import find_container
 from swarmlet.api.containers.remote import on_any_node
+from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId
+from swarmlet.network.sockets import bound_addresses, connect_inside, own_addresses
 from swarmlet.streams.splicing import splice
 
 PORT_MAX = 65_535

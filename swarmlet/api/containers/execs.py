@@ -20,16 +20,6 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.building import all_capabilities, exec_env
-from swarmlet.agent.standalone.errors import (
-    EXEC_FAILED,
-    NOT_EXECUTABLE,
-    NoSuch,
-    command_failure,
-    exec_refusal,
-    not_running,
-)
-from swarmlet.agent.standalone.records import CONSOLE
 from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import (
     Answer,
@@ -47,6 +37,16 @@ from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
 from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
 from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
+from swarmlet.engine.errors import (
+    EXEC_FAILED,
+    NOT_EXECUTABLE,
+    NoSuch,
+    command_failure,
+    exec_refusal,
+    not_running,
+)
+from swarmlet.engine.records import CONSOLE
+from swarmlet.engine.spec import all_capabilities, exec_env
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.runtime.failures import RuntimeFailure

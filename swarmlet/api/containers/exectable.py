@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.calls.exchange import ApiError
+from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId
 
 if TYPE_CHECKING:

@@ -14,11 +14,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from swarmlet.agent.building import as_image
-from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.rootfs import Subject
-from swarmlet.agent.standalone.taskfiles import require_files, require_volumes, require_writable
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -39,12 +34,17 @@ from swarmlet.api.containers.found import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image
+from swarmlet.engine.container import Container
+from swarmlet.engine.errors import NoSuch
+from swarmlet.engine.files.rootfs import Subject
+from swarmlet.engine.spec import as_image
+from swarmlet.engine.tasks import require_files, require_volumes, require_writable
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.whole import complete_image
 from swarmlet.util.waiting import Stopped, run_unless
 
 if TYPE_CHECKING:
-    from swarmlet.agent.standalone.archives import PathStat
+    from swarmlet.engine.files.archives import PathStat
 
 TAR = ("Content-Type", "application/x-tar")
 STAT_HEADER = "X-Docker-Container-Path-Stat"
@@ -111,7 +111,7 @@ def _stat_header(found: PathStat) -> Headers:
 
 
 async def stat_archive(call: Call) -> Answer:
-    from swarmlet.agent.standalone import archives  # loaded only for a copy
+    from swarmlet.engine.files import archives
 
     async with _files(call, find_container(call.node, call.params["id"])) as subject:
         found = await archives.stat_path(subject, _path(call))
@@ -119,7 +119,7 @@ async def stat_archive(call: Call) -> Answer:
 
 
 async def get_archive(call: Call) -> Answer:
-    from swarmlet.agent.standalone import archives
+    from swarmlet.engine.files import archives
 
     container, path = find_container(call.node, call.params["id"]), _path(call)
     check = partial(_check, call.node, container, path)
@@ -140,7 +140,7 @@ async def put_archive(call: Call) -> Answer:
 
 
 async def _put_archive(call: Call) -> Response:
-    from swarmlet.agent.standalone import archives
+    from swarmlet.engine.files import archives
 
     query = call.request.query
     container, path = find_container(call.node, call.params["id"]), _path(call)
@@ -174,7 +174,7 @@ async def _receive_giving_way(body: Body, container: Container | None) -> bytes:
 
 
 async def export_container(call: Call) -> Answer:
-    from swarmlet.agent.standalone import archives
+    from swarmlet.engine.files import archives
 
     container = find_container(call.node, call.params["id"])
     if container.standalone is not None:
@@ -191,7 +191,7 @@ async def export_container(call: Call) -> Answer:
 
 
 async def list_changes(call: Call) -> Answer:
-    from swarmlet.agent.standalone import archives
+    from swarmlet.engine.files import archives
 
     container = find_container(call.node, call.params["id"])
     async with _files(call, container) as subject:

@@ -6,13 +6,14 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import field, replace
 
-from swarmlet.agent.building import MARK
-from swarmlet.agent.container import TASK_ID, TASK_NAME, config_in
-from swarmlet.agent.health import Health, HealthLog
-from swarmlet.agent.ids import attempt_of, companion_of, task_of, undotted, with_key
-from swarmlet.agent.standalone.container import Container, Phase
-from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.records import (
+from swarmlet.agent.taskconfig import TASK_ID, TASK_NAME, config_in
+from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
+from swarmlet.api.host.turns import in_turns
+from swarmlet.cluster.session import Kind, TaskAssignment
+from swarmlet.engine.container import Container, Phase
+from swarmlet.engine.errors import NoSuch
+from swarmlet.engine.health.checker import Health, HealthLog
+from swarmlet.engine.records import (
     DEFAULT_NETWORK,
     ContainerConfig,
     ContainerRecord,
@@ -20,9 +21,8 @@ from swarmlet.agent.standalone.records import (
     PublishedPort,
     event_attributes,
 )
-from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
-from swarmlet.api.host.turns import in_turns
-from swarmlet.cluster.session import Kind, TaskAssignment
+from swarmlet.engine.spec import MARK
+from swarmlet.engine.taskids import attempt_of, companion_of, task_of, undotted, with_key
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous

@@ -13,20 +13,7 @@ from signal import SIGKILL
 
 import trio
 
-from swarmlet.agent import filling, imagevolumes
-from swarmlet.agent.ids import companion_of, task_of
-from swarmlet.agent.logoptions import SCHEMES
-from swarmlet.agent.standalone.container import Container
-from swarmlet.agent.standalone.errors import NoSuch, name_in_use, not_running
-from swarmlet.agent.standalone.mounting import pinning_notices, propagation_notices
-from swarmlet.agent.standalone.platforms import choose_image, platform_notices
-from swarmlet.agent.standalone.records import (
-    HOST_NETWORK,
-    NO_NETWORK,
-    ContainerConfig,
-    Limits,
-    MountKind,
-)
+from swarmlet.agent import taskvolumes
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
@@ -48,6 +35,19 @@ from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
 from swarmlet.api.convert.machines import discarded_in_machine
 from swarmlet.api.convert.networkmodes import discarded_addresses
 from swarmlet.api.host.images import read_asked_platform
+from swarmlet.engine.container import Container
+from swarmlet.engine.errors import NoSuch, name_in_use, not_running
+from swarmlet.engine.images import choose_image, platform_notices
+from swarmlet.engine.logoptions import SCHEMES
+from swarmlet.engine.records import (
+    HOST_NETWORK,
+    NO_NETWORK,
+    ContainerConfig,
+    Limits,
+    MountKind,
+)
+from swarmlet.engine.taskids import companion_of, task_of
+from swarmlet.engine.volumes.mounts import pinning_notices, propagation_notices
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import ImageNotFound
@@ -289,7 +289,9 @@ async def remove_container(call: Call) -> Answer:
     else:
         await _remove_of_task(call.node, found, force=force)
         if query.flag("v"):
-            await filling.remove_unused(call.node.standalone.volumes, _left_by(call.node, found))
+            await taskvolumes.remove_unused(
+                call.node.standalone.volumes, _left_by(call.node, found)
+            )
     return Response(204)
 
 
@@ -321,9 +323,9 @@ def _left_by(node: LocalNode, removed: Found) -> list[str]:
     others = (id_ for id_ in node.supervisor.containers if task_of(id_) == task)
     is_over = engine.amendments.is_over(task) or not node.status.in_swarm
     if is_over and all(map(engine.amendments.is_removed, others)):
-        return filling.anonymous_of(engine.volumes, task)
+        return taskvolumes.anonymous_of(engine.volumes, task)
     assert removed.state is not None, "a task's container is found by its state"
-    return [point.source for point in imagevolumes.of_container(removed.state)]
+    return [point.source for point in taskvolumes.of_container(removed.state)]
 
 
 async def rename_container(call: Call) -> Answer:

@@ -14,9 +14,9 @@ from functools import partial
 
 import trio
 
-from swarmlet.agent.logoptions import log_config
-from swarmlet.agent.standalone.records import ContainerConfig
-from swarmlet.agent.standalone.servers import touch
+from swarmlet.engine.logoptions import log_config
+from swarmlet.engine.records import ContainerConfig
+from swarmlet.engine.volumes.fileservers import touch
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logs.options import found_address, read_address
 

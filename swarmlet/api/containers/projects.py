@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import trio
 
-from swarmlet.agent.standalone.records import PROJECT
+from swarmlet.engine.records import PROJECT
 from swarmlet.util.waiting import Bell
 
 ONE_OFF = "com.docker.compose.oneoff"

@@ -11,12 +11,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
-from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.ids import attempt_of, companion_of, is_by_key, undotted, with_key
-from swarmlet.agent.standalone.errors import NoSuch
-from swarmlet.agent.standalone.overlays import is_off_network
-from swarmlet.agent.standalone.ports import parse_exposed
-from swarmlet.agent.standalone.records import BUILT_IN_IDS, Attachment
+from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -63,6 +58,11 @@ from swarmlet.api.convert.containers import (
 )
 from swarmlet.api.convert.images import write_used_manifest
 from swarmlet.docker.multiplexing import content_type
+from swarmlet.engine.errors import NoSuch
+from swarmlet.engine.networks.overlays import is_off_network
+from swarmlet.engine.networks.ports import parse_exposed
+from swarmlet.engine.records import BUILT_IN_IDS, Attachment
+from swarmlet.engine.taskids import attempt_of, companion_of, is_by_key, undotted, with_key
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest

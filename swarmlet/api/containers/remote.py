@@ -12,13 +12,13 @@ import re
 from dataclasses import replace
 from urllib.parse import quote
 
-from swarmlet.agent.standalone.errors import NoSuch
 from swarmlet.api.backend import LocalState
 from swarmlet.api.calls.call import Call, Handler
 from swarmlet.api.calls.exchange import Answer, ApiError, Response
 from swarmlet.api.calls.proxy import forward, look_at_leader
 from swarmlet.api.calls.upstream import FORWARDED
 from swarmlet.api.containers.found import find_container
+from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId, Role
 from swarmlet.model.identifiers import is_row_of
 

@@ -10,8 +10,6 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.memory import memory_bytes
-from swarmlet.agent.standalone.errors import NoSuch, not_running
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
     Answer,
@@ -29,6 +27,8 @@ from swarmlet.api.containers.processes import FULL, read_processes
 from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.stats import Reading, write_stats
+from swarmlet.engine.errors import NoSuch, not_running
+from swarmlet.util.hostmemory import memory_bytes
 
 #: Seconds between two readings of a stream, and between those for a single answer.
 INTERVAL, INTERVAL_ONCE = 1.0, 0.3

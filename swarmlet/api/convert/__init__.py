@@ -2,7 +2,7 @@
 
 What for
     Docker's words and ours differ here only. A handler reads a body into a record of the model (or
-    of agent/standalone, for what is run by hand), acts, and writes the record that it got as JSON.
+    of the engine, for what is run by hand), acts, and writes the record that it got as JSON.
 
 One file for each thing that has a form in Docker's API
     service.py      a service's spec, whose containers are containerspec.py

@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.agent.building import merge_env
 from swarmlet.api.convert.create import (
     read_command,
     read_env,
@@ -16,6 +15,7 @@ from swarmlet.api.convert.create import (
     read_known_healthcheck,
     read_volumes,
 )
+from swarmlet.engine.spec import merge_env
 from swarmlet.fields.reader import Fields
 from swarmlet.images.config import Healthcheck, ImageConfig
 

@@ -9,14 +9,20 @@ from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmlet.agent.container import TASK_NAME
-from swarmlet.agent.gateways import mac_of
-from swarmlet.agent.health import Health
-from swarmlet.agent.ids import companion_of
-from swarmlet.agent.standalone.container import Phase
-from swarmlet.agent.standalone.networks import has_own_network, names_of
-from swarmlet.agent.standalone.ports import parse_exposed, shown_ports
-from swarmlet.agent.standalone.records import (
+from swarmlet.agent.taskconfig import TASK_NAME
+from swarmlet.api.containers.found import Found
+from swarmlet.api.convert.devices import write_devices
+from swarmlet.api.convert.hostwording import DISABLED, as_of_task, write_bindings
+from swarmlet.api.convert.layers import write_graph_driver
+from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
+from swarmlet.api.convert.options import write_options
+from swarmlet.docker.ages import human_age
+from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
+from swarmlet.engine.container import Phase
+from swarmlet.engine.health.checker import Health
+from swarmlet.engine.networks.addressing import has_own_network, names_of
+from swarmlet.engine.networks.ports import parse_exposed, shown_ports
+from swarmlet.engine.records import (
     BUILT_IN_IDS,
     DEFAULT_NETWORK,
     HOST_NETWORK,
@@ -26,17 +32,11 @@ from swarmlet.agent.standalone.records import (
     ContainerRecord,
     LocalNetwork,
 )
-from swarmlet.api.containers.found import Found
-from swarmlet.api.convert.devices import write_devices
-from swarmlet.api.convert.hostwording import DISABLED, as_of_task, write_bindings
-from swarmlet.api.convert.layers import write_graph_driver
-from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
-from swarmlet.api.convert.options import write_options
-from swarmlet.docker.ages import human_age
-from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
+from swarmlet.engine.taskids import companion_of
 from swarmlet.fields.reader import without_empty
 from swarmlet.model.lans import IPVLAN
 from swarmlet.model.subnets import length_of
+from swarmlet.network.local import mac_of
 from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.records import dataclass

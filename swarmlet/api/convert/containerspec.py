@@ -8,12 +8,12 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from swarmlet.agent.container import point_of
-from swarmlet.agent.standalone.records import MountKind
+from swarmlet.agent.taskconfig import point_of
 from swarmlet.api.convert.mounts import read_point, write_mount
 from swarmlet.api.convert.options import read_options, write_options
 from swarmlet.api.convert.security import read_seccomp
 from swarmlet.docker.times import nanoseconds
+from swarmlet.engine.records import MountKind
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model import (

@@ -13,14 +13,21 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.agent.building import volume_path
-from swarmlet.agent.checking import check_command
-from swarmlet.agent.gateways import mac_of
-from swarmlet.agent.standalone.networks import (
+from swarmlet.agent.validation import check_command
+from swarmlet.api.convert.containerspec import read_healthcheck
+from swarmlet.api.convert.devices import read_devices
+from swarmlet.api.convert.hostwording import DISABLED, host_wording
+from swarmlet.api.convert.limits import read_first_limits, read_storage
+from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
+from swarmlet.api.convert.network import read_driver_options
+from swarmlet.api.convert.options import read_options
+from swarmlet.api.convert.security import read_security
+from swarmlet.api.convert.standalone_network import name_of_built_in
+from swarmlet.engine.networks.addressing import (
     has_own_network,
 )
-from swarmlet.agent.standalone.ports import expand_exposed, parse_exposed
-from swarmlet.agent.standalone.records import (
+from swarmlet.engine.networks.ports import expand_exposed, parse_exposed
+from swarmlet.engine.records import (
     CONSOLE,
     DEFAULT_NETWORK,
     HOST_NETWORK,
@@ -35,19 +42,12 @@ from swarmlet.agent.standalone.records import (
     is_group,
     path_in,
 )
-from swarmlet.api.convert.containerspec import read_healthcheck
-from swarmlet.api.convert.devices import read_devices
-from swarmlet.api.convert.hostwording import DISABLED, host_wording
-from swarmlet.api.convert.limits import read_first_limits, read_storage
-from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
-from swarmlet.api.convert.network import read_driver_options
-from swarmlet.api.convert.options import read_options
-from swarmlet.api.convert.security import read_security
-from swarmlet.api.convert.standalone_network import name_of_built_in
+from swarmlet.engine.spec import volume_path
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import HOST_GATEWAY, Healthcheck, Ulimit
 from swarmlet.model.validation import check_line
+from swarmlet.network.local import mac_of
 from swarmlet.runtime.spec import RLIMITS
 from swarmlet.util.numerals import is_number
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.agent.standalone.records import DeviceRequest
+from swarmlet.engine.records import DeviceRequest
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.agent.standalone.records import ContainerConfig, PortRequest
 from swarmlet.api.convert.mounts import own_options, write_mounts
+from swarmlet.engine.records import ContainerConfig, PortRequest
 from swarmlet.fields.reader import Fields
 
 Bindings = dict[str, list[dict[str, str]]]

@@ -11,8 +11,8 @@ from collections.abc import Collection
 from dataclasses import fields as fields_of
 from dataclasses import replace
 
-from swarmlet.agent.standalone.records import IoLimit, Limits
 from swarmlet.docker.sizes import parse_size
+from swarmlet.engine.records import IoLimit, Limits
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import INTEGER_MAX, Fields, without_empty
 from swarmlet.model import Resources

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarmlet.agent.container import point_of
-from swarmlet.agent.standalone.records import ContainerConfig, MountKind, MountPoint
+from swarmlet.agent.taskconfig import point_of
+from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.fields.paths import plain_path
 from swarmlet.model import ContainerTemplate, TaskTemplate
 from swarmlet.runtime.defaults import MACHINES, UNCONFINED

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.agent.errors import BadVolume
-from swarmlet.agent.standalone.records import (
+from swarmlet.docker.sizes import parse_size
+from swarmlet.engine.records import (
     BY_MOUNT,
     BY_OTHERS,
     BY_TMPFS,
@@ -19,13 +19,13 @@ from swarmlet.agent.standalone.records import (
     MountKind,
     MountPoint,
 )
-from swarmlet.agent.volumeoptions import check_driver, masked, read_options
-from swarmlet.docker.sizes import parse_size
+from swarmlet.engine.volumes.options import check_driver, masked, read_options
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model.validation import PROPAGATIONS
 from swarmlet.runtime.validation import TMPFS_DATA, TMPFS_FLAGS, is_subpath
+from swarmlet.util.unusable import BadVolume
 
 #: Modes of `-v SRC:DST:MODE` without effect: z is for SELinux, consistent and the like for macOS.
 MEANINGLESS = ("rw", "z", "Z", "consistent", "cached", "delegated", "volume-nocopy=false")

@@ -13,9 +13,9 @@ from ipaddress import IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
-from swarmlet.agent.standalone.records import Pool
 from swarmlet.cluster.session import NetworkView
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.records import Pool
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model import (

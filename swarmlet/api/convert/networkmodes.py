@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmlet.agent.standalone.networks import has_own_network
 from swarmlet.api.convert.create import read_endpoint
+from swarmlet.engine.networks.addressing import has_own_network
 from swarmlet.fields.reader import Fields
 
 

@@ -8,14 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.agent.assignment import ADVICE_FOR_AHEAD
-from swarmlet.agent.cards import advice_for_lost
-from swarmlet.agent.disk import advice_for
 from swarmlet.api.convert.cluster import write_tls_info
 from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.api.raftstate import RaftPeer
+from swarmlet.cluster.assignment import ADVICE_FOR_AHEAD
 from swarmlet.docker.ages import human_age
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.host import advice_for
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.hosts import disk_fault, is_ahead, lacks_address, shuts_down
@@ -31,6 +30,7 @@ from swarmlet.model import (
     NodeState,
     Role,
 )
+from swarmlet.network.interfaces import advice_for_lost
 from swarmlet.streams.addresses import format_address
 
 

@@ -1,7 +1,7 @@
 """The options that services and `run` both have: one row each, read and written by it.
 
 Pure. A new one is a row here and a field of that name in both records, ContainerTemplate and
-ContainerConfig; agent/container.py hands it on. What the two documents say in different words
+ContainerConfig; agent/taskconfig.py hands it on. What the two documents say in different words
 (mounts, limits, health checks, names of hosts) has functions of its own beside this table.
 """
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
-from swarmlet.agent.standalone.records import ContainerConfig
 from swarmlet.docker.switches import NO, YES
+from swarmlet.engine.records import ContainerConfig
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.validation import check_landlock

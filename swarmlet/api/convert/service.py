@@ -26,8 +26,6 @@ from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_interface
 from typing import Any
 
-from swarmlet.agent.standalone.records import DEFAULT_NETWORK
-from swarmlet.agent.volumeoptions import is_masked, masked
 from swarmlet.api.convert.companions import (
     keep_more,
     read_companions,
@@ -57,6 +55,8 @@ from swarmlet.api.convert.resources import read_resources, write_resources
 from swarmlet.api.convert.standalone_network import name_of_built_in
 from swarmlet.docker.placement import plain_constraint
 from swarmlet.docker.times import nanoseconds, timestamp
+from swarmlet.engine.records import DEFAULT_NETWORK
+from swarmlet.engine.volumes.options import is_masked, masked
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model import (

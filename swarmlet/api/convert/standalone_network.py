@@ -9,33 +9,6 @@ from dataclasses import field
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmlet.agent.standalone.interfaces import INHIBIT_OPTION, NAME_OPTION, name_fault
-from swarmlet.agent.standalone.networks import (
-    MASQUERADE_OPTION,
-    PREFIX_OPTION,
-    TOGETHER_OPTION,
-)
-from swarmlet.agent.standalone.ports import ANY_IPV4, BINDING_OPTION
-from swarmlet.agent.standalone.records import (
-    BUILT_IN_IDS,
-    DEFAULT_NETWORK,
-    HOST_NETWORK,
-    OF_CONTAINER,
-    OF_PATH,
-    LocalNetwork,
-    NetworkConfig,
-    Pool,
-)
-from swarmlet.agent.standalone.routing import (
-    ISOLATED,
-    MODE_OPTIONS,
-    MODES,
-    SOURCE_OPTIONS,
-    TRUSTED_OPTION,
-    sources_of,
-    trusted_of,
-)
-from swarmlet.agent.surroundings import NAMING
 from swarmlet.api.convert.network import (
     NEEDS_IPV6,
     Ipam,
@@ -46,10 +19,37 @@ from swarmlet.api.convert.network import (
 )
 from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.networks.addressing import (
+    MASQUERADE_OPTION,
+    PREFIX_OPTION,
+    TOGETHER_OPTION,
+)
+from swarmlet.engine.networks.interfaces import INHIBIT_OPTION, NAME_OPTION, name_fault
+from swarmlet.engine.networks.ports import ANY_IPV4, BINDING_OPTION
+from swarmlet.engine.networks.routing import (
+    ISOLATED,
+    MODE_OPTIONS,
+    MODES,
+    SOURCE_OPTIONS,
+    TRUSTED_OPTION,
+    sources_of,
+    trusted_of,
+)
+from swarmlet.engine.records import (
+    BUILT_IN_IDS,
+    DEFAULT_NETWORK,
+    HOST_NETWORK,
+    OF_CONTAINER,
+    OF_PATH,
+    LocalNetwork,
+    NetworkConfig,
+    Pool,
+)
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.model.lans import FLAG_OPTION, FLAGS, LAN_MODES, PARENT_OPTION
 from swarmlet.model.validation import MTU_OPTION, read_mtu
+from swarmlet.network.host import NAMING
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.records import dataclass
 

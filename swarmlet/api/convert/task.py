@@ -9,10 +9,10 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any
 
-from swarmlet.agent.standalone.errors import FAILED
 from swarmlet.api.convert.network import addresses_on, write_network_brief
 from swarmlet.api.convert.service import write_port
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.errors import FAILED
 from swarmlet.manager.view import View
 from swarmlet.model import (
     HOST_NETWORK,

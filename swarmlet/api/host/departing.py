@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 import trio
 
-from swarmlet.agent.container import TASK_ID
+from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.model import Desired

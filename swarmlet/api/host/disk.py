@@ -9,7 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from swarmlet.agent.standalone.errors import LocalError, NoSuch
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, json_response
@@ -27,6 +26,7 @@ from swarmlet.api.host.turns import in_turns
 from swarmlet.api.host.volumes import measured_volumes
 from swarmlet.docker.podlabels import KIND
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.errors import LocalError, NoSuch
 from swarmlet.images.summaries import ImageSummary
 from swarmlet.runtime.failures import RuntimeFailure
 

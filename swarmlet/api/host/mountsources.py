@@ -10,16 +10,16 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.errors import BadVolume
-from swarmlet.agent.standalone.latedisks import missing_disk
-from swarmlet.agent.standalone.servers import touch, wait_for_servers
-from swarmlet.agent.standalone.volumes import Volumes
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.rights import Right
+from swarmlet.engine.volumes.fileservers import touch, wait_for_servers
+from swarmlet.engine.volumes.mounts import missing_disk
+from swarmlet.engine.volumes.store import Volumes
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
+from swarmlet.util.unusable import BadVolume
 
 PATH = "/swarmlet/mounts"
 #: If a file server takes longer to answer, no path counts as missing.

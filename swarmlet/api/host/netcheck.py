@@ -16,13 +16,13 @@ from functools import partial
 from ipaddress import IPv6Address
 from urllib.parse import urlencode
 
-from swarmlet.agent.cards import advice_for_lost
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_response
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.model import NodeId
+from swarmlet.network.interfaces import advice_for_lost
 from swarmlet.util.waiting import Stopped, run_unless
 
 #: Seconds that a node has for its answer whatever gossip says, and between two looks at that.
@@ -60,9 +60,9 @@ def _of_node(look: Callable[[LocalNode, Mapping[str, str]], Awaitable[object]]) 
 
 
 async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
-    from swarmlet.agent.localcheck import lost_addresses
-    from swarmlet.agent.netcheck import check, check_by_ipv6  # rarely asked for
-    from swarmlet.agent.netprobes import Fault, write_checked
+    from swarmlet.network.check.check import check, check_by_ipv6  # rarely asked for
+    from swarmlet.network.check.local import lost_addresses
+    from swarmlet.network.check.probes import Fault, write_checked
 
     if asked["ipv6"]:
         try:
@@ -84,7 +84,7 @@ async def _check(node: LocalNode, asked: Mapping[str, str]) -> object:
 
 
 async def _expose(node: LocalNode, _: Mapping[str, str]) -> object:
-    from swarmlet.agent.exposure import exposed, write_exposed
+    from swarmlet.network.check.exposure import exposed, write_exposed
 
     return write_exposed(await exposed(node.standalone.network, node.standalone.table.records()))
 

@@ -14,11 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.agent.cards import is_own
-from swarmlet.agent.container import TASK_ID
-from swarmlet.agent.ids import task_of
-from swarmlet.agent.standalone.errors import Forbidden, NoSuch, not_connected
-from swarmlet.agent.standalone.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
+from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Handler, Route
 from swarmlet.api.calls.exchange import (
@@ -69,10 +65,14 @@ from swarmlet.api.convert.standalone_network import (
 )
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
 from swarmlet.cluster.session import Kind, NetworkView
+from swarmlet.engine.errors import Forbidden, NoSuch, not_connected
+from swarmlet.engine.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
+from swarmlet.engine.taskids import task_of
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import Conflicting, ControlError, NotFound, Unavailable
 from swarmlet.model import Role
 from swarmlet.model.subnets import length_of
+from swarmlet.network.interfaces import is_own
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.waiting import Turns
 

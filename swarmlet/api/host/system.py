@@ -12,14 +12,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.cards import advice_for_lost
-from swarmlet.agent.container import LABEL_PREFIX, TASK_ID
-from swarmlet.agent.disk import advice_for, disk_fault
-from swarmlet.agent.ids import dotted, is_by_key
-from swarmlet.agent.memory import memory_bytes
-from swarmlet.agent.standalone.networks import POOLS
-from swarmlet.agent.vendordevices import FOLDERS as CDI_FOLDERS
-from swarmlet.agent.vendordevices import read_registry
+from swarmlet.agent.taskconfig import LABEL_PREFIX, TASK_ID
 from swarmlet.api.backend import Event, LocalNode, LocalState
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -44,12 +37,19 @@ from swarmlet.api.calls.router import API_VERSION, API_VERSION_MIN, DOCKER_VERSI
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.cdifiles import FOLDERS as CDI_FOLDERS
+from swarmlet.engine.cdifiles import read_registry
+from swarmlet.engine.host import advice_for, disk_fault
+from swarmlet.engine.networks.addressing import POOLS
+from swarmlet.engine.taskids import dotted, is_by_key
 from swarmlet.images import proxies
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY
 from swarmlet.model import ARCHITECTURES, Role
+from swarmlet.network.interfaces import advice_for_lost
 from swarmlet.runtime import mounttable
 from swarmlet.runtime.mounttable import read_mountinfo
+from swarmlet.util.hostmemory import memory_bytes
 from swarmlet.util.waiting import wait_in_crowd
 
 #: The leader's time to send its counts for `info`, which must answer also without a leader.

@@ -10,14 +10,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.errors import BadVolume
 from swarmlet.agent.replicavolumes import belongs_to
-from swarmlet.agent.standalone.errors import Conflict, Invalid, NoSuch
-from swarmlet.agent.standalone.mounting import volume_in_place
-from swarmlet.agent.standalone.records import VolumeRecord
-from swarmlet.agent.standalone.servers import touch
-from swarmlet.agent.standalone.volumefill import is_empty, settle
-from swarmlet.agent.volumeoptions import DRIVER, check_driver, masked
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import (
@@ -43,8 +36,15 @@ from swarmlet.api.host.departing import wait_departed
 from swarmlet.api.host.prunefilters import may_prune, tell_prune
 from swarmlet.api.host.turns import in_turns
 from swarmlet.docker.times import timestamp
+from swarmlet.engine.errors import Conflict, Invalid, NoSuch
+from swarmlet.engine.records import VolumeRecord
+from swarmlet.engine.volumes.fileservers import touch
+from swarmlet.engine.volumes.mounts import volume_in_place
+from swarmlet.engine.volumes.options import DRIVER, check_driver, masked
+from swarmlet.engine.volumes.populate import is_empty, settle
 from swarmlet.fields.reader import Fields
 from swarmlet.runtime.diskusage import measure_trees
+from swarmlet.util.unusable import BadVolume
 
 FILTERS = ("dangling", "driver", "label", "name")
 #: The label by which Docker marks a volume that nobody has named.
@@ -144,7 +144,7 @@ async def remove_volume(call: Call) -> Answer:
 
 async def send_volume(call: Call) -> Answer:
     """Its files as a tar, as they were at one moment. `pause` allows a long pause for that."""
-    from swarmlet.agent.standalone.backups import send_backup  # loaded only for a copy
+    from swarmlet.engine.volumes.backup import send_backup  # loaded only for a copy
 
     if not call.request.query.flag("stale"):
         await _refuse_stale_copy(call.node, call.params["name"])
@@ -205,7 +205,7 @@ async def receive_volume(call: Call) -> Answer:
 
 async def _receive_volume(call: Call) -> Response:
     """Make the volume of a tar. One that holds something is left alone."""
-    from swarmlet.agent.standalone import archives
+    from swarmlet.engine.files import archives
 
     name, engine = call.params["name"], call.node.standalone
     is_new = await trio.to_thread.run_sync(engine.volumes.find, name) is None

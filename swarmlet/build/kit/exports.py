@@ -15,10 +15,10 @@ from typing import IO, Any
 
 import trio
 
-from swarmlet.agent.standalone.archives import Send, go_mode
 from swarmlet.build.kit.files import DATA, FIN, REQUEST, STAT
 from swarmlet.build.kit.protocol import session
 from swarmlet.build.kit.sessions import Client
+from swarmlet.engine.files.archives import Send, go_mode
 from swarmlet.grpc.connection import Call, Connection
 from swarmlet.images.manifest import describe
 from swarmlet.images.reference import Digest

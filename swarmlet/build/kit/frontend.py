@@ -6,9 +6,9 @@ import csv
 import re
 from collections.abc import Iterator, Mapping
 
-from swarmlet.agent.standalone.records import is_group
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
+from swarmlet.engine.records import is_group
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.images.manifest import Platform, read_platforms
 from swarmlet.model import Ulimit

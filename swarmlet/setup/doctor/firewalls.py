@@ -19,7 +19,7 @@ from overlay.hostbridges import named_links
 from overlay.naming import Naming
 from overlay.nftables import LEGACY_TABLES, Nft, open_nft
 from overlay.rtnetlink import NetlinkSocket
-from swarmlet.agent.cards import source_toward
+from swarmlet.network.interfaces import source_toward
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, feature
 from swarmlet.setup.doctor.iptables import Packet, Table
 from swarmlet.util.records import dataclass
@@ -28,7 +28,7 @@ WHY = "the traffic between nodes, from containers to the outside, and to publish
 #: The ports after the node's own are WireGuard's: two for encrypted networks, one for detours.
 WIREGUARD_PORTS = 3
 ELSEWHERE = ip_address("192.0.2.1")  # RFC 5737
-#: Clients of IPv6 are redirected to ports that the kernel chooses (agent/sixports.py), which no
+#: Clients of IPv6 are redirected to ports that the kernel chooses (network/ipv6proxy.py), which no
 #: command of ufw can name. firewalld has such a rule by itself.
 UFW_REDIRECTED = "-A ufw6-before-input -m conntrack --ctstate DNAT -j ACCEPT"
 #: For the lock of iptables-legacy, which another program may hold.

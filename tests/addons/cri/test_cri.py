@@ -19,9 +19,9 @@ from swarmlet.addons.cri.records import (
 from swarmlet.addons.cri.spdy import BadFrame, Data, Opened, Session
 from swarmlet.docker.podlabels import CONFIG, KIND
 from swarmlet.fields.errors import SpecError
+from tests.engine.box import box
 from tests.lab import Host, eventually
 from tests.lab.host import Running
-from tests.standalone.box import box
 
 KUBELET = Path(__file__).parent / "kubelet.py"
 

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from tests.addons.cri.test_cri import serve
+from tests.engine.box import box
 from tests.lab import Host, eventually
-from tests.standalone.box import box
 
 PROGRAMS = Path(__file__).parents[3] / "build/kubernetes/bin"
 CLUSTER = Path(__file__).with_name("cluster.py")

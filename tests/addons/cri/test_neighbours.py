@@ -10,9 +10,9 @@ import pytest
 from swarmlet.addons.cri.images import Images
 from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.records import write_container, write_sandbox
-from swarmlet.agent.building import as_image
 from swarmlet.api.convert.create import read_create
 from swarmlet.api.host import disk
+from swarmlet.engine.spec import as_image
 from swarmlet.grpc.connection import Status
 from tests.agent.test_one_description import IMAGE
 

@@ -22,9 +22,9 @@ from swarmlet.api.asking import Daemon
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.grpc.connection import Code, Status
 from tests.addons.cri.test_runtime import POD
+from tests.engine.box import box
 from tests.lab import eventually, silent
 from tests.lab.host import enter
-from tests.standalone.box import box
 
 pytestmark = pytest.mark.level5
 

@@ -13,11 +13,11 @@ from swarmlet.addons.cri import runtime
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import LOCALHOST, MESSAGES, Namespaced
 from swarmlet.addons.cri.records import config_of
-from swarmlet.agent.building import capabilities_of
-from swarmlet.agent.hostfiles import resolv_conf
-from swarmlet.agent.standalone.names import is_name
 from swarmlet.api.client import Refused
 from swarmlet.api.convert.create import read_create
+from swarmlet.engine.hostfiles import resolv_conf
+from swarmlet.engine.names import is_name
+from swarmlet.engine.spec import capabilities_of
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Status
 

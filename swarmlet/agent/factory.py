@@ -1,0 +1,315 @@
+"""Creates the containers of a task from its assignment and from what the host has."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+from swarmlet.agent import replicavolumes, taskvolumes, templates
+from swarmlet.agent import taskconfig as containers
+from swarmlet.agent.images import Images, UnpackedImage
+from swarmlet.agent.lifecycle import Phase
+from swarmlet.agent.readyports import ReadyPorts, doors_of
+from swarmlet.agent.task import LocalTask, Part
+from swarmlet.agent.templates import Place
+from swarmlet.cluster.assignment import Assignment
+from swarmlet.cluster.session import Kind, NetworkView, PayloadView, ServiceView, TaskAssignment
+from swarmlet.engine.devices import device_paths, handed_to
+from swarmlet.engine.errors import Invalid
+from swarmlet.engine.health.probes import gate_of
+from swarmlet.engine.hostfiles import read_host_files
+from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
+from swarmlet.engine.volumes.fileservers import touch, wait_for_servers, with_local_paths
+from swarmlet.engine.volumes.store import Volumes
+from swarmlet.images.config import ImageConfig
+from swarmlet.images.errors import ImageError
+from swarmlet.model import ACCESS, HOST_NETWORK, Desired, Mount, MountType, PortConfig
+from swarmlet.model.localvolumes import is_of_one_node
+from swarmlet.network.controller import HostNetwork
+from swarmlet.network.host import check_protocols
+from swarmlet.runtime.state import ContainerState
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.unusable import UnusableTemplate
+from swarmlet.util.waiting import FairTurns
+
+logger = logging.getLogger(__name__)
+
+RESOLVER_ADDRESS = "127.0.0.11"
+#: Containers that are made at a time, and seconds after which a slow one lets the next begin.
+MAKING_AT_ONCE, MAKING_TURN = 8, 1.0
+
+
+class ContainerFactory:
+    def __init__(
+        self,
+        supervisor: Supervisor,
+        images: Images,
+        place: Place,
+        volumes: Volumes,
+        network: HostNetwork,
+        assignment: Callable[[], Assignment],
+    ) -> None:
+        self._supervisor = supervisor
+        self._images = images
+        self._place = place
+        self._volumes = volumes
+        self._network = network
+        self._assignment = assignment
+        self._choosing = trio.Lock()
+        self._renaming = trio.Lock()
+        # One thread: with many, the loop would wait for Python's lock behind each of them.
+        self._templating = FairTurns(1)
+        self._turns = FairTurns(MAKING_AT_ONCE)
+        self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
+
+    async def fill_in(self, task: TaskAssignment) -> TaskAssignment:
+        """With the task's words in its templates. Raises UnusableTemplate."""
+        if not templates.has_templates(task.template):
+            return task
+        async with self._templating.take(task.service):
+            return await trio.to_thread.run_sync(self._filling(task))
+
+    def _filling(self, task: TaskAssignment) -> Callable[[], TaskAssignment]:
+        on_host = task.template.network_mode == HOST_NETWORK
+        address = self._place.address() if on_host else self._address_of(task)
+        return partial(templates.fill_in, task, self._place, address=address, lenient=True)
+
+    async def pass_volumes_to_replica(self, entry: LocalTask) -> None:
+        """Keep the anonymous volumes of a task that was started when they still went with it."""
+        task = entry.task
+        if task is None or not task.keeps_volumes or entry.progress.phase is Phase.ENDED:
+            return
+        holders: list[tuple[TaskAssignment, LocalTask | Part]] = [(task, entry)]
+        made = (one for one in task.template.companions if one.name in entry.parts)
+        holders += ((containers.part_of(task, one, "host"), entry.parts[one.name]) for one in made)
+        for part, holder in holders:
+            if replicavolumes.of_task_alone(part, holder.config):
+                async with self._renaming:
+                    assert holder.config is not None
+                    rename = partial(replicavolumes.take_over, part, holder.config, self._volumes)
+                    holder.config = await trio.to_thread.run_sync(rename)
+
+    async def claim_volumes(self, entry: LocalTask) -> None:
+        """Keep the task's volumes from being removed while it is to run, and note its data."""
+        task = entry.task
+        if task is None or task.desired > Desired.RUNNING or entry.progress.phase is Phase.ENDED:
+            self._volumes.claims.pop(entry.id, None)
+            return
+        # Those that an image asks for are known only once a container was made.
+        configs = [entry.config, *(part.config for part in entry.parts.values())]
+        points = [point for config in configs if config for point in config.mounts]
+        if any(container.mounts for container in task.template.containers):
+            mounting = task.template.changed_containers(
+                lambda container: replace(container, env=(), command=(), args=(), hostname="")
+            )
+            with suppress(UnusableTemplate):  # its start will say so
+                points += containers.points_of(self._filling(replace(task, template=mounting))())
+        points = [point for point in points if point.kind is MountKind.VOLUME]
+        names = {point.source for point in points}
+        if names and names != self._volumes.claims.get(entry.id):
+            self._volumes.claims[entry.id] = names
+            entry.data = await trio.to_thread.run_sync(self._data_among, entry.id, points)
+            entry.is_told = False  # the report of its replica goes by these
+
+    def _data_among(self, task: str, points: Iterable[MountPoint]) -> frozenset[str]:
+        """The volumes that outlive *task* and hold data that no other node has. Blocks.
+
+        A volume that was created by hand may be an NFS share, though the service only names it.
+        """
+
+        def is_local(point: MountPoint) -> bool:
+            record = self._volumes.find(point.source)
+            return is_of_one_node(point.volume_options or (record.options if record else {}))
+
+        written = (point for point in points if not point.read_only or ACCESS in point.labels)
+        return frozenset(one.source for one in written if task not in one.source and is_local(one))
+
+    async def image_of(self, task: TaskAssignment, tell: Callable[[str], None]) -> UnpackedImage:
+        """*tell* hears how far it is. Raises ImageError."""
+        image, policy = task.template.container.image, task.template.container.pull_policy
+        # The leader says what a name means: only an image with a digest is kept from `rmi`.
+        return await self._images.ensure(
+            image, task.registry_auth, ask_registry=policy != "never", by_name=False, tell=tell
+        )
+
+    async def recall_image(self, task: TaskAssignment) -> UnpackedImage:
+        """Of an adopted container; an empty one if its name is gone: the spec's checks hold."""
+        try:
+            return await self.image_of(task, lambda _: None)
+        except ImageError as exc:
+            logger.warning("image not recalled task=%s reason=%s", task.id, exc)
+            return UnpackedImage("", ImageConfig(architecture=""), ())
+
+    def recall(self, task: TaskAssignment, state: ContainerState) -> ContainerConfig:
+        """From what an earlier daemon made the container of *state*."""
+        try:
+            config = containers.recall(task, self._place, self._images.config, state.spec)
+            return replace(config, mounts=taskvolumes.as_mounted(config.mounts, state))
+        except Exception as exc:
+            # The image is gone, say: `inspect` shows less, and the container runs on.
+            level = logging.WARNING if state.exit is None else logging.DEBUG
+            logger.log(level, "configuration not recalled id=%s reason=%s", state.id, exc)
+            return containers.config_in(state.spec)
+
+    async def host_of(self, task: TaskAssignment, netns: str, partner: int = 0) -> containers.Host:
+        """What the task's container learns of this host. *partner* is a process of its task."""
+        asked = task.template.container
+        host = containers.Host(
+            node=self._place.node,
+            node_name=self._place.name,
+            volumes=str(self._volumes.folder),
+            netns=netns,
+            resolver=RESOLVER_ADDRESS,
+            files=await trio.to_thread.run_sync(read_host_files),
+            address=self._address_of(task) or self._other_address_of(task),
+            host_gateway=str(self._network.gateway[1]),
+            payloads=await self._payloads_of(task),
+            users_refused=self._supervisor.users_refused(asked.runtime),
+            runtime=self._supervisor.programs.find(asked.runtime),
+            published=self.published_of(task),
+            partner=partner,
+        )
+        wishes = [mount for one in task.template.containers for mount in one.mounts]
+        if host.users_refused or asked.userns or not wishes:
+            return host
+        mounts = containers.mounts_of(task, host)
+        refused = await taskvolumes.users_refused_by(
+            wishes, mounts, self._volumes, self._supervisor.host
+        )
+        return replace(host, users_refused=refused)
+
+    async def announce(self, task: TaskAssignment, image: UnpackedImage) -> None:
+        """Not one that has a check to pass first, as in Docker; a companion may bring one."""
+        own = task.template.container
+        is_checked = containers.healthcheck_of(own, image.config) or gate_of(own).is_closed
+        is_due = task.endpoints and task.desired is Desired.RUNNING
+        if is_due and not (is_checked or task.template.companions):
+            await self._network.announce(task.id)
+
+    async def attach(self, task: TaskAssignment, host: containers.Host) -> str:
+        """Make the task's network: its own root's, where the task has users of its own."""
+        if mode := task.template.network_mode:
+            return "host" if mode == HOST_NETWORK else "private"
+        async with self._network.turns.take(task.service):
+            if containers.users_of(task.template, host.users_refused) == "host":
+                return await self._network.attach(task.id)
+            async with self._supervisor.new_network() as namespace:
+                return await self._network.attach(task.id, namespace)
+
+    async def in_turn(self, task: TaskAssignment, work: Callable[[], Awaitable[None]]) -> None:
+        """Tasks that failed together come back together: no other start waits for them all."""
+        await self._turns.begin(task.service, work, MAKING_TURN)
+
+    async def make(
+        self,
+        id_: str,
+        task: TaskAssignment,
+        image: UnpackedImage,
+        host: containers.Host,
+        lender: ContainerState | None = None,
+    ) -> ContainerConfig:
+        """Make the container *id_* up to its start. Raises UnusableTemplate, RuntimeFailure, …
+
+        It may use the devices of the *lender*, which does not start until this one has ended.
+        """
+        check_protocols((port.target, port.protocol) for port in self.published_of(task))
+        config = containers.configure(task, image.config, host)
+        own, declared = task.template.container, image.config.volumes
+        secret_texts = containers.secret_texts(own, host)
+        asked = list(own.mounts)
+        more: list[MountPoint] = []
+        if declared:
+            view = await trio.to_thread.run_sync(taskvolumes.view_of, image.layers, self._volumes)
+            more = await trio.to_thread.run_sync(taskvolumes.plan, id_, task, declared, view)
+            config = replace(config, mounts=(*config.mounts, *more))
+            asked += [Mount(type=MountType.VOLUME, target=point.target) for point in more]
+        if config.devices or config.privileged:
+            paths = device_paths(config)
+            await wait_for_servers(paths)
+            lent = _devices_of(lender) if lender else []
+            chooses = not all(request.is_node for request in config.devices)
+            try:
+                async with self._choosing if chooses else nullcontext():
+                    handed = await touch(paths, partial(handed_to, config, self._taken(), lent))
+                    self._chosen[id_] = handed.own
+            except Invalid as exc:
+                advice = "keep the service to nodes that have it with a constraint"
+                raise UnusableTemplate(f"{exc}; {advice}") from None
+            host = replace(host, handed=handed)
+        try:
+            whole = host.handed.added_to(config)
+            spec = containers.build(task, whole, image.layers, host, id_=id_, image_id=image.id)
+            if asked:
+                await taskvolumes.fill_volumes(asked, spec, self._volumes, id_)
+            spec = await with_local_paths(spec, self._supervisor.run_dir)
+            await self._supervisor.create(id_, spec, secret_texts=secret_texts)
+        except Exception:
+            # Without a manager the task is tried again and again, each time with new volumes.
+            self._volumes.leave(id_)
+            if not task.keeps_volumes:
+                await taskvolumes.remove_unused(self._volumes, (p.source for p in more))
+            raise
+        finally:
+            self._chosen.pop(id_, None)
+            self._volumes.leave(id_)
+        return config
+
+    def published_of(self, task: TaskAssignment) -> tuple[PortConfig, ...]:
+        """The ports of *task* that clients come to, in either mode."""
+        service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
+        return (*task.ports, *(service.ports if service is not None else ()))
+
+    def doors_of(self, task: TaskAssignment, image: UnpackedImage) -> ReadyPorts | None:
+        """What must be listened on before clients are sent to *task*; None: none are sent."""
+        if not task.endpoints:
+            return None
+        service = self._assignment().find(Kind.SERVICE, task.service, ServiceView)
+        usual = service.listens if service is not None else 0
+        return doors_of(self.published_of(task), image.config.exposed_ports, usual)
+
+    def _taken(self) -> set[str]:
+        """Devices that tasks have for themselves, or will have."""
+        return {name for names in self._chosen.values() for name in names} | {
+            name
+            for state in self._supervisor.containers.values()
+            if state.exit is None
+            for name in _devices_of(state)
+        }
+
+    async def _payloads_of(self, task: TaskAssignment) -> dict[str, bytes]:
+        container, assignment = task.template.container, self._assignment()
+        wanted = [(Kind.SECRET, reference.id) for reference in container.secrets]
+        wanted += [(Kind.CONFIG, reference.id) for reference in container.configs]
+        found = [assignment.find(kind, id_, PayloadView) for kind, id_ in wanted]
+        payloads = {payload.id: payload for payload in found if payload is not None}
+        fill = partial(templates.contents, task, self._place, payloads)
+        if not any(payload.is_template for payload in payloads.values()):
+            return fill()
+        async with self._templating.take(task.service):
+            return await trio.to_thread.run_sync(fill)
+
+    def _address_of(self, task: TaskAssignment) -> str:
+        """The address of the task's own name: on the first network that is not the ingress."""
+        for endpoint in task.endpoints:
+            network = self._assignment().find(Kind.NETWORK, endpoint.network, NetworkView)
+            if network is not None and not network.ingress:
+                return endpoint.address
+        return ""
+
+    def _other_address_of(self, task: TaskAssignment) -> str:
+        """Of a task without such a network: where its published ports arrive, or its way out.
+
+        Java, Erlang and sudo look up their host's name, and fail or wait if it has no address.
+        """
+        if task.endpoints:
+            return task.endpoints[0].address
+        return str(self._network.gateway_address_of(task.id) or "")
+
+
+def _devices_of(state: ContainerState) -> list[str]:
+    return [name for name in state.spec.annotations.get(containers.DEVICES, "").split(",") if name]

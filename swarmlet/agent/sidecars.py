@@ -1,0 +1,403 @@
+"""The sidecars and init containers of a task, which start before it and end after it.
+
+Those that come first are started before the task's own container. Each has to end well or, if it is
+a side car, to pass its start check. The others are started after it, because they may share its
+namespaces. One that ends is started again by itself. When the task's own container has ended all of
+them are ended, and another attempt at the task makes new ones.
+
+A job is done when those have ended too that end by themselves (TaskTemplate.awaited). Such a one is
+not started again: if it fails, so does the task, and that is tried again as a whole.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+from swarmlet.agent import taskconfig as containers
+from swarmlet.agent.exited import ExitedContainers
+from swarmlet.agent.factory import ContainerFactory
+from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
+from swarmlet.agent.readiness import note_readiness, recall_checks
+from swarmlet.agent.task import LocalTask, Part
+from swarmlet.cluster.session import TaskAssignment
+from swarmlet.engine.health.checker import Health, HealthLog, is_ending
+from swarmlet.engine.health.config import as_asked
+from swarmlet.engine.health.probes import Gate, Probes, gate_of
+from swarmlet.engine.hooks import is_running, run_after_start, stop_politely
+from swarmlet.engine.taskids import attempt_of, companion_id
+from swarmlet.model import Companion, RestartCondition, RestartPolicy
+from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.boundary import Boundary
+from swarmlet.util.unusable import UnusableTemplate
+from swarmlet.util.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+#: How a companion that ended is started again: soon, and with longer and longer pauses.
+RESTARTS = RestartPolicy(delay=1.0)
+#: Seconds after which what was wrong with it before is not shown any more.
+SETTLED_SECONDS = 10.0
+
+
+class Sidecars:
+    """*why* puts a failure into words (Worker._why), *tell* reports what is new of a task."""
+
+    def __init__(
+        self,
+        supervisor: Supervisor,
+        making: ContainerFactory,
+        remains: ExitedContainers,
+        boundary: Boundary,
+        *,
+        why: Callable[[str, BaseException], str],
+        tell: Callable[[LocalTask], None],
+    ) -> None:
+        self._supervisor = supervisor
+        self._making = making
+        self._remains = remains
+        self._boundary = boundary
+        self._why = why
+        self._tell = tell
+        self._probed = Bell()  # the gate of some companion has changed
+
+    async def begin(
+        self, entry: LocalTask, task: TaskAssignment, tell: Callable[[str], None]
+    ) -> None:
+        """Start what comes before the task's own container, which is made already.
+
+        If one does not end well, the task has ended as that did. What an earlier daemon has begun
+        goes on: it may be in the middle of a database's migration.
+        """
+        if not self.have_begun(entry, entry.progress.attempt):
+            await self.clear(entry)
+        async with trio.open_nursery() as side_cars:
+            for companion in (one for one in task.template.companions if one.init):
+                if self._supervisor.state_of(entry.container) is None:
+                    break  # a user has removed it: this goes on when it is made again
+                tell(f"starting {companion.name}")
+                states = self._recall(entry, task, companion)
+                if not states or states[-1].status is Status.CREATED:
+                    with self._boundary.handling(entry.key):  # not while it is only waited for
+                        await self._start(entry, task, companion)
+                elif states[-1].exit is None:
+                    await self._after_start(entry, companion)
+                if companion.is_awaited:
+                    tell(f"{companion.name} runs first")
+                    if not await self._ends_well(entry, companion):
+                        break
+                else:
+                    side_cars.start_soon(self._keep_one, entry, task, companion)
+                    await self._wait_started(entry.parts[companion.name], companion)
+            side_cars.cancel_scope.cancel()  # keep() takes them over
+        self.expect(entry, task)
+
+    async def _ends_well(self, entry: LocalTask, companion: Companion) -> bool:
+        container = entry.parts[companion.name].container
+        await self._supervisor.wait(container)
+        ended = entry.exit_of(self._supervisor.state_of(container))
+        if not ended.succeeded:
+            entry.log_tail = await self._remains.tail(container)
+            entry.progress = replace(entry.progress, phase=Phase.EXITED, exit=ended)
+            reason = ended.text.removeprefix("task: ")
+            entry.exit_code, entry.error = ended.code, f"container {companion.name}: {reason}"
+            entry.changed_at = time.time()
+            self._tell(entry)
+        return ended.succeeded
+
+    async def _wait_started(self, part: Part, side_car: Companion) -> None:
+        """What follows may need it, as a migration needs the proxy to its database."""
+        while as_asked(side_car.container.start_check) and not part.gate.has_started:
+            await self._probed.wait()
+
+    def have_begun(self, entry: LocalTask, attempt: int) -> bool:
+        """Whether there are any of that *attempt* at the task."""
+        return any(attempt_of(state.id) == attempt for state in self._of(entry))
+
+    def _recall(
+        self, entry: LocalTask, task: TaskAssignment, companion: Companion
+    ) -> list[ContainerState]:
+        """Return a companion's containers; take over the last if an earlier daemon made it."""
+        states = self._of(entry, companion.name)
+        if states and (part := entry.parts[companion.name]).container != states[-1].id:
+            state = states[-1]
+            view = containers.part_of(task, companion, _users_of(state))
+            part.container, part.config = state.id, self._making.recall(view, state)
+            part.restarts = len(states) - 1
+            recall_checks(self._supervisor, part, state)  # it may have ended since
+            self.expect(entry, task)
+        return states
+
+    def expect(self, entry: LocalTask, task: TaskAssignment) -> None:
+        """The task is not ready while one of its containers is yet to be started, or again."""
+        for one in task.template.companions:
+            states = self._of(entry, one.name)
+            if states and states[-1].exit is not None:
+                is_due = _is_started_again(task, one, entry.exit_of(states[-1]))
+            else:
+                is_due = not states or states[-1].status is Status.CREATED
+            if is_due and not one.is_awaited:
+                entry.parts.setdefault(one.name, Part()).health = HealthLog(Health.STARTING)
+
+    async def keep(self, entry: LocalTask, task: TaskAssignment) -> None:
+        """Keep those running that live beside the task's own container, until cancelled.
+
+        When that has ended well, return as soon as those have ended that the task waits for.
+        """
+        async with trio.open_nursery() as nursery:
+            async with trio.open_nursery() as awaited:
+                for companion in task.template.companions:
+                    if not companion.is_awaited:
+                        ends = companion in task.template.awaited
+                        place = awaited if ends else nursery
+                        place.start_soon(self._keep_one, entry, task, companion)
+            if not self._has_ended(entry, entry.container):
+                await trio.sleep_forever()
+            nursery.cancel_scope.cancel()
+
+    def go_on(self, entry: LocalTask, task: TaskAssignment, container: str) -> bool:
+        """Whether the task goes on without its own *container*, which has ended well."""
+        return self._has_ended(entry, container) and any(
+            not states or states[-1].exit is None
+            for states in (self._of(entry, one.name) for one in task.template.awaited)
+        )
+
+    def failed(self, entry: LocalTask, task: TaskAssignment) -> ContainerState | None:
+        """A container that the task waits for, at its start or its end, and that has failed."""
+        among = (c for c in task.template.companions if c.is_awaited or c in task.template.awaited)
+        found = (state for one in among for state in self._of(entry, one.name))
+        return next((one for one in found if one.exit and not entry.exit_of(one).succeeded), None)
+
+    def _has_ended(self, entry: LocalTask, container: str) -> bool:
+        state = self._supervisor.state_of(container)
+        return state is not None and state.exit is not None and entry.exit_of(state).succeeded
+
+    async def end(self, entry: LocalTask) -> None:
+        """Stop all that run; last the side cars that came first, each after all that followed."""
+        side_cars = [one for one in _companions_of(entry) if one.init and not one.is_awaited]
+        await self._end(entry, [one for one in _companions_of(entry) if one not in side_cars])
+        for one in reversed(side_cars):
+            await self._end(entry, [one])
+
+    async def end_dependent(self, entry: LocalTask, task: TaskAssignment) -> None:
+        """Stop those that the kernel would kill when the task's own container ends."""
+        if "pid" in task.template.shares:
+            await self._end(entry, [one for one in task.template.companions if not one.init])
+
+    async def _end(self, entry: LocalTask, companions: Sequence[Companion]) -> None:
+        if not companions:
+            return
+        async with trio.open_nursery() as nursery:
+            for one in companions:
+                for state in self._of(entry, one.name):
+                    if state.status.alive:
+                        stop = partial(self._stop, one, state)
+                        nursery.start_soon(self._attempt, entry, one.name, stop)
+
+    async def _stop(self, companion: Companion, state: ContainerState) -> None:
+        hooks = companion.container.pre_stop
+        await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
+
+    async def keep_logs(self, entry: LocalTask) -> None:
+        """The task has ended: its companions are cleared away, too."""
+        for state in self._of(entry):
+            await self._remains.keep_log(entry, state.id)
+
+    async def remove_groups(self, entry: LocalTask) -> None:
+        """The task has ended and keeps its files, but needs no control groups."""
+        for state in self._of(entry):
+            await self._supervisor.table.remove_groups(state.id)
+
+    async def clear(self, entry: LocalTask) -> None:
+        """Remove all that there are, also of earlier attempts at the task."""
+        # The one that failed goes last: without it the next daemon would go on with the others.
+        failed = self.failed(entry, entry.task) if entry.task else None
+        for state in sorted(self._of(entry), key=lambda state: state is failed):
+            await self._remains.remove(state.id)
+        entry.parts.clear()
+
+    def _of(self, entry: LocalTask, name: str = "") -> list[ContainerState]:
+        """The containers of its companions, or of one of them, oldest first."""
+        made = (id_ for key, part in entry.parts.items() if name in ("", key) for id_ in part.made)
+        return [state for state in map(self._supervisor.state_of, made) if state is not None]
+
+    async def _attempt(
+        self, entry: LocalTask, name: str, work: Callable[[], Awaitable[object]]
+    ) -> bool:
+        """Do *work* on a companion; what fails with it is shown, but does not end the task."""
+        reason = ""
+        try:
+            await work()
+        except* Exception as failures:
+            reason = self._why(entry.key, failures)
+            logger.warning("companion failed task=%s name=%s reason=%s", entry.id, name, reason)
+            self._complain(entry, name, reason)
+        return not reason
+
+    def _complain(self, entry: LocalTask, name: str, reason: str) -> None:
+        """Say with the task what is wrong with a companion; "": nothing any more."""
+        beginning = f"container {name}: "
+        if reason or entry.error.startswith(beginning):
+            entry.error = f"{beginning}{reason}" if reason else ""
+            self._tell(entry)
+
+    async def _keep_one(self, entry: LocalTask, task: TaskAssignment, companion: Companion) -> None:
+        failures = 0
+        # The task is not ready while one of its containers is not there.
+        absent = HealthLog(Health.STARTING)
+        part = entry.parts.setdefault(companion.name, Part(health=absent))
+        while True:
+            states = self._recall(entry, task, companion)
+            state = states[-1] if states else None
+            if state is None or state.status is Status.CREATED:
+                if await self._attempt(
+                    entry, companion.name, partial(self._start, entry, task, companion)
+                ):
+                    failures = 0
+                    continue
+                failures += 1
+            elif state.exit is None:
+                if await self._attempt(
+                    entry, companion.name, partial(self._follow, entry, companion, state)
+                ):
+                    continue
+            elif not _is_started_again(task, companion, entry.exit_of(state)):
+                part.health, part.gate, part.owes_hooks = HealthLog(), Gate(), False
+                self._tell(entry)
+                return
+            else:
+                if state.started_at and state.exit.finished_at - state.started_at > LOCAL_WINDOW:
+                    part.restarts = 0
+                part.health, part.gate = absent, Gate()
+                text = entry.exit_of(state).text.removeprefix("task: ") or "ended"
+                self._complain(entry, companion.name, f"{text}; it is started again")
+                await trio.sleep(RESTARTS.delay_after(part.restarts))
+                part.restarts += 1
+                await self._forget(states[:-1])
+                if await self._attempt(
+                    entry, companion.name, partial(self._start, entry, task, companion)
+                ):
+                    continue
+                failures += 1
+            await trio.sleep(RESTARTS.delay_after(failures))
+
+    async def _forget(self, states: Sequence[ContainerState]) -> None:
+        """Remove the containers before the last one that ended, whose log tells why."""
+        for state in states:
+            await self._remains.remove(state.id)
+
+    async def _start(self, entry: LocalTask, task: TaskAssignment, companion: Companion) -> None:
+        own = self._supervisor.state_of(entry.container)
+        assert own is not None, "companions are made after the task's own container"
+        part = entry.parts.setdefault(companion.name, Part())
+        states = self._of(entry, companion.name)
+        # Of a job whose own container was faster there is nothing left to share but the network.
+        partner = 0 if companion.init or not own.status.running else own.pid
+        is_made = states and states[-1].status is Status.CREATED
+        if not is_made or part.partner != partner:
+            filled = await self._making.fill_in(task)
+            asked = next(c for c in filled.template.companions if c.name == companion.name)
+            view = containers.part_of(filled, asked, _users_of(own))
+            image = await self._making.image_of(view, lambda _: None)
+            # Of one process with its other namespaces: so they have one owner, too.
+            holder = partner
+            if entry.netns == "private" and own.status.alive:
+                holder = own.pid  # the network `none` has no file
+            netns = f"/proc/{holder}/ns/net" if holder and entry.netns != "host" else entry.netns
+            host = await self._making.host_of(view, netns, partner)
+            life = int(states[-1].id.rpartition(".")[2]) + 1 if states else 0
+            container = companion_id(entry.container, companion.name, life)
+            part.made = [*(state.id for state in states), container]
+            lender = own if companion.is_awaited else None
+            try:
+                part.config = await self._making.make(container, view, image, host, lender)
+            except RuntimeFailure, OSError:
+                if not partner or not await is_ending(self._supervisor, own.id):
+                    raise
+                await self._start(entry, task, companion)  # its namespaces went meanwhile
+                return
+            part.container, part.partner = container, partner
+            await self._remains.note_ends(entry, container)
+        checked = part.config is not None and as_asked(part.config.healthcheck) is not None
+        part.gate = Gate() if companion.is_awaited else gate_of(companion.container)
+        is_awaited = checked and not companion.is_awaited and not part.gate.is_closed
+        part.health = HealthLog(Health.STARTING if is_awaited else Health.NONE)
+        part.owes_hooks = bool(companion.container.post_start)
+        note_readiness(self._supervisor, entry)
+        try:
+            await self._supervisor.start(part.container)
+        except RuntimeFailure as failure:
+            if failure.step == "execute":  # its exit code says less
+                await self._remains.blame(entry, part.container, str(failure))
+            raise
+        self._tell(entry)
+        await self._after_start(entry, companion)
+
+    async def _after_start(self, entry: LocalTask, companion: Companion) -> None:
+        part = entry.parts[companion.name]
+        if not part.owes_hooks:
+            return
+        hooks = companion.container.post_start
+        if fault := await run_after_start(self._supervisor, part.container, hooks):
+            await self._remains.blame(entry, part.container, fault)
+            await self._supervisor.stop(part.container)
+            raise UnusableTemplate(f"container {companion.name}: {fault}")
+        if not (companion.is_awaited or is_running(self._supervisor, part.container)):
+            return  # _keep_one decides whether the task is ready without it
+        part.owes_hooks = False
+        note_readiness(self._supervisor, entry)
+        self._tell(entry)
+
+    async def _follow(self, entry: LocalTask, companion: Companion, state: ContainerState) -> None:
+        """Return when the container has ended; one that is not healthy any more is stopped."""
+        await self._after_start(entry, companion)  # if that was cut off
+        part = entry.parts[companion.name]
+        check = as_asked(part.config.healthcheck) if part.config is not None else None
+
+        def tell() -> None:
+            self._probed.ring()
+            self._complain(entry, companion.name, part.gate.error)
+            self._tell(entry)
+
+        async def look() -> None:
+            probes = Probes(self._supervisor, state, part.gate, tell)
+            health = partial(probes.follow_health, check, part.health, lambda _: self._tell(entry))
+            if not entry.cause_of(state.id).fault:
+                said = await probes.follow(companion.container, health)
+                await self._remains.blame(entry, state.id, f"unhealthy: {said}")
+            await self._stop(companion, state)
+
+        async def settle() -> None:
+            await trio.sleep(SETTLED_SECONDS)
+            self._complain(entry, companion.name, part.gate.error)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(settle)
+            nursery.start_soon(look)
+            await self._supervisor.wait(state.id)
+            nursery.cancel_scope.cancel()
+
+
+def _users_of(state: ContainerState) -> containers.Users:
+    return "host" if state.spec.namespaces.user == "host" else "private"
+
+
+def _companions_of(entry: LocalTask) -> tuple[Companion, ...]:
+    task = entry.task or entry.gone
+    assert task is not None, "an entry is made for a task"
+    return task.template.companions
+
+
+def _is_started_again(task: TaskAssignment, companion: Companion, ended: Exit) -> bool:
+    if companion in task.template.awaited:
+        return False
+    if companion.restart is RestartCondition.ON_FAILURE:
+        return not ended.succeeded
+    return companion.restart is RestartCondition.ANY

@@ -1,0 +1,203 @@
+"""What a node knows about one of its tasks: how far it has come, and what was observed."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass, field, replace
+
+import trio
+
+from swarmlet.agent.images import UnpackedImage
+from swarmlet.agent.lifecycle import Exit, Phase, Progress
+from swarmlet.agent.readyports import ReadyPorts
+from swarmlet.cluster.session import TaskAssignment
+from swarmlet.engine.health.checker import Health, HealthLog, SavedHealth
+from swarmlet.engine.health.probes import Gate
+from swarmlet.engine.notes import NO_CAUSE, Cause
+from swarmlet.engine.records import ContainerConfig
+from swarmlet.model import Desired, End, Observation, TaskId, TaskState
+from swarmlet.runtime.spec import Resources
+from swarmlet.runtime.state import ContainerState
+from swarmlet.util.waiting import Bell, wait_in_crowd
+
+
+@dataclass(slots=True)
+class Part:
+    """A companion of a task's container, as far as this host has come with it."""
+
+    container: str = ""
+    made: list[str] = field(default_factory=list)  # all its containers, oldest first
+    config: ContainerConfig | None = None  # None: not made yet, or not known
+    health: HealthLog = field(default_factory=HealthLog)
+    gate: Gate = field(default_factory=Gate)
+    restarts: int = 0
+    partner: int = 0  # the process whose namespaces it has; 0: none
+    owes_hooks: bool = False  # what is to be run after its start has not ended
+    noted: tuple[str, SavedHealth] | None = (
+        None  # the last note for the next daemon, and whose it is
+    )
+
+
+@dataclass(slots=True)
+class LocalTask:
+    """One task of this host. Owned by its loop; assign() only sets *task* and *gone*."""
+
+    id: TaskId
+    task: TaskAssignment | None
+    progress: Progress = field(default_factory=Progress)
+    reached: TaskState = TaskState.ACCEPTED
+    bell: Bell = field(default_factory=Bell)
+    interrupt: trio.CancelScope | None = None
+    image: UnpackedImage | None = None
+    refused: Resources | None = None  # limits that the kernel would not change to
+    netns: str = ""
+    container: str = ""
+    config: ContainerConfig | None = None  # of its containers; None: not made yet, or not known
+    message: str = "accepted"
+    error: str = ""
+    exit_code: int | None = None
+    log_tail: tuple[str, ...] = ()
+    ends: tuple[End, ...] = ()  # of the containers before this one
+    restarts_at: float = 0.0
+    pid: int = 0
+    health: HealthLog = field(default_factory=HealthLog)
+    gate: Gate = field(default_factory=Gate)
+    awaits: ReadyPorts | None = None  # not listened on yet, so no client is sent to it
+    listens: int | None = None  # as in Observation
+    held: float | None = None  # as in Observation
+    ready_since: float | None = None  # by Trio's clock
+    changed_at: float = 0.0
+    stopping: bool = False
+    causes: dict[str, Cause] = field(default_factory=dict)  # by container
+    is_told: bool = False  # to the managers
+    parts: dict[str, Part] = field(default_factory=dict)  # its companions, by name
+    owes_hooks: bool = False  # as in Part
+    noted: tuple[str, SavedHealth] | None = None  # as in Part
+    gone: TaskAssignment | None = None  # what *task* was before it left the assignment
+    has_files: bool = False  # it has ended, and more than its log was kept
+    data: frozenset[str] = frozenset()  # the node-local volumes that it writes to
+
+    @property
+    def key(self) -> str:
+        """What the boundary calls it."""
+        return f"task/{self.id}"
+
+    @property
+    def containers(self) -> list[str]:
+        """Its own, and the latest of each companion, as far as they are made."""
+        ids = self.container, *(part.container for part in self.parts.values())
+        return [id_ for id_ in ids if id_]
+
+    @property
+    def is_log_only(self) -> bool:
+        """Whether it has ended and keeps no files, nor an image under them."""
+        return self.progress.phase is Phase.ENDED and not self.has_files
+
+    @property
+    def ready(self) -> bool:
+        return self._is_open and self._is_well
+
+    @property
+    def _is_open(self) -> bool:
+        owes_hooks = self.owes_hooks or any(part.owes_hooks for part in self.parts.values())
+        return self.awaits is None and not owes_hooks
+
+    @property
+    def _is_well(self) -> bool:
+        containers: list[LocalTask | Part] = [self, *self.parts.values()]
+        return (
+            self.progress.phase is Phase.RUNNING
+            and not self.stopping
+            and all(
+                one.health.status in (Health.NONE, Health.HEALTHY)
+                and not one.gate.is_closed
+                and not self.cause_of(one.container).fault
+                for one in containers
+            )
+        )
+
+    def precedes(self, other: LocalTask) -> bool:
+        """Whether this task is being stopped, and *other* takes its slot and writes to its data."""
+        own, next_ = self.task or self.gone, other.task
+        if own is None or next_ is None or own.slot != next_.slot:
+            return False
+        is_stopped = self.task is None or own.desired > Desired.RUNNING
+        is_alive = self.progress.phase is not Phase.ENDED
+        return is_stopped and is_alive and not self._mounted.isdisjoint(other.data)
+
+    @property
+    def _mounted(self) -> set[str]:
+        configs = [self.config, *(part.config for part in self.parts.values())]
+        return {point.source for config in configs if config for point in config.mounts}
+
+    def is_news(self, task: TaskAssignment | None) -> bool:
+        """Whether its loop has to look at *task*, which is to take the place of the one here.
+
+        A look starts its checks again, and labels are only read when a container is made.
+        """
+        runs = self.progress.phase is Phase.RUNNING
+        if not runs or task is None or self.task is None or task.template.companions:
+            return True
+        return replace(self.task, service_labels=task.service_labels) != task
+
+    async def wait_news(self, rung: int) -> None:
+        """Return when the bell is beyond *rung*. A change of a service wakes all its tasks."""
+        await self.bell.wait_beyond(rung)
+        await wait_in_crowd()
+
+    def cause_of(self, container: str) -> Cause:
+        return self.causes.get(container, NO_CAUSE)
+
+    def exit_of(self, state: ContainerState | None) -> Exit:
+        """How one of its containers has ended; None: it has vanished."""
+        if state is None or state.exit is None:
+            return Exit(code=255, at=time.time())
+        exited, cause = state.exit, self.cause_of(state.id)
+        return Exit(
+            code=exited.code,
+            signal=exited.signal,
+            oom_killed=exited.oom_killed,
+            at=exited.finished_at,
+            lost=exited.lost or cause.with_host,
+            unseen=exited.unseen,
+            by_hand=cause.by_hand,
+            fault=cause.fault,
+            with_host=cause.with_host,
+        )
+
+    def _time_readiness(self, ready: bool, now: float) -> None:
+        """Keep for how long it was ready: a new leader judges a crash by that."""
+        if ready and self.ready_since is None:
+            self.ready_since = now
+        elif not ready and self.ready_since is not None and self.held is not None:
+            self.held, self.ready_since = max(self.held, now - self.ready_since), None
+
+    def observation(self, now: float | None = None) -> Observation:
+        """With *now*, by Trio's clock, a change of its readiness is timed first."""
+        is_well = self._is_well
+        ready = is_well and self._is_open
+        if now is not None:
+            self._time_readiness(ready, now)
+        return Observation(
+            state=self.reached,
+            at=self.changed_at,
+            message=self.message,
+            error=self.error,
+            exit_code=self.exit_code,
+            container=self.container,
+            pid=self.pid,
+            ready=ready,
+            attempt=self.progress.attempt,
+            log_tail=self.log_tail,
+            ends=self.ends,
+            restarts_at=self.restarts_at,
+            opening=is_well and not ready,
+            listens=self.listens,
+            held=self.held,
+        )
+
+
+def newer() -> Observation:
+    """What becomes of a task that this release cannot read."""
+    error = "task: it needs a newer release of swarmlet than this node has; update the node"
+    return Observation(state=TaskState.REJECTED, at=time.time(), error=error)

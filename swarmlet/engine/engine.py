@@ -1,0 +1,594 @@
+"""The engine's interface: Docker's verbs for the containers of this host.
+
+A shell; what containers do by themselves is in monitor.py. Every operation raises
+LocalError with Docker's status and a text that says what to do, or what the image store and the
+runtime raise. Operations on one container exclude each other where they must.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal as signals
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, nullcontext, suppress
+from dataclasses import replace
+from functools import cached_property, partial
+from typing import Any
+
+import trio
+
+from swarmlet.engine import recordfiles
+from swarmlet.engine.container import Attacher, Container, Exit, Phase
+from swarmlet.engine.devices import check_cpus, io_limits
+from swarmlet.engine.errors import Conflict, Invalid, LocalError, NoSuch, not_running
+from swarmlet.engine.files.rootfs import Subject
+from swarmlet.engine.images import choose_image, with_images_found
+from swarmlet.engine.lifecycle import Stage, Streak
+from swarmlet.engine.monitor import Monitor
+from swarmlet.engine.names import generate, new_id
+from swarmlet.engine.networks import addressing as nets
+from swarmlet.engine.records import (
+    Attachment,
+    ContainerConfig,
+    ContainerRecord,
+    Limits,
+    Restart,
+    RestartPolicy,
+    VolumeRecord,
+)
+from swarmlet.engine.spec import log_of, merge, resources_of
+from swarmlet.engine.state import EngineState
+from swarmlet.engine.volumes.mounts import check_sources, has_binds_to_fill, mounted, remove_volume
+from swarmlet.fields.errors import SpecError
+from swarmlet.images.config import ImageConfig
+from swarmlet.images.manifest import Platform
+from swarmlet.images.reference import Digest, Reference
+from swarmlet.network.controller import NetworkFailed
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.freezer import standing_still
+from swarmlet.runtime.logs.entries import Entries
+from swarmlet.runtime.logs.options import read_log
+from swarmlet.runtime.sessions import Session
+from swarmlet.runtime.spec import signal_number, validate_resources
+from swarmlet.runtime.state import ContainerState
+from swarmlet.util.unusable import BadVolume
+
+logger = logging.getLogger(__name__)
+
+#: Containers at once; each has a loop and a folder.
+CONTAINERS_MAX = 10_000
+#: Seconds that a forced removal waits for a killed process, which may hang in the kernel.
+KILL_PATIENCE = 10.0
+#: Signals after which no restart follows, for a container that names no stop signal.
+ENDING = {"SIGKILL", "SIGTERM", "SIGINT", "SIGQUIT"}
+
+
+class Engine(EngineState):
+    """Operations on the containers of the table. load() first, then run()."""
+
+    @cached_property
+    def loops(self) -> Monitor:
+        return Monitor(self)
+
+    async def load(self) -> None:
+        """Take over what an earlier daemon left. Before the network is opened."""
+        await trio.to_thread.run_sync(self.spares.refill)
+        await self.loops.load()
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Live with every container until cancelled, which leaves them running."""
+        await self.loops.run(task_status=task_status)
+
+    # Creating.
+
+    async def create(
+        self,
+        config: ContainerConfig,
+        *,
+        name: str = "",
+        platform: Platform | None = None,
+        awaits: bool = False,
+    ) -> Container:
+        """Make a container, which is not started.
+
+        If it *awaits* its networks, or the container whose network it shares, only its start needs
+        them.
+
+        Raises:
+            LocalError, UnusableTemplate: it cannot be as asked.
+            ImageError: the image is not here.
+        """
+        image = await choose_image(self.images, config.image, platform)
+        merged = merge(await with_images_found(self.images, config), image.config)
+        await check_sources(merged.mounts)
+        await self.starter.check_storage(merged)
+        # The last wait: from the checks on, no other call may come between.
+        of_swarm = await self._find_in_swarm(merged)
+        if len(self.table) >= CONTAINERS_MAX:
+            raise Conflict(f"{CONTAINERS_MAX} containers are here already: remove some first")
+        name = name.removeprefix("/")
+        if name:
+            self.check_name(name)
+        record = ContainerRecord(
+            id=new_id(self.rng),
+            name=name or generate(self.names_taken(), self.rng),
+            created_at=time.time(),
+            config=self._resolve(merged, of_swarm, awaits),
+            image=image.digest,
+            image_id=image.id,
+        )
+        self._check(record)
+        self.images.resolve(image.digest)  # it may have been removed meanwhile; from now on not
+        container = self.new(record, Stage.RESTING)
+        container.lock.acquire_nowait()  # a call that finds it by its name waits until it is whole
+        # The name is taken before the disk is asked: another call may want the same one.
+        self.table[record.id] = container
+        try:
+            if record.config.mounts:
+                for volume in await trio.to_thread.run_sync(self._make_volumes, record):
+                    self.publish("volume", "create", volume, {"driver": "local"})
+                container.record = record.changed(filled=await self.starter.fill_volumes(record))
+                await self._fill_binds(record)
+            await self.starter.write(container.record)
+        except BaseException:
+            self.table.pop(record.id, None)
+            container.move(Stage.REMOVING)
+            container.move(Stage.GONE)
+            with trio.CancelScope(shield=True):
+                await self.remove_files(record, volumes=True)
+            raise
+        finally:
+            container.lock.release()
+        self.loops.follow(container)
+        logger.info("local container created id=%s name=%s", record.id, record.name)
+        self.tell(container, "create")
+        return container
+
+    async def _fill_binds(self, record: ContainerRecord) -> None:
+        """Compose creates all containers, and then starts first one that may write there."""
+        with suppress(BadVolume, OSError):  # the start will say so
+            if await has_binds_to_fill(self.volumes, record):
+                async with mounted(self.volumes, record):
+                    await self.starter.fill_volumes(record, mounted=True)
+
+    async def _find_in_swarm(self, config: ContainerConfig) -> Mapping[str, Attachment]:
+        """Return the swarm's networks that *config* names. Raises LocalError."""
+        asked = (config.network, *(a.network for a in config.attachments))
+        return await self.overlays.find(self.networks.strangers(asked))
+
+    def _resolve(
+        self, config: ContainerConfig, swarm: Mapping[str, Attachment], awaits: bool
+    ) -> ContainerConfig:
+        """Put ids in the place of names, and add what other containers lend."""
+        config = replace(
+            config,
+            mounts=self.starter.all_mounts(config, lambda: new_id(self.rng)),
+            attachments=self.networks.resolve(config, swarm, awaits=awaits),
+        )
+        with suppress(NoSuch) if awaits else nullcontext():
+            config = replace(config, network=self.by_id(config.network))
+        ipc, pid, clock = map(self.by_id, (config.ipc, config.pid, config.time))
+        return replace(config, ipc=ipc, pid=pid, time=clock)
+
+    def _check(self, record: ContainerRecord) -> None:
+        """Refuse at creation what every start would refuse. Raises LocalError."""
+        try:
+            self.starter.check(record)
+        except SpecError as exc:
+            raise Invalid(str(exc)) from exc
+
+    def _make_volumes(self, record: ContainerRecord) -> list[str]:
+        if any(point.anonymous for point in record.config.mounts):
+            # Until the container is whole, only this record says whose the volumes are.
+            begun = record.changed(removing=True, removing_volumes=True)
+            recordfiles.keep(self.starter.place(record), begun)
+        return self.starter.make_volumes(record)
+
+    # Starting.
+
+    async def start(self, container: Container) -> bool:
+        """Start it; False if it runs already.
+
+        Raises:
+            StartFailed: with the reason, and a shell's exit code for it.
+            LocalError: it cannot be started as things are.
+        """
+        async with self.loops.hold(container, at_rest=True):
+            if container.phase is Phase.PAUSED:
+                raise Conflict("cannot start a paused container, try unpause instead")
+            if container.runs:
+                return False
+            container.streak = Streak()
+            container.record = container.record.changed(stopped=False, restarts=0)
+            self.boundary.release(container.key)
+            try:
+                await self.loops.start(container)
+            except LocalError:
+                if container.record.config.auto_remove:
+                    await self.loops.finish_removal(container, volumes=True)
+                raise
+            return True
+
+    # Stopping.
+
+    async def stop(
+        self, container: Container, *, signal: str = "", grace: float | None = None
+    ) -> bool:
+        """End it, and let it rest; False if it rested already."""
+        if not await self._let_rest(container):
+            return False
+        state, exits = container.state, container.exits  # only now: it may be a later run
+        if container.runs and state is not None:
+            by = signal_number(signal or state.spec.stop_signal)
+            self.tell(container, "kill", signal=str(by))
+            grace = state.spec.stop_grace if grace is None else _endless(grace)
+            container.kill_at = min(container.kill_at, trio.current_time() + grace)
+            if container.phase is Phase.PAUSED and by != signals.SIGKILL:
+                self.tell(container, "unpause")  # the supervisor does that, after the signal
+            with suppress(NoSuchContainer):
+                await self.supervisor.stop(container.id, signal or None, grace)
+        await container.wait_until(lambda: container.rests or container.exits > exits)
+        self.tell(container, "stop")
+        return True
+
+    async def _let_rest(self, container: Container) -> bool:
+        """From now on no restart is wanted; False if it rests."""
+        with container.stopping():
+            async with self.loops.hold(container):
+                if container.rests:
+                    return False
+                container.record = container.record.changed(stopped=True)
+                container.stays_until = 0.0
+                if container.stage is Stage.WAITING:
+                    await self.loops.rest(container)
+                else:
+                    await self.starter.store(container.record, asked=True)
+                return True
+
+    async def restart(
+        self, container: Container, *, signal: str = "", grace: float | None = None
+    ) -> None:
+        """Stop it if it runs, and start it."""
+        self.loops.refuse_if_halted()  # stopped by hand, it might not come back after the boot
+        with container.restarted():
+            had = container.record.ports or container.had_ports
+            with container.returning():
+                await self.stop(container, signal=signal, grace=grace)
+            container.had_ports = had
+            try:
+                await self.start(container)
+            finally:
+                container.had_ports = ()
+        self.tell(container, "restart")
+
+    async def kill(self, container: Container, signal: str) -> None:
+        """Send *signal*. One that means the end lets the container rest. Raises Conflict.
+
+        What waits for its next restart has no process to be told, and rests as well.
+        """
+        name, own = _signal_name(signal), container.record.config.stop_signal
+        ends = name in (("SIGKILL", _signal_name(own)) if own else ENDING)
+        if not (await self._let_rest(container) if ends else container.runs):
+            raise Conflict(
+                f"cannot kill container: {container.name}: container {container.id} is not running"
+            )
+        if not container.runs:
+            return
+        exits = container.exits
+        self.tell(container, "kill", signal=str(signal_number(name)))
+        await self.supervisor.kill(container.id, name)
+        if name == "SIGKILL":
+            await container.wait_until(lambda: container.rests or container.exits > exits)
+        elif ends and container.phase is Phase.PAUSED:
+            try:
+                await self.unpause(container)  # frozen, it could not act on the signal
+            except RuntimeFailure:
+                if container.phase is Phase.PAUSED:  # else it has ended, or another call was first
+                    raise
+
+    async def pause(self, container: Container) -> None:
+        if container.phase is not Phase.RUNNING:
+            raise not_running(container.name, container.phase)
+        await self.supervisor.pause(container.id)
+        container.bell.ring()
+        self.tell(container, "pause")
+
+    async def unpause(self, container: Container) -> None:
+        if container.phase is not Phase.PAUSED:
+            raise Conflict(f"container {container.name} is not paused")
+        await self.supervisor.unpause(container.id)
+        container.bell.ring()
+        self.tell(container, "unpause")
+
+    # Waiting and attaching.
+
+    def waiter(
+        self, container: Container, condition: str = "not-running"
+    ) -> Callable[[], Awaitable[int]]:
+        """Return what waits for *condition*, seen from now, and returns the exit code.
+
+        The conditions are not-running, next-exit and removed. As with Docker, the first also holds
+        at an end after which the container is started again.
+        """
+        end = container.next_exit
+        if condition == "not-running" and container.rests:
+            end = Exit(container.code)
+        conditions: dict[str, Callable[[], bool]] = {
+            "not-running": lambda: container.rests or end.code is not None,
+            "next-exit": lambda: end.code is not None,
+            "removed": lambda: False,  # nothing else ends a wait
+        }
+
+        async def wait() -> int:
+            await container.wait_until(conditions[condition])
+            return container.code if end.code is None or condition == "removed" else end.code
+
+        return wait
+
+    async def logs(
+        self, container: Container, *, follow: bool = False, **chosen: Any
+    ) -> AsyncGenerator[list[Entries]]:
+        """Return what its runs have written; with *follow*, also what the present one will.
+
+        *chosen* is read_pieces'. Raises NoSuch, Conflict, RuntimeFailure when nothing is kept.
+        """
+        # A start moves the log from the last run to the next.
+        await container.wait_until(lambda: container.stage is not Stage.STARTING)
+        if container.stage is Stage.GONE:
+            raise NoSuch("container", container.name)
+        if container.stage is Stage.REMOVING:  # clients look for these words
+            raise Conflict(f"container {container.name} is dead or marked for removal: no log")
+        chosen["aside"] = str(self.starter.saved_log(container.record).path)
+        if self.supervisor.state_of(container.id) is not None:
+            return self.supervisor.log_pieces(container.id, follow=follow, **chosen)
+        path = self.supervisor.table.place_of(container.id).log
+        return read_log(container.id, log_of(container.record, ""), path, **chosen)
+
+    async def attach(self, container: Container) -> Session:
+        """Return its streams: of the present run, or as soon as the next one is made.
+
+        Raises NoSuch when it is removed before.
+        """
+        if container.runs:
+            return await self.supervisor.attach(container.id)
+        attacher = Attacher(container)
+        try:
+            return await attacher.wait()
+        except BaseException:
+            await attacher.aclose()
+            raise
+
+    # Files.
+
+    @asynccontextmanager
+    async def files(self, container: Container, *, writes: bool = False) -> AsyncIterator[Subject]:
+        """Give access to the container's files. A removal does not wait, but ends it with NoSuch.
+
+        A container at rest is not started while a call writes, and only one call writes at a time.
+        """
+        container.require_record()
+        layers = await self.starter.layers(container.record.image)
+        async with self.image_mounts.in_place(container.record.config.mounts) as points:
+            async with self.loops.hold(container, at_rest=writes):
+                await trio.to_thread.run_sync(self.starter.view_place, container.record)
+                subject = self.starter.subject(container, layers, points)
+                visitor = container.admit(writes=writes)
+            try:
+                with visitor:
+                    async with mounted(self.volumes, container.record):
+                        if not container.record.started_at:
+                            await self.starter.fill_volumes(container.record, mounted=True)
+                        yield subject
+            finally:
+                container.part(visitor)
+        if visitor.cancelled_caught:
+            raise NoSuch("container", container.name)
+
+    @asynccontextmanager
+    async def still(self, container: Container) -> AsyncIterator[None]:
+        """Within the block its processes stand still, if it runs: a copy is of one moment."""
+        async with standing_still(self.supervisor, container.id, partial(self.tell, container)):
+            yield
+
+    def files_of_task(self, state: ContainerState) -> Subject:
+        """The files of a container that is a task's, if tasks.py finds them to be there."""
+        return self.starter.subject_of_task(state)
+
+    async def commit(
+        self,
+        base: str,
+        subject: Subject,
+        as_image: Callable[[ImageConfig], ImageConfig],
+        *,
+        reference: Reference | None,
+        comment: str,
+        author: str,
+        changes: list[str],
+        check: Callable[[], object] = lambda: None,
+    ) -> str:
+        """Make an image of a container that was made from *base*; return its id.
+
+        *as_image* says how it starts, given how *base* does.
+        """
+        from swarmlet.engine.files.commit import commit  # only commits need it
+
+        image = self.images.find(Digest(base))
+        return await commit(
+            self.images,
+            image.digest,
+            subject.disk,
+            as_image(image.config),
+            reference=reference,
+            comment=comment,
+            author=author,
+            changes=changes,
+            check=check,
+        )
+
+    # Volumes.
+
+    async def create_volume(
+        self, name: str, *, labels: Mapping[str, str], options: Mapping[str, str]
+    ) -> VolumeRecord:
+        """Make the volume, or return the one that is there. Raises BadVolume, OSError."""
+        is_anonymous = not name
+        make = partial(
+            self.volumes.create,
+            name or new_id(self.rng),
+            labels=labels,
+            options=options,
+            anonymous=is_anonymous,
+        )
+        asked_at = time.time()
+        record = await trio.to_thread.run_sync(make)
+        if record.created_at >= asked_at:
+            self.publish("volume", "create", record.name, {"driver": "local"})
+        return record
+
+    async def remove_volume(self, name: str) -> int:
+        """Remove it and return its size. Raises Conflict while it is in use, NoSuch, OSError."""
+        size = await remove_volume(self.volumes, name, partial(self.volume_users.of, name))
+        self.publish("volume", "destroy", name, {"driver": "local"})
+        return size
+
+    # Changing.
+
+    async def rename(self, container: Container, name: str) -> None:
+        name = name.removeprefix("/")
+        async with self.loops.hold(container):
+            before = container.name
+            self.check_name(name, before=before)
+            self.table.rename(container, name)
+            await self.starter.store(container.record, asked=True)
+            if container.is_up:
+                await self.overlays.rename(container.record)
+            self.sandboxes.show()
+            if container.is_up and nets.has_sandbox(container.record):
+                with suppress(NetworkFailed):  # it has its new name all the same
+                    await self.network.wait_attached(container.id)
+        await self.loops.relink(before, name)
+        self.tell(container, "rename", oldName=f"/{before}")
+
+    async def unlink(self, container: Container, alias: str) -> None:
+        """Take a link of the default bridge away. Raises NoSuch."""
+        async with self.loops.hold(container):
+            config = container.record.config
+            links = tuple(link for link in config.links if link.partition(":")[2] != alias)
+            if links == config.links:
+                raise NoSuch("container", f"{container.name}/{alias}")
+            container.record = container.record.changed(config=replace(config, links=links))
+            await self.starter.store(container.record, asked=True)
+
+    async def update(
+        self, container: Container, *, limits: Limits | None, restart: RestartPolicy | None
+    ) -> None:
+        """Change limits, also of a running container, and the restart policy."""
+        async with self.loops.hold(container):
+            config = container.record.config
+            if restart is not None:
+                if config.auto_remove and restart.name is not Restart.NO:
+                    raise Invalid("Restart policy cannot be updated because AutoRemove is enabled")
+                config = replace(config, restart=restart)
+            if limits is not None and limits != config.limits:
+                check_cpus(limits)
+                validate_resources(resources_of(limits))  # or its next start would refuse them
+                await self._limit(container, limits)
+                config = replace(config, limits=limits)
+            container.record = container.record.changed(config=config)
+            await self.starter.store(container.record, asked=True)
+            if container.is_up and nets.has_sandbox(container.record):
+                self.sandboxes.show()
+                await self.network.wait_attached(container.id)
+        self.tell(container, "update")
+
+    async def _limit(self, container: Container, limits: Limits) -> None:
+        """Give its processes other limits, if it runs."""
+        state = container.state
+        if not container.runs or state is None:
+            return
+        io = state.spec.resources.io
+        if limits.io != container.record.config.limits.io:
+            io = await trio.to_thread.run_sync(io_limits, limits)
+        try:
+            await self.supervisor.update(container.id, resources_of(limits, io))
+        except RuntimeFailure:
+            if container.runs:
+                raise
+
+    # Removing.
+
+    async def remove(
+        self, container: Container, *, force: bool = False, volumes: bool = False
+    ) -> None:
+        """Remove it for good; with *volumes* its anonymous ones as well. Raises Conflict.
+
+        With *force* whatever else is done to it is cut off.
+        """
+        if not force:
+            await container.wait_for_start()
+        with container.condemned() if force else nullcontext():
+            async with container.held(at_rest=not force):
+                await self.loops.settle(container)
+                if container.stage in (Stage.RUNNING, Stage.WAITING):
+                    if not force:
+                        raise Conflict(
+                            f'cannot remove container "{container.name}": container is '
+                            f"{container.phase}: stop the container before removing or force remove"
+                        )
+                    await self._end(container)
+                if container.stage is not Stage.GONE:
+                    await self.loops.finish_removal(container, volumes=volumes)
+
+    async def _end(self, container: Container) -> None:
+        """Kill it, and note its end. The caller has the lock."""
+        container.record = container.record.changed(stopped=True)
+        if not container.runs:
+            return
+        self.tell(container, "kill", signal="9")
+        with suppress(RuntimeFailure):  # it has just ended by itself
+            await self.supervisor.kill(container.id, "SIGKILL")
+            with trio.move_on_after(KILL_PATIENCE):
+                await self.supervisor.wait(container.id)
+        await self.loops.settle(container)
+
+    # Networks of a container.
+
+    async def connect(self, container: Container, network: str, asked: Attachment) -> None:
+        """Put the container on another network, also while it runs."""
+        swarm = await self.overlays.find(self.networks.strangers([network]))
+        async with self.loops.hold(container):
+            before = container.record
+            record = self.networks.connected(before, network, asked, swarm, is_up=container.is_up)
+            if container.is_up:
+                await self.networks.prepare(record.config.attachments[-1:])
+            try:
+                await self.reconnect(container, record)
+            except NetworkFailed:
+                with suppress(NetworkFailed):
+                    await self.reconnect(container, before)
+                raise
+        if container.stage is Stage.RUNNING:  # else it joins when it starts
+            self.networks.tell("connect", network, record)
+
+    async def disconnect(self, container: Container, network: str) -> None:
+        async with self.loops.hold(container):
+            before = container.record
+            record = self.networks.disconnected(before, network, is_up=container.is_up)
+            await self.reconnect(container, record)
+            await self.overlays.leave(container)
+        if container.stage is Stage.RUNNING:
+            self.networks.tell("disconnect", network, before)
+
+
+def _endless(grace: float) -> float:
+    """Docker's -1: as long as it takes."""
+    return float("inf") if grace < 0 else grace
+
+
+def _signal_name(text: str) -> str:
+    """Raises SpecError. A real-time signal has no name but its number."""
+    number = signal_number(text)
+    with suppress(ValueError):
+        return signals.Signals(number).name
+    return str(number)

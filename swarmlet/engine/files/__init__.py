@@ -1,0 +1,1 @@
+"""The files of a container as seen from outside: `cp`, `export`, `diff` and `commit`."""

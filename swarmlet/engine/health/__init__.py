@@ -1,0 +1,1 @@
+"""Health checks and probes: their configuration, and the checker that runs them."""

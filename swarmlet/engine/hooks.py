@@ -1,0 +1,153 @@
+"""Commands that a container's owner wants run in it: once it has started, and before it stops."""
+
+from __future__ import annotations
+
+import logging
+import posixpath
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import trio
+
+from swarmlet.engine.health.checker import is_ending, reason_of, run_inside
+from swarmlet.engine.health.config import address_of
+from swarmlet.engine.health.urls import call_url
+from swarmlet.engine.notes import leave_note, read_note
+from swarmlet.engine.spec import merge_env
+from swarmlet.model import Hook
+from swarmlet.runtime import spec as runtime
+from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure
+from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.supervisor import Supervisor
+from swarmlet.util.numerals import is_number
+from swarmlet.util.records import dataclass
+from swarmlet.util.unusable import UnusableTemplate
+from swarmlet.util.waiting import wait_any
+
+logger = logging.getLogger(__name__)
+
+#: Seconds for all that is run after a start.
+START_SECONDS = 300.0
+#: A container is given so long in any case to heed its stop signal.
+STOP_SECONDS_MIN = 1.0
+#: In the run folder of a container that outlasts its stop signal by so many seconds. Most do not.
+STOP_NOTE, NOTE_AFTER = "signalled", 0.25
+
+
+@dataclass(frozen=True, slots=True)
+class Signalled:
+    grace_ends: float  # when the container has been up for so many seconds
+
+
+async def run_hooks(
+    supervisor: Supervisor,
+    container: str,
+    hooks: Iterable[Hook],
+    seconds: float,
+    *,
+    is_start: bool = False,
+) -> str:
+    """Run them one after the other; return why one failed, after which no other is run."""
+    deadline = trio.current_time() + seconds
+    for hook in hooks:
+        state = supervisor.state_of(container)
+        if state is None or not state.status.running:
+            return "the container does not run"
+        left = max(0.0, deadline - trio.current_time())
+        code, output = await _run(supervisor, state, hook, left, is_start)
+        if code == -1:
+            output = f"no answer within {left:g} s"
+        if code:
+            shown = hook.command[:1] if _is_url(hook) else hook.command  # a header may be secret
+            return f"{' '.join(shown)[:100]!r} failed: {reason_of(code, output)[-200:]}"
+    return ""
+
+
+def _is_url(hook: Hook) -> bool:
+    return bool(hook.command) and hook.command[0].startswith(("http://", "https://"))
+
+
+async def _run(
+    supervisor: Supervisor, state: ContainerState, hook: Hook, seconds: float, is_start: bool
+) -> tuple[int, str]:
+    """Return a code and the output, as run_inside() does."""
+    match hook.command:
+        case ("sleep", text) if is_number(text):  # Kubernetes needs no such program for it
+            with trio.move_on_after(min(int(text), seconds)), suppress(NoSuchContainer):
+                await supervisor.wait(state.id)
+            return 0, ""
+    try:
+        asked = address_of(("CMD-SHELL", *hook.command)) if _is_url(hook) else None
+    except UnusableTemplate as refused:
+        return 1, str(refused)
+    if asked is not None:
+        with trio.move_on_after(seconds):
+            return await call_url(state.pid, asked, waits=is_start)
+        return -1, ""
+    own = state.spec.process
+    process = replace(
+        own,
+        args=hook.command,
+        env=merge_env((*own.env, *hook.env)),
+        cwd=posixpath.normpath(hook.directory or own.cwd),
+        user=runtime.User.parse(hook.user) if hook.user else own.user,
+        terminal=False,
+        stdin=False,
+    )
+    return await run_inside(supervisor, state.id, process, seconds)
+
+
+async def run_after_start(supervisor: Supervisor, container: str, hooks: Iterable[Hook]) -> str:
+    """Return what has failed; "" also if the container has ended, as a short job does."""
+    reason = await run_hooks(supervisor, container, hooks, START_SECONDS, is_start=True)
+    if not reason or await is_ending(supervisor, container):
+        return ""
+    return f"after its start {reason}"
+
+
+async def stop_politely(
+    supervisor: Supervisor, container: str, hooks: Iterable[Hook], grace: float
+) -> None:
+    """Run what is to be run before the stop signal, within the *grace* of both.
+
+    One that has its signal from an earlier daemon is left alone for the rest of its grace: many
+    programs take a second signal as the order to drop their work.
+    """
+    state, note = supervisor.state_of(container), _stop_note(supervisor, container)
+    if state is not None and (signalled := read_note(note, Signalled)):
+        with trio.move_on_after(max(0.0, signalled.grace_ends - state.seconds_up)):
+            await supervisor.wait(container)
+        await supervisor.stop(container, grace=0)
+        return
+    if hooks and state is not None and state.status is Status.PAUSED:
+        with suppress(RuntimeFailure):  # then the hook fails, and says why
+            await supervisor.unpause(container)
+    began = trio.current_time()
+    if reason := await run_hooks(supervisor, container, hooks, grace):
+        logger.warning("hook before a stop failed id=%s reason=%r", container, reason)
+    left = max(grace - (trio.current_time() - began), min(grace, STOP_SECONDS_MIN))
+
+    async def note_signal() -> None:
+        await trio.sleep(NOTE_AFTER)
+        if state is not None:
+            leave_note(note, Signalled(state.seconds_up + left - NOTE_AFTER))
+        await trio.sleep_forever()
+
+    await wait_any([partial(supervisor.stop, container, grace=left), note_signal])
+
+
+def is_running(supervisor: Supervisor, container: str) -> bool:
+    state = supervisor.state_of(container)
+    return state is not None and state.status.running
+
+
+def is_signalled(supervisor: Supervisor, container: str) -> bool:
+    """Whether a daemon has been waiting for *container* to heed its stop signal."""
+    return _stop_note(supervisor, container).exists()
+
+
+def _stop_note(supervisor: Supervisor, container: str) -> Path:
+    return Path(supervisor.table.place_of(container).run, STOP_NOTE)

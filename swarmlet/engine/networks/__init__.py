@@ -1,0 +1,1 @@
+"""The networks, addresses and published ports of the engine's containers."""

@@ -1,0 +1,265 @@
+"""This host's end of the WireGuard tunnel to nodes behind NAT: its key, address and device.
+
+A shell. The device outlives this daemon, as the containers do.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import ip_address
+from pathlib import Path
+
+import trio
+
+from overlay.monitor import ADDRESSES, LINKS, ROUTES, subscribed, tells_of_loss
+from overlay.naming import DETOURS, Naming
+from overlay.reconciler import NOTICE_SECONDS
+from overlay.rtnetlink import ROUTE
+from overlay.topology import DETOUR_MTU_BYTES
+from overlay.tunnel import HOST, MISSING, Device, Tunnel, greet, is_there
+from swarmlet.cluster.session import NodeView
+from swarmlet.files.trees import remove_all
+from swarmlet.model import NodeId, detour_port
+from swarmlet.network.encryption import (
+    LOOK,
+    SETTLE,
+    Review,
+    can_encrypt,
+    is_made,
+    new_key_pair,
+)
+from swarmlet.network.interfaces import is_own
+from swarmlet.network.natpeers import (
+    KEEPALIVE,
+    choose_address,
+    detour_peers,
+    is_detour,
+    needs_detour,
+    route_mtu_bytes,
+)
+from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
+from swarmlet.util.records import dataclass
+from swarmlet.util.waiting import Bell
+
+logger = logging.getLogger(__name__)
+
+FILE = "detour"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TunnelEnd:
+    """*card*: this host's own address when a manager saw it come from another; "" if none did."""
+
+    private_key: str  # Base64
+    public_key: str
+    address: str
+    card: str = ""
+
+
+class NatTunnel:
+    """run() owns the device. *changed* is called when the device has."""
+
+    def __init__(self, state_dir: Path, changed: Callable[[], None]) -> None:
+        self._file = state_dir / FILE
+        self._changed = changed
+        self._own = NodeId("")
+        self._end: TunnelEnd | None = None
+        self._stored: TunnelEnd | None = None
+        self._tunnel: Tunnel | None = None  # as it shall be
+        self._made: Tunnel | None = None
+        self._bell = Bell()
+        self._greeted_at = -math.inf
+        self._review = Review()
+        #: Why this host cannot take part, though it should; "" if it can.
+        self.fault = ""
+        #: It was behind a router without a WireGuard when its session began: nobody reaches it.
+        self.is_stranded = False
+        #: Begins another session, in which a manager says again where it sees this host.
+        self.dial_again: Callable[[], None] = lambda: None
+
+    # What the node is told, and tells.
+
+    def begin(self, own: NodeId) -> None:
+        """This host is node *own*, with what it had before."""
+        self._own = own
+        try:
+            self._end = self._stored = read_record(self._file, TunnelEnd)
+        except (DamagedRecord, OSError) as exc:
+            logger.warning("detour begins again reason=%s", exc)
+
+    @property
+    def own_address(self) -> str:
+        """Where others reach this node, if it is behind a router; else ""."""
+        return self._end.address if self._end is not None and self._end.card else ""
+
+    @property
+    def facts(self) -> tuple[str, str]:
+        """The address and the public key of this end."""
+        return (self._end.address, self._end.public_key) if self._end is not None else ("", "")
+
+    def relay_to(self, address: str) -> str:
+        """The address of the end that passes packets on to *address*; "" if none is between."""
+        peers = self._tunnel.peers if self._tunnel is not None else ()
+        return next((peer.address for peer in peers if address in peer.beyond), "")
+
+    def hear(self, seen: str, card: str) -> bool:
+        """A manager sees this host, whose address is *card*, come from the address *seen*.
+
+        Return whether others reach it elsewhere from now on.
+        """
+        if not seen or ip_address(seen).version == 6 or ip_address(card).version == 6:
+            return False
+        if is_detour(ip_address(seen)):  # on that way no router shows
+            return False
+        before = self.own_address
+        if not is_own(seen):
+            if self._end is not None or self._make_end(()):
+                assert self._end is not None
+                self._end = replace(self._end, card=card)
+        elif before and self._end is not None and self._end.card != card:
+            self._end = replace(self._end, card="")  # it has moved, and nothing is in between
+        self.is_stranded = self._end is None and not is_own(seen)
+        self._bell.ring()
+        return self.own_address != before
+
+    def want(self, nodes: Collection[NodeView], alive: Collection[NodeId]) -> None:
+        """Have the device that these *nodes* need. Only the *alive* pass anything on."""
+        own = next((node for node in nodes if node.id == self._own), None)
+        behind = bool(self.own_address)
+        wanted = None
+        if own is not None and (behind or any(map(needs_detour, nodes))):
+            if self._end is None or self._end.address != choose_address(self._own, nodes):
+                self._make_end(nodes)
+            if self._end is not None:
+                wanted = self._as_tunnel(self._end, own.port, nodes, alive)
+        if wanted != self._tunnel:
+            self._tunnel = wanted
+            self._bell.ring()
+
+    def reset(self, key: str) -> None:
+        """The host with that public *key* has booted or set its clock."""
+        if self._tunnel is not None:
+            self._review.reset.add(key)
+            self._bell.ring()
+
+    def _make_end(self, nodes: Iterable[NodeView]) -> bool:
+        """Have a key, and an address that no other node has; False if there is no WireGuard."""
+        if self._end is None and not can_encrypt():
+            if not self.fault:
+                logger.warning("nodes behind a router and this one cannot meet reason=%s", MISSING)
+            self.fault = MISSING
+            return False
+        self.fault = ""
+        address = choose_address(self._own, nodes)
+        if self._end is not None:
+            self._end = replace(self._end, address=address)
+        else:
+            private, public = new_key_pair()
+            self._end = TunnelEnd(private_key=private, public_key=public, address=address)
+        return True
+
+    def _as_tunnel(
+        self, end: TunnelEnd, port: int, nodes: Collection[NodeView], alive: Collection[NodeId]
+    ) -> Tunnel:
+        device = Device(
+            link=Naming().detour_link,
+            private_key=end.private_key,
+            port=detour_port(port),
+            address=end.address,
+        )
+        return Tunnel(
+            namespace=str(HOST),
+            devices=(device,),
+            gone=(),
+            mtu_bytes=DETOUR_MTU_BYTES,
+            peers=detour_peers(nodes, self._own, behind=bool(end.card), alive=alive),
+            route=str(DETOURS),
+            route_mtu_bytes=route_mtu_bytes(nodes),
+        )
+
+    # The device.
+
+    async def forget(self) -> None:
+        """This host has left its cluster."""
+        self._end = self._stored = self._tunnel = None
+        self.is_stranded = False
+        await trio.to_thread.run_sync(remove_all, self._file)
+        await self._see_to_device()
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_notices)
+            await self._keep()
+
+    async def _follow_notices(self) -> None:
+        """Look at once when another program harms the device. Free for hosts that have none."""
+        while True:
+            while self._tunnel is None:
+                await self._bell.wait()
+            with suppress(OSError), subscribed(ROUTE, LINKS | ADDRESSES | ROUTES) as sock:
+                while self._tunnel is not None:
+                    await trio.lowlevel.wait_readable(sock)
+                    # A try that fails causes notices itself: the next one waits for its time.
+                    if tells_of_loss(sock, Naming().detour_link) and not self.fault:
+                        await trio.sleep(SETTLE)
+                        self._bell.ring()
+                        await trio.sleep(NOTICE_SECONDS)
+            await trio.sleep(LOOK)
+
+    async def _keep(self) -> None:
+        while True:
+            rung = self._bell.rung
+            await self._store()
+            await self._see_to_device()
+            await self._greet()
+            if self.is_stranded and await trio.to_thread.run_sync(can_encrypt):
+                self.is_stranded = False
+                self.dial_again()
+            with trio.move_on_after(LOOK if self._tunnel or self.is_stranded else math.inf):
+                await self._bell.wait_beyond(rung)
+
+    async def _greet(self) -> None:
+        """Hold the way open. WireGuard's own signs of life do that, too, but need no answer.
+
+        After a packet without one it shakes hands again: the other end may have lost its device.
+        """
+        now = trio.current_time()
+        if self._tunnel is None or not self.own_address or now - self._greeted_at < KEEPALIVE:
+            return
+        self._greeted_at = now
+        await trio.to_thread.run_sync(greet, [peer.address for peer in self._tunnel.peers])
+
+    async def _store(self) -> None:
+        if self._end is None or self._end == self._stored:
+            return
+        end = self._end
+        try:
+            await trio.to_thread.run_sync(write_record, self._file, end)
+            self._stored = end
+        except OSError as exc:
+            logger.warning("key of the detour not stored reason=%s", exc)
+
+    async def _see_to_device(self) -> None:
+        tunnel, link = self._tunnel, Naming().detour_link
+        if tunnel is None:
+            tunnel = Tunnel(
+                namespace=str(HOST), devices=(), gone=(link,), mtu_bytes=DETOUR_MTU_BYTES, peers=()
+            )
+            if self._made == tunnel or not is_there(link):
+                return
+        elif tunnel == self._made and await trio.to_thread.run_sync(is_made, tunnel):
+            await self._review.if_due(tunnel)
+            return
+        self._made = None  # a try that fails may have changed a part
+        if fault := await self._review.make(tunnel):
+            if fault != self.fault:
+                logger.warning("detour not made reason=%s", fault)
+        else:
+            logger.info("detour made peers=%d", len(tunnel.peers))
+            self._made = tunnel
+            self._changed()
+        self.fault = fault
