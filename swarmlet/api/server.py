@@ -7,15 +7,7 @@ from swarmlet.api.calls.call import Route
 from swarmlet.api.calls.http import serve_stream
 from swarmlet.api.calls.listening import client_context, serve_tcp, serve_unix
 from swarmlet.api.calls.router import Router
-from swarmlet.api.containers import (
-    attach,
-    connecting,
-    execs,
-    files,
-    lifecycle,
-    queries,
-    usage,
-)
+from swarmlet.api.containers import attach, execs, files, lifecycle, portforward, queries, usage
 from swarmlet.api.host import (
     building,
     disk,
@@ -47,7 +39,7 @@ EARLY_ROUTES: tuple[Route, ...] = (
     *queries.ROUTES,
     *lifecycle.ROUTES,
     *attach.ROUTES,
-    *connecting.ROUTES,
+    *portforward.ROUTES,
     *execs.ROUTES,
     *files.ROUTES,
     *usage.ROUTES,

@@ -14,7 +14,7 @@ import pytest
 
 from swarmlet.agent import taskconfig
 from swarmlet.api import client
-from swarmlet.api.containers.found import Found
+from swarmlet.api.containers.lookup import Found
 from swarmlet.api.convert.containers import (
     ROWS_OF_A_RANGE,
     Around,

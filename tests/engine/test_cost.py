@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.api.containers import found
+from swarmlet.api.containers import lookup
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.engine import recordfiles
 from swarmlet.engine.lifecycle import Stage
@@ -53,8 +53,8 @@ async def test_ps_and_info_describe_no_stopped_container(tmp_path, monkeypatch):
     async with open_engine(tmp_path) as (engine, _images, _nursery):
         await engine.create(CONFIG, name="one")
         node = Mock(standalone=engine, supervisor=Mock(containers={}), task_containers=dict)
-        described = count(monkeypatch, found, "_by_hand")
-        assert found.all_containers(node, stopped=False) == []
+        described = count(monkeypatch, lookup, "_by_hand")
+        assert lookup.all_containers(node, stopped=False) == []
         assert container_counts(node)["ContainersStopped"] == 1
         assert described.call_count == 0
 
@@ -65,9 +65,9 @@ async def test_finding_one_container_describes_no_other(tmp_path, monkeypatch):
         # Its `containers` cannot be gone through.
         supervisor = Mock(state_of=lambda _: None, beginning_with=lambda _: [])
         node = Mock(standalone=engine, supervisor=supervisor)
-        described = count(monkeypatch, found, "_by_hand")
+        described = count(monkeypatch, lookup, "_by_hand")
         for reference in (one.id, one.id[:12], "one"):
-            assert found.find_container(node, reference).standalone is one
+            assert lookup.find_container(node, reference).standalone is one
         assert described.call_count == 3
 
 

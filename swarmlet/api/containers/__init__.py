@@ -1,7 +1,7 @@
 """Calls on containers: those run by hand on this node, and those of tasks, wherever they run.
 
 Whose container is it
-    found.py      this node's containers in one view: tasks' and those run by hand
+    lookup.py      this node's containers in one view: tasks' and those run by hand
     remote.py     a task's container on another node: a manager hands the call to that node
 
 What can be asked

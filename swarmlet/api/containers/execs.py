@@ -32,7 +32,7 @@ from swarmlet.api.calls.exchange import (
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.exectable import Exec
-from swarmlet.api.containers.found import find_container, tell
+from swarmlet.api.containers.lookup import find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
 from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console

@@ -30,7 +30,7 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.http import BODY_SECONDS
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import Found, find_container, tell
+from swarmlet.api.containers.lookup import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.commit import with_given
 from swarmlet.api.host.images import read_asked_name, tell_of_image

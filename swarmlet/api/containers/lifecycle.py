@@ -1,4 +1,4 @@
-"""What is done to containers: made, started, stopped, changed, removed.
+"""The API's calls that create, start, stop, change and remove containers.
 
 Containers run by hand obey to the word. Those of tasks belong to the swarm: they can be signalled,
 stopped, paused, renamed and waited for, and what becomes of them then is their service's policy;
@@ -8,6 +8,8 @@ the rest is refused with the command that does it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from signal import SIGKILL
 
@@ -18,10 +20,9 @@ from swarmlet.api.backend import LocalNode
 from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.besidetasks import with_tasks_found
-from swarmlet.api.containers.copies import forget_given_macs
 from swarmlet.api.containers.execs import terminal_size
-from swarmlet.api.containers.found import Found, all_containers, find_container, tell
+from swarmlet.api.containers.lookup import Found, all_containers, find_container, tell
+from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import write_host_config
 from swarmlet.api.convert.create import (
@@ -42,19 +43,67 @@ from swarmlet.engine.logoptions import SCHEMES
 from swarmlet.engine.records import (
     HOST_NETWORK,
     NO_NETWORK,
+    OF_CONTAINER,
     ContainerConfig,
     Limits,
     MountKind,
 )
+from swarmlet.engine.start import lent
 from swarmlet.engine.taskids import companion_of, task_of
 from swarmlet.engine.volumes.mounts import pinning_notices, propagation_notices
 from swarmlet.fields.errors import SpecError
+from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.runtime.external.programs import notices
 from swarmlet.runtime.spec import signal_number
 from swarmlet.util.waiting import Turns
+
+# Containers run by hand beside a task: in its namespaces to debug it, or with its volumes.
+#
+# The engine knows only its own containers by name, and no mounts of tasks.
+
+
+def with_tasks_found(node: LocalNode, config: ContainerConfig) -> ContainerConfig:
+    """Return *config* with whole ids for the tasks that it names, and with the mounts they lend.
+
+    Raises Invalid, Ambiguous.
+    """
+
+    def whole(mode: str) -> str:
+        other = mode.removeprefix(OF_CONTAINER)
+        task = _task(node, other) if other != mode else None
+        return f"{OF_CONTAINER}{task.id}" if task else mode
+
+    mounts, lenders = list(config.mounts), []
+    for text in config.volumes_from:
+        if (task := _task(node, text.partition(":")[0])) is None:
+            lenders.append(text)
+            continue
+        taken = {plain_path(point.target) for point in mounts}
+        mounts += (
+            point
+            for point in lent(task.config.mounts, text)
+            if point.kind is not MountKind.TMPFS and plain_path(point.target) not in taken
+        )
+    return replace(
+        config,
+        network=whole(config.network),
+        ipc=whole(config.ipc),
+        pid=whole(config.pid),
+        time=whole(config.time),
+        mounts=tuple(mounts),
+        volumes_from=tuple(lenders),
+    )
+
+
+def _task(node: LocalNode, reference: str) -> Found | None:
+    with suppress(NoSuch):
+        found = find_container(node, reference)
+        return found if found.standalone is None else None
+    return None
+
 
 #: Longest that `stop` may wait for a container: more is for ever.
 GRACE_MAX = 100_000_000

@@ -33,19 +33,19 @@ from swarmlet.api.calls.filters import (
     with_pattern,
 )
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import (
-    Found,
-    all_phases,
-    containers_in_turns,
-    find_container,
-    keyed_ids,
-)
 from swarmlet.api.containers.logagents import LineTimes, chunks_for
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     parse_log_options,
     write_entries,
     write_runs,
+)
+from swarmlet.api.containers.lookup import (
+    Found,
+    all_phases,
+    containers_in_turns,
+    find_container,
+    keyed_ids,
 )
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert import firstrelease

@@ -17,7 +17,7 @@ from swarmlet.api.calls.call import Call, Handler
 from swarmlet.api.calls.exchange import Answer, ApiError, Response
 from swarmlet.api.calls.proxy import forward, look_at_leader
 from swarmlet.api.calls.upstream import FORWARDED
-from swarmlet.api.containers.found import find_container
+from swarmlet.api.containers.lookup import find_container
 from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId, Role
 from swarmlet.model.identifiers import is_row_of

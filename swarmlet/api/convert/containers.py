@@ -10,7 +10,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
 from swarmlet.agent.taskconfig import TASK_NAME
-from swarmlet.api.containers.found import Found
+from swarmlet.api.containers.lookup import Found
 from swarmlet.api.convert.devices import write_devices
 from swarmlet.api.convert.hostwording import DISABLED, as_of_task, write_bindings
 from swarmlet.api.convert.layers import write_graph_driver

@@ -14,7 +14,7 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.api.calls.filters import Filters, wants_true
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import containers_in_turns, users_of_images
+from swarmlet.api.containers.lookup import containers_in_turns, users_of_images
 from swarmlet.api.containers.queries import around_of, listed_ids, sizes_of
 from swarmlet.api.convert.containers import write_row
 from swarmlet.api.convert.disk import Usage, write_lists, write_sums

@@ -25,7 +25,7 @@ from swarmlet.api.calls.exchange import (
 )
 from swarmlet.api.calls.filters import parse_filters
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import Found, users_of_images
+from swarmlet.api.containers.lookup import Found, users_of_images
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.images import (
     CONTAINER_FIELDS,

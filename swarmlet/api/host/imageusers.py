@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.containers.found import Found, users_of_images
+from swarmlet.api.containers.lookup import Found, users_of_images
 from swarmlet.images.catalog import is_pinned
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest

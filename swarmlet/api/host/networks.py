@@ -41,8 +41,8 @@ from swarmlet.api.calls.filters import (
 from swarmlet.api.calls.proxy import look_at_leader
 from swarmlet.api.calls.rights import Right
 from swarmlet.api.calls.router import answer_as
-from swarmlet.api.containers.copies import forget_given_macs
-from swarmlet.api.containers.found import Found, connected_containers, find_container
+from swarmlet.api.containers.lookup import Found, connected_containers, find_container
+from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint

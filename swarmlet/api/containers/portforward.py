@@ -1,4 +1,4 @@
-"""A connection to a port of a container, whether it is published or not.
+"""Forwards a client's connection to a port of a container, whether that is published or not.
 
 POST /swarmlet/containers/{id}/connect?port=8080     the connection becomes one to that port (101)
     wait=SECONDS    so long the container may take to start and to listen
@@ -21,7 +21,7 @@ from swarmlet.api.calls.call import Call, Route
 from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
 from swarmlet.api.calls.proxy import forward
 from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.found import find_container
+from swarmlet.api.containers.lookup import find_container
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId

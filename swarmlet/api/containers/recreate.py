@@ -1,4 +1,4 @@
-"""Containers that are made from what `inspect` shows of another, as updaters do it."""
+"""Handles containers that a tool such as Watchtower recreates from what `inspect` shows."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The containers of this node in one view: tasks' and those run by hand."""
+"""Finds and lists the containers of this node, whoever owns them."""
 
 from __future__ import annotations
 
