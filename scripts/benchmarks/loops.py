@@ -20,15 +20,15 @@ from scripts.benchmarks import leader, requests
 from scripts.benchmarks.report import OURS, Report
 from swarmlet.cluster.session import HeldPort, HostPrefix, HostView
 from swarmlet.cluster.state import SCHEMA, ClusterState, apply
-from swarmlet.daemon.garbage import look_at_what_is_new
+from swarmlet.daemon.memory import look_at_what_is_new
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import INGRESS_NAME
 from swarmlet.manager.assignments import Assignments, Plan
-from swarmlet.manager.census import Census
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.decisions import Attempt, Decision, Decisions, Steps, straight
-from swarmlet.manager.roster import roster_of
+from swarmlet.manager.nodetasks import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP
+from swarmlet.manager.taskindex import TaskIndex
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Availability,
@@ -76,11 +76,11 @@ from swarmlet.model import (
     UpdateStatus,
     revision_id,
 )
-from swarmlet.model.replicas import Replica, volume_marks
+from swarmlet.model.localvolumes import Replica, volume_marks
 from swarmlet.model.subnets import OF_BRIDGE
 from swarmlet.util.mapdiff import Successor
 
-Loop: TypeAlias = Callable[[View, Attempt, Census], Steps[Decisions]]
+Loop: TypeAlias = Callable[[View, Attempt, TaskIndex], Steps[Decisions]]
 #: The services for so many nodes.
 Shape: TypeAlias = Callable[[int], list[Service]]
 Told: TypeAlias = tuple[dict[NodeId, Plan], Assignments]
@@ -97,7 +97,7 @@ class Scene:
     def __init__(self, report: Report, side: str, title: str, shape: Shape) -> None:
         self._report, self._side = report, side
         self._title = title and f"{title}, "
-        self._census, self._misfits = Census(), scheduler.Misfits()
+        self._census, self._misfits = TaskIndex(), scheduler.Misfits()
         self._rng = random.Random(1)
         nodes = [_node(number) for number in range(NODES if side == OURS else NODES // 10)]
         services = shape(len(nodes))

@@ -19,7 +19,7 @@ from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import Desired, NodeId, Observation, TaskId, TaskState
-from swarmlet.model.replicas import MARKS_MAX, RAN_AFTER, REPLICAS_MAX, Replica, volume_marks
+from swarmlet.model.localvolumes import MARKS_MAX, RAN_AFTER, REPLICAS_MAX, Replica, volume_marks
 from swarmlet.util.codec import BadMessage, unpack_untrusted
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.records import dataclass

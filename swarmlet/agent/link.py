@@ -45,7 +45,7 @@ from swarmlet.cluster.session import (
 )
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId
-from swarmlet.model.replicas import Replica, ReplicaNews
+from swarmlet.model.localvolumes import Replica, ReplicaNews
 from swarmlet.transport import EndOfStream, FrameStream, Peer
 from swarmlet.util.boundary import UNMARKED, Boundary
 from swarmlet.util.codec import BadMessage, pack

@@ -198,9 +198,9 @@ async def count_ports(
 ) -> None:
     """Keep in *entry* on how many ports the task listens; one that it has closed counts no more.
 
-    The service's next tasks are waited for by that, on whichever node (manager/roster.py). A host's
-    tasks take their *turn*: after the daemon's start all are due, and would take all its threads.
-    *usual* is on how many the service's tasks were last known to listen.
+    The service's next tasks are waited for by that, on whichever node (manager/nodetasks.py). A
+    host's tasks take their *turn*: after the daemon's start all are due, and would take all its
+    threads. *usual* is on how many the service's tasks were last known to listen.
     """
     container = supervisor.state_of(entry.container)
     assert container is not None, entry.container

@@ -31,7 +31,7 @@ from swarmlet.engine.health.config import as_asked
 from swarmlet.engine.health.probes import Gate, Probes, gate_of
 from swarmlet.engine.hooks import is_running, run_after_start, stop_politely
 from swarmlet.engine.taskids import attempt_of, companion_id
-from swarmlet.model import Companion, RestartCondition, RestartPolicy
+from swarmlet.model import RestartCondition, RestartPolicy, Sidecar
 from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
@@ -99,7 +99,7 @@ class Sidecars:
             side_cars.cancel_scope.cancel()  # keep() takes them over
         self.expect(entry, task)
 
-    async def _ends_well(self, entry: LocalTask, companion: Companion) -> bool:
+    async def _ends_well(self, entry: LocalTask, companion: Sidecar) -> bool:
         container = entry.parts[companion.name].container
         await self._supervisor.wait(container)
         ended = entry.exit_of(self._supervisor.state_of(container))
@@ -112,7 +112,7 @@ class Sidecars:
             self._tell(entry)
         return ended.succeeded
 
-    async def _wait_started(self, part: Part, side_car: Companion) -> None:
+    async def _wait_started(self, part: Part, side_car: Sidecar) -> None:
         """What follows may need it, as a migration needs the proxy to its database."""
         while as_asked(side_car.container.start_check) and not part.gate.has_started:
             await self._probed.wait()
@@ -122,7 +122,7 @@ class Sidecars:
         return any(attempt_of(state.id) == attempt for state in self._of(entry))
 
     def _recall(
-        self, entry: LocalTask, task: TaskAssignment, companion: Companion
+        self, entry: LocalTask, task: TaskAssignment, companion: Sidecar
     ) -> list[ContainerState]:
         """Return a companion's containers; take over the last if an earlier daemon made it."""
         states = self._of(entry, companion.name)
@@ -191,7 +191,7 @@ class Sidecars:
         if "pid" in task.template.shares:
             await self._end(entry, [one for one in task.template.companions if not one.init])
 
-    async def _end(self, entry: LocalTask, companions: Sequence[Companion]) -> None:
+    async def _end(self, entry: LocalTask, companions: Sequence[Sidecar]) -> None:
         if not companions:
             return
         async with trio.open_nursery() as nursery:
@@ -201,7 +201,7 @@ class Sidecars:
                         stop = partial(self._stop, one, state)
                         nursery.start_soon(self._attempt, entry, one.name, stop)
 
-    async def _stop(self, companion: Companion, state: ContainerState) -> None:
+    async def _stop(self, companion: Sidecar, state: ContainerState) -> None:
         hooks = companion.container.pre_stop
         await stop_politely(self._supervisor, state.id, hooks, state.spec.stop_grace)
 
@@ -248,7 +248,7 @@ class Sidecars:
             entry.error = f"{beginning}{reason}" if reason else ""
             self._tell(entry)
 
-    async def _keep_one(self, entry: LocalTask, task: TaskAssignment, companion: Companion) -> None:
+    async def _keep_one(self, entry: LocalTask, task: TaskAssignment, companion: Sidecar) -> None:
         failures = 0
         # The task is not ready while one of its containers is not there.
         absent = HealthLog(Health.STARTING)
@@ -293,7 +293,7 @@ class Sidecars:
         for state in states:
             await self._remains.remove(state.id)
 
-    async def _start(self, entry: LocalTask, task: TaskAssignment, companion: Companion) -> None:
+    async def _start(self, entry: LocalTask, task: TaskAssignment, companion: Sidecar) -> None:
         own = self._supervisor.state_of(entry.container)
         assert own is not None, "companions are made after the task's own container"
         part = entry.parts.setdefault(companion.name, Part())
@@ -340,7 +340,7 @@ class Sidecars:
         self._tell(entry)
         await self._after_start(entry, companion)
 
-    async def _after_start(self, entry: LocalTask, companion: Companion) -> None:
+    async def _after_start(self, entry: LocalTask, companion: Sidecar) -> None:
         part = entry.parts[companion.name]
         if not part.owes_hooks:
             return
@@ -355,7 +355,7 @@ class Sidecars:
         note_readiness(self._supervisor, entry)
         self._tell(entry)
 
-    async def _follow(self, entry: LocalTask, companion: Companion, state: ContainerState) -> None:
+    async def _follow(self, entry: LocalTask, companion: Sidecar, state: ContainerState) -> None:
         """Return when the container has ended; one that is not healthy any more is stopped."""
         await self._after_start(entry, companion)  # if that was cut off
         part = entry.parts[companion.name]
@@ -389,13 +389,13 @@ def _users_of(state: ContainerState) -> containers.Users:
     return "host" if state.spec.namespaces.user == "host" else "private"
 
 
-def _companions_of(entry: LocalTask) -> tuple[Companion, ...]:
+def _companions_of(entry: LocalTask) -> tuple[Sidecar, ...]:
     task = entry.task or entry.gone
     assert task is not None, "an entry is made for a task"
     return task.template.companions
 
 
-def _is_started_again(task: TaskAssignment, companion: Companion, ended: Exit) -> bool:
+def _is_started_again(task: TaskAssignment, companion: Sidecar, ended: Exit) -> bool:
     if companion in task.template.awaited:
         return False
     if companion.restart is RestartCondition.ON_FAILURE:

@@ -36,7 +36,6 @@ from swarmlet.fields.users import split_user
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,
-    Companion,
     ContainerTemplate,
     FileReference,
     Healthcheck,
@@ -44,10 +43,11 @@ from swarmlet.model import (
     Mount,
     MountType,
     PortConfig,
+    Sidecar,
     TaskTemplate,
 )
 from swarmlet.model.identifiers import digest_in
-from swarmlet.model.secretvariables import is_file, placeholders
+from swarmlet.model.secretenv import is_file, placeholders
 from swarmlet.model.validation import path_of
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.idranges import RANGE_SIZE
@@ -92,7 +92,7 @@ class Host:
     partner: int = 0  # a process of the task's own container, for a companion; 0: there is none yet
 
 
-def part_of(task: TaskAssignment, companion: Companion, users: Users) -> TaskAssignment:
+def part_of(task: TaskAssignment, companion: Sidecar, users: Users) -> TaskAssignment:
     """Return *task* as if *companion* were its own container: it is made in the same way.
 
     *users* are those of the task's own container, whose network it joins.

@@ -19,7 +19,7 @@ from swarmlet.docker.template import Budget, Template, TemplateError
 from swarmlet.docker.templatefunctions import FUNCTIONS, join
 from swarmlet.docker.templatetree import Functions
 from swarmlet.model import TEMPLATED, ContainerTemplate, Mount, TaskTemplate
-from swarmlet.model.secretvariables import PLACEHOLDER
+from swarmlet.model.secretenv import PLACEHOLDER
 from swarmlet.model.validation import path_of
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate

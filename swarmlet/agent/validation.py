@@ -29,7 +29,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.model.secretvariables import placeholders
+from swarmlet.model.secretenv import placeholders
 from swarmlet.model.validation import check_service
 from swarmlet.runtime import spec as runtime
 from swarmlet.util.unusable import UnusableTemplate

@@ -11,7 +11,7 @@ The life of a call
     host/         handlers: images, volumes, networks, the daemon and its disk
     convert/      Docker's JSON to our records and back               (pure)
 
-    backend.py    what the API needs of the daemon: Protocols, with gossipstate.py and raftstate.py
+    backend.py    what the API needs of the daemon: Protocols, with backend.py and raftstate.py
     client.py     the command line's end of the socket, over plainhttp.py
 
     server.py joins them: make_router(node), then serve_unix(path, router.respond) for clients
@@ -21,7 +21,7 @@ What always holds
     - Unknown fields of a body are ignored, as by Docker; an invalid value is refused with its path
       (swarmlet/fields). What Docker has and we do not is refused by name, with what to do instead.
     - Every node answers for the cluster: a manager hands all calls to the leader, a worker those
-      that only read. What a worker is shown has no values of environment variables (masking.py)
+      that only read. What a worker is shown has no values of environment variables (redaction.py)
       and nothing that tasks wrote: their logs are for managers.
 
 Where we differ from Docker's daemon

@@ -1,4 +1,4 @@
-"""What the API needs from the daemon: Protocols that the composition implements.
+"""What the API needs from the daemon, as Protocols that the daemon implements.
 
 Control is the leader's: it changes the cluster, and exists on no other node. LocalNode is the
 daemon itself and is always there, in a swarm or out of it. Both raise ControlError or SpecError
@@ -8,16 +8,18 @@ daemon itself and is always there, in a swarm or out of it. Both raise ControlEr
 from __future__ import annotations
 
 import enum
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import field
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from swarmlet.api.gossipstate import GossipState
+import trio
+
 from swarmlet.api.raftstate import Recovery
-from swarmlet.api.sharing import Sharing
+from swarmlet.cluster.session import NodeView
 from swarmlet.engine.health.checker import HealthLog
 from swarmlet.engine.records import ContainerConfig, PublishedPort
+from swarmlet.images.reference import is_digest
 from swarmlet.model import (
     AUTOMATIC,
     Availability,
@@ -51,8 +53,180 @@ if TYPE_CHECKING:
     from swarmlet.engine.engine import Engine
     from swarmlet.images.reference import Digest
     from swarmlet.images.store import ImageStore
+    from swarmlet.manager.imagepins import Pinned
     from swarmlet.manager.view import View
     from swarmlet.runtime.supervisor import Supervisor
+
+# What gossip on this node has to show: members, news of them, counters.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """A node as this node's gossip sees it.
+
+    Attributes:
+        since: wall clock of the last change of state; 0: not known.
+        rtt: smoothed round trip time in seconds; None before the first answer.
+        health: Lifeguard's score of this node itself, 0 is healthy; None for the others.
+        reason, by: how it came into this state, and which member said so first.
+        accusers: the members that suspect it.
+        protocols: least and highest version of the session's protocol that it speaks.
+        conflict: the address of another node with the same identity.
+    """
+
+    id: str = ""
+    name: str
+    state: str  # alive, suspect, dead, left
+    address: str
+    port: int
+    incarnation: int = 0
+    role: str = ""
+    since: float = 0.0
+    rtt: float | None = None
+    health: int | None = None
+    reason: str = ""
+    by: str = ""
+    accusers: tuple[str, ...] = ()
+    version: str = ""
+    protocols: tuple[int, int] = (0, 0)
+    conflict: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberNews:
+    """What is held of *member* changed. An empty state: it was, or is, not known."""
+
+    at: float
+    id: str
+    name: str
+    before: str
+    after: str
+    reason: str
+    by: str
+    incarnation: int
+    address: str
+    port: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UserNews:
+    """A user's event; *clock* is Lamport's, so what caused another event has a lower one."""
+
+    at: float
+    name: str
+    payload: bytes
+    clock: int
+    by: str
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """The value of a knob of gossip, as users write it, and where it comes from."""
+
+    knob: str
+    value: str
+    origin: str  # "set", "preset lan", "follows probe_period"
+
+
+class GossipState(Protocol):
+    def members(self) -> Sequence[Member]: ...
+
+    def settings(self) -> Sequence[Setting]:
+        """What holds on this node, in the order of the protocol's parts."""
+        ...
+
+    def counters(self) -> Mapping[str, Any]:
+        """Plain values by their names; empty while there is no gossip."""
+        ...
+
+    def watch(
+        self,
+    ) -> AbstractAsyncContextManager[trio.MemoryReceiveChannel[MemberNews | UserNews]]: ...
+
+    def broadcast(self, name: str, payload: bytes) -> None:
+        """Raises ValueError for what is too long, Unavailable where there is no gossip."""
+        ...
+
+
+# What nodes tell each other of images that they know by a name: `run` looks there first.
+
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """What a name means in the swarm now, and which nodes have all of that image."""
+
+    digest: str
+    nodes: tuple[NodeView, ...]
+    lacks: tuple[str, ...] = ()  #: architectures whose parts of it none of them has
+    named: tuple[str, ...] = ()  #: the ids of those that have it under this name
+
+
+class Sharing(Protocol):
+    async def find(self, name: str) -> Shared | None:
+        """On the leader: None if no node has it, or if the nodes have different images by that
+        name."""
+        ...
+
+    async def choose(self, image: str, registry_auth: str, *, ask_registry: bool = True) -> Pinned:
+        """On the leader: the image that a service would get now. Raises ControlError."""
+        ...
+
+    def retagged(self, image: str, since: float) -> str:
+        """On the leader: *image*, with the digest that its tag was given here after *since*."""
+        ...
+
+    def holders(self, digests: Collection[str]) -> tuple[NodeView, ...]:
+        """On the leader: the nodes that have one of these images whole."""
+        ...
+
+    async def bring(self, name: str, *, runs: bool = False) -> bool:
+        """Fetch the image from the node that has it, with its name; False if none has.
+
+        *runs*: a container waits for it.
+        """
+        ...
+
+    async def gather(self, name: str) -> None:
+        """Of an image for several platforms, fetch every part that some node gives."""
+        ...
+
+
+def write_shared(found: Shared) -> dict[str, Any]:
+    return {
+        "Digest": found.digest,
+        "Nodes": write_nodes(found.nodes),
+        "Lacks": list(found.lacks),
+        "Named": list(found.named),
+    }
+
+
+def write_nodes(nodes: Iterable[NodeView]) -> list[dict[str, Any]]:
+    return [{"ID": n.id, "Name": n.name, "Addr": n.address, "Port": n.port} for n in nodes]
+
+
+def read_shared_untrusted(document: Any) -> Shared | None:
+    """Return what write_shared() wrote; None for anything else."""
+    try:
+        nodes = read_nodes_untrusted(document["Nodes"])
+        digest = str(document["Digest"])
+        lacks = tuple(map(str, document.get("Lacks", ())))
+        named = tuple(map(str, document.get("Named", ())))
+    except KeyError, TypeError, ValueError:
+        return None
+    return Shared(digest, nodes, lacks, named) if is_digest(digest) else None
+
+
+def read_nodes_untrusted(document: Any) -> tuple[NodeView, ...]:
+    """Return what write_nodes() wrote. Raises KeyError, TypeError, ValueError."""
+    return tuple(
+        NodeView(
+            id=NodeId(str(entry["ID"])),
+            name=str(entry["Name"]),
+            address=str(entry["Addr"]),
+            port=int(entry["Port"]),
+        )
+        for entry in document
+    )
 
 
 NO_NODE = NodeId("")

@@ -3,23 +3,12 @@
 from __future__ import annotations
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Route
-from swarmlet.api.calls.http import serve_stream
-from swarmlet.api.calls.listening import client_context, serve_tcp, serve_unix
-from swarmlet.api.calls.router import Router
 from swarmlet.api.containers import attach, execs, files, lifecycle, portforward, queries, usage
-from swarmlet.api.host import (
-    building,
-    disk,
-    images,
-    manifests,
-    netcheck,
-    networks,
-    searching,
-    system,
-    transfers,
-    volumes,
-)
+from swarmlet.api.host import build, disk, images, netcheck, networks, registries, system, volumes
+from swarmlet.api.http.call import Route
+from swarmlet.api.http.listeners import client_context, serve_tcp, serve_unix
+from swarmlet.api.http.router import Router
+from swarmlet.api.http.serving import serve_stream
 
 __all__ = [
     "EARLY_ROUTES",
@@ -44,12 +33,12 @@ EARLY_ROUTES: tuple[Route, ...] = (
     *files.ROUTES,
     *usage.ROUTES,
     *disk.ROUTES,
-    *building.ROUTES,
+    *build.ROUTES,
     *volumes.ROUTES,
-    *searching.ROUTES,  # before the images, one of which may be called so
-    *transfers.ROUTES,
+    *registries.SEARCH_ROUTES,  # before the images, one of which may be called so
+    *registries.ROUTES,
     *images.ROUTES,
-    *manifests.ROUTES,
+    *registries.MANIFEST_ROUTES,
 )
 
 
@@ -58,9 +47,9 @@ def make_router(node: LocalNode) -> Router:
 
 
 def routes_into_swarm() -> tuple[Route, ...]:
-    from swarmlet.api.cluster import belonging
+    from swarmlet.api.cluster import membership
 
-    return belonging.ROUTES
+    return membership.ROUTES
 
 
 def routes_of_swarm() -> tuple[Route, ...]:

@@ -18,7 +18,7 @@ from swarmlet.docker.placement import spread_faults
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE, Replicated, ReplicatedJob
 from swarmlet.model.localvolumes import data_volumes, keeps_anonymous_volumes
-from swarmlet.model.secretvariables import PLACEHOLDER
+from swarmlet.model.secretenv import PLACEHOLDER
 from swarmlet.model.validation import check_service
 from swarmlet.stack.companions import all_containers, references
 from swarmlet.stack.compose import Stack

@@ -42,7 +42,7 @@ from swarmlet.model import (
     TaskId,
     TaskTemplate,
 )
-from swarmlet.model.replicas import ReplicaNews
+from swarmlet.model.localvolumes import ReplicaNews
 from swarmlet.util.records import dataclass
 
 PROTOCOL = 1
@@ -390,7 +390,7 @@ class BlobAnswer:
     arrived: int = 0
 
 
-# Between two hosts that are the same node (daemon/twins.py).
+# Between two hosts that are the same node (daemon/clonednode.py).
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,12 +13,12 @@ The life of a daemon
        (manager.py). While that leads, the loops of swarmlet.manager run inside of it.
     5. A change of role, `leave` and `recover` end the Node, or the manager in it, and begin
        another.
-    6. When the daemon ends, containers run on; unless the host shuts down (hostdown.py).
+    6. When the daemon ends, containers run on; unless the host shuts down (hostshutdown.py).
 
 What always holds
     - Nesting is dependency: what is inside is ended first, and never outlives what it needs.
     - What fails in here for a reason of the world (a disk, a lost log) ends its own part, which
-      says so (faults.py), and no container.
+      says so (manager.py), and no container.
     - Composition only: what can be decided is decided elsewhere, or in a pure module beside.
 """
 

@@ -109,7 +109,9 @@ class NodeAdmission:
         node = state.nodes.get(NodeId(id_))
         if node is None:
             return None
-        keys = node.public_keys if self._feeds() and node.public_keys else None  # see rebirth.py
+        keys = (
+            node.public_keys if self._feeds() and node.public_keys else None
+        )  # see forcenewcluster.py
         return KnownNode(role=Role(node.present_role.value), public_keys=keys)
 
 

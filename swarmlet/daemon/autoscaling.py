@@ -10,7 +10,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.calls.upstream import Broken, fetch
+from swarmlet.api.http.upstream import Broken, fetch
 from swarmlet.cluster.state import Draft, by_service
 from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.engine.taskids import task_of

@@ -1,17 +1,18 @@
-"""The daemon: one process a host, in a swarm or out of it.
+"""The daemon: one process on each host, in a swarm or standalone.
 
 A shell. Always there: the image store, the container supervisor and the API's socket. What a host
-in a cluster has besides is in belonging.py.
+in a cluster has besides is in membership.py.
 """
 
 from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from functools import cached_property, partial
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
@@ -25,21 +26,20 @@ from swarmlet.api.backend import (
     LocalStatus,
     TaskContainer,
 )
-from swarmlet.api.calls.listening import serve_local
+from swarmlet.api.http.listeners import clear_way, open_to_group, serve_local, unix_listener
 from swarmlet.api.server import client_context, make_router, serve_tcp
-from swarmlet.daemon import hostdown
-from swarmlet.daemon.apisocket import lasting_listener
-from swarmlet.daemon.collecting import collect_images
+from swarmlet.daemon import hostshutdown
 from swarmlet.daemon.config import Settings, address_alone, parse_address, was_in_cluster
 from swarmlet.daemon.events import EventBus, TaskEvents
-from swarmlet.daemon.overlays import SwarmNetworks
+from swarmlet.daemon.imagegc import collect_images, images_of_tasks
+from swarmlet.daemon.imagesharing import NodeSharing
 from swarmlet.daemon.passwords import Passwords
 from swarmlet.daemon.registry import NodeRegistry
-from swarmlet.daemon.sharing import NodeSharing
-from swarmlet.daemon.taskimages import images_of_tasks
+from swarmlet.daemon.swarmnetworks import SwarmNetworks
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.networks.addressing import pools_of
 from swarmlet.engine.resolvconf import ResolvConfWatcher
+from swarmlet.files.trees import remove_all
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
@@ -48,21 +48,58 @@ from swarmlet.model import NodeId, TaskId
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.interfaces import can_listen_at
 from swarmlet.network.sysctls import make_room
+from swarmlet.runtime.fdstore import DescriptorStore
 from swarmlet.runtime.host import probe
 from swarmlet.runtime.oom import watch_oom_kills
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary
 
 if TYPE_CHECKING:
-    from swarmlet.api.gossipstate import GossipState
+    from swarmlet.api.backend import GossipState
     from swarmlet.api.raftstate import Recovery
     from swarmlet.build.builder import Builder
-    from swarmlet.daemon.belonging import Belonging
+    from swarmlet.daemon.membership import MembershipController
     from swarmlet.daemon.node import Node
     from swarmlet.manager.control import Control
     from swarmlet.manager.view import View
 
 logger = logging.getLogger(__name__)
+
+# The Unix socket of the API, which stays the same from one daemon to the next.
+#
+# Proxies and agents in containers have it mounted. A mount holds the file and not its name, so a
+# new socket would cut them off until they are restarted.
+
+
+#: Added to its name while no daemon serves it.
+RESTING = ".resting"
+
+
+@asynccontextmanager
+async def lasting_listener(
+    path: Path, deposit: DescriptorStore
+) -> AsyncIterator[trio.SocketListener]:
+    """Listen at *path*, with the last daemon's socket if that is still open. Raises OSError."""
+    path = path.absolute()  # noqa: ASYNC240 (in memory)
+    aside = path.with_name(path.name + RESTING)
+    with ExitStack() as stack:
+        if (kept := await deposit.take_listener()) is not None:
+            stack.enter_context(kept)
+        clear_way(path)
+        if kept is not None and aside.is_socket():
+            open_to_group(aside)  # which may be new
+            listener = trio.SocketListener(trio.socket.from_stdlib_socket(kept))
+        else:
+            remove_all(aside)  # also a folder, which `run -v` made where the socket was removed
+            listener = unix_listener(path)
+        stack.enter_context(listener.socket)
+        try:
+            await deposit.keep_listener(listener.socket.fileno, path, aside)
+            yield listener
+        finally:
+            with suppress(OSError):  # somebody has removed it
+                path.rename(aside)
+
 
 #: Seconds between two looks for the address of the API.
 ADDRESS_LOOK = 1.0
@@ -120,7 +157,7 @@ class Daemon:
         )
         self.local = self.standalone  # its name in the first release
         self.images.in_use = self.needed_images
-        self._belonging: Belonging | None = None
+        self._belonging: MembershipController | None = None
         self._nursery: trio.Nursery | None = None
         self._has_started = trio.Event()
 
@@ -203,7 +240,7 @@ class Daemon:
 
         async def stop_standalone() -> None:
             await self._has_started.wait()
-            await hostdown.stop_standalone(self.standalone)
+            await hostshutdown.stop_standalone(self.standalone)
 
         async def stop_tasks() -> None:
             await self._has_started.wait()
@@ -212,13 +249,13 @@ class Daemon:
             # Those of a node that is locked, and those that were made and never started.
             left = self.supervisor.containers.values()
             of_tasks = (one for one in left if one.id not in self.standalone.table)
-            await hostdown.stop_each(self.supervisor, of_tasks)
+            await hostshutdown.stop_each(self.supervisor, of_tasks)
 
         self.network.surroundings.note_shutdown()
         with self.boundary.contained("shutdown"):
-            await hostdown.stop_all(self.supervisor, stop_standalone, stop_tasks)
+            await hostshutdown.stop_all(self.supervisor, stop_standalone, stop_tasks)
             if self.node is not None:
-                await hostdown.hand_over(self.node)
+                await hostshutdown.hand_over(self.node)
 
     async def stop(self) -> None:
         """Before the cancellation: say goodbye where it helps."""
@@ -229,15 +266,15 @@ class Daemon:
         if was_in_cluster(self.settings.state_dir):
             await (await self._belong()).resume()
 
-    async def _belong(self) -> Belonging:
+    async def _belong(self) -> MembershipController:
         """Load what a host needs in a cluster; in a thread, for that takes a while."""
         if self._belonging is None:
-            await trio.to_thread.run_sync(import_module, "swarmlet.daemon.belonging")
+            await trio.to_thread.run_sync(import_module, "swarmlet.daemon.membership")
         if self._belonging is None:
-            from swarmlet.daemon.belonging import Belonging
+            from swarmlet.daemon.membership import MembershipController
 
             assert self._nursery is not None
-            self._belonging = Belonging(
+            self._belonging = MembershipController(
                 settings=self.settings,
                 boundary=self.boundary,
                 images=self.images,
@@ -370,7 +407,7 @@ class Daemon:
             raise Unavailable(NOT_IN_SWARM)
         return self._belonging.recovery
 
-    # Into a cluster and out of it: belonging.py.
+    # Into a cluster and out of it: membership.py.
 
     async def init(self, request: InitRequest) -> NodeId:
         return await (await self._belong()).init(request)

@@ -42,7 +42,7 @@ from swarmlet.manager.levels import refuse_as_manager
 from swarmlet.manager.rootrotation import authority_of, trust_of
 from swarmlet.manager.subnets import refuse_on_ingress, refuse_other_family
 from swarmlet.model import Availability, Cluster, Node, NodeFacts, NodeId, NodeSpec, NodeState, Role
-from swarmlet.model.facts import usable_facts
+from swarmlet.model.nodefacts import usable_facts
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import (
     EndOfStream,

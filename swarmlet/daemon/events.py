@@ -169,7 +169,7 @@ class EventBus:
         await wait_any([over.wait, follow])
 
     def _tell_changes(self, before: ClusterState, after: ClusterState) -> None:
-        from swarmlet.daemon.happenings import between  # with a swarm
+        from swarmlet.daemon.clusterevents import between  # with a swarm
 
         for h in between(before, after):
             event = Event(

@@ -1,4 +1,4 @@
-"""Gossip on this node, what it makes of the others, and whether one can be reached.
+"""Runs gossip on this node, and tells the rest of the daemon which nodes can be reached.
 
 A shell around swarmlet.swim. Gossip begins with the first keys, which an assignment brings. What it
 says is evidence: a suspect is confirmed by the leader. Whether its tasks are sent to is for each
@@ -18,10 +18,10 @@ from typing import TypeAlias
 
 import trio
 
+from swarmlet import VERSION
 from swarmlet.agent.journal import Journal
 from swarmlet.cluster import wire
-from swarmlet.cluster.session import ManagerView, NodeView, Reach
-from swarmlet.daemon.facts import own_facts, read_facts
+from swarmlet.cluster.session import PROTOCOL, ManagerView, NodeView, Reach
 from swarmlet.engine.host import booted_at
 from swarmlet.model import NodeId, Role
 from swarmlet.network.natpeers import is_detour
@@ -35,9 +35,54 @@ from swarmlet.swim.streams import is_refusal
 from swarmlet.swim.views import MemberView, Reachability, Statistics, Transition
 from swarmlet.transport import ConnectFailed, FrameStream, PeerRefused, Protocol, Stalled, Transport
 from swarmlet.util.boundary import UNMARKED, Boundary
+from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
+from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Bell
 
 logger = logging.getLogger(__name__)
+
+# What a node's gossip says of it beside its address: 256 bytes at most, and no right in them.
+#
+#  Fields are appended only: an older node reads those that it knows, a newer one takes defaults.
+
+
+FORMAT = 1
+VERSION_BYTES_MAX = 48
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Facts:
+    """*protocol_min*, *protocol_max*: the versions of the session's protocol that it speaks."""
+
+    format: int
+    is_manager: bool
+    version: str = ""
+    protocol_min: int = 1
+    protocol_max: int = 1
+    #: When its host booted, by the host's clock now. It changes when that clock is set.
+    booted_at: float = 0.0
+
+
+def own_facts(*, is_manager: bool, booted_at: float = 0.0) -> bytes:
+    return pack(
+        Facts(
+            format=FORMAT,
+            is_manager=is_manager,
+            version=VERSION[:VERSION_BYTES_MAX],
+            protocol_min=PROTOCOL,
+            protocol_max=PROTOCOL,
+            booted_at=booted_at,
+        )
+    )
+
+
+def read_facts(facts: bytes) -> Facts | None:
+    """Return what *facts*, of another node, says; None if that cannot be read."""
+    try:
+        return unpack_untrusted(Facts, facts)
+    except BadMessage:
+        return None
+
 
 #: Seconds for a stream of anti-entropy to come about.
 DIAL_WITHIN = 5.0

@@ -10,9 +10,8 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.gossipstate import Member, MemberNews, Setting, UserNews
-from swarmlet.daemon.facts import read_facts
-from swarmlet.daemon.gossip import News
+from swarmlet.api.backend import Member, MemberNews, Setting, UserNews
+from swarmlet.daemon.gossip import News, read_facts
 from swarmlet.daemon.node import Node
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId

@@ -34,7 +34,7 @@ from swarmlet.daemon.config import (
     parse_address,
     remove_log,
 )
-from swarmlet.daemon.doors import open_doors
+from swarmlet.daemon.listeners import open_doors
 from swarmlet.engine.host import advice_for
 from swarmlet.files.trees import remove_all
 from swarmlet.identity import (

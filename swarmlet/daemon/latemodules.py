@@ -27,9 +27,8 @@ from typing import NamedTuple, Protocol
 #: Where late modules are, and what there belongs to other programs.
 PACKAGES = ("raft", "overlay", "swarmlet")
 NOT_OURS = (
-    "swarmlet.api.asking",
     "swarmlet.api.client",
-    "swarmlet.api.connector",
+    "swarmlet.api.asyncclient",
     "swarmlet.api.plainhttp",
     "swarmlet.cli",
     "swarmlet.addons.cri",

@@ -14,20 +14,20 @@ from typing import IO
 
 import trio
 
-from swarmlet.daemon import hostdown, malloc, sdnotify
+from swarmlet.daemon import hostshutdown, memory, sdnotify
 from swarmlet.daemon.config import Settings
-from swarmlet.daemon.copies import check_copy
 from swarmlet.daemon.daemon import IMAGES_FOLDER, Daemon
-from swarmlet.daemon.garbage import give_back_free_memory, look_at_all_seldom, look_at_what_is_new
-from swarmlet.daemon.gateway import settle_gateway
-from swarmlet.daemon.ground import (
+from swarmlet.daemon.dns import Lookups
+from swarmlet.daemon.gatewaysubnet import settle_gateway
+from swarmlet.daemon.latemodules import keep_late_modules
+from swarmlet.daemon.memory import give_back_free_memory, look_at_all_seldom, look_at_what_is_new
+from swarmlet.daemon.preflight import (
+    check_copy,
     check_file_systems,
     leave_private_namespaces,
     wait_for_state_disks,
 )
-from swarmlet.daemon.latemodules import keep_late_modules
-from swarmlet.daemon.lookups import Lookups
-from swarmlet.daemon.whereabouts import whereabouts
+from swarmlet.daemon.stackdump import whereabouts
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.waiting import limit_unsent
 
@@ -42,7 +42,7 @@ LOCK = "lock"
 
 
 def main(settings: Settings) -> None:
-    malloc.keep_little()
+    memory.keep_little()
     _forget_caller()
     _set_up_log(settings.log_level)
     leave_private_namespaces()
@@ -170,9 +170,9 @@ async def _wait_for_signal(
         async for number in signals:
             logger.info("daemon stopping signal=%s", signal.Signals(number).name)
             systemd.stopping()
-            if number == signal.SIGPWR or await hostdown.is_systemd_stopping():
+            if number == signal.SIGPWR or await hostshutdown.is_systemd_stopping():
                 logger.info("host shuts down, containers are stopped")
-                systemd.extend(hostdown.SECONDS_MAX + hostdown.HANDOVER_SECONDS + 2 * GRACE)
+                systemd.extend(hostshutdown.SECONDS_MAX + hostshutdown.HANDOVER_SECONDS + 2 * GRACE)
                 await daemon.halt()
             with trio.move_on_after(GRACE):
                 await daemon.stop()

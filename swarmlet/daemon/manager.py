@@ -1,4 +1,4 @@
-"""Manager: Raft and the store on this node, and while it leads the loops that write.
+"""A manager: Raft and the store on this node and, while it leads, the loops that write.
 
 A shell: composition only. Nesting is dependency: the replica runs outside, a term of leadership
 inside of it, and ends with it.
@@ -20,28 +20,39 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from raft.disk import DirectoryLocked
 from raft.machine import ChangeRefused, NotLeader, ReadTimedOut, ReplicaStatus, TransferFailed
 from raft.membership import Change, ChangeKind, ServerChange
 from raft.messages import ServerId
 from raft.replica import Replica
+from raft.scan import LogDamaged, LogMissing
+from raft.walframes import WrongKey
 from swarmlet.cluster.session import RESTORE_GAP, ManagerView, Redirect
 from swarmlet.cluster.state import SCHEMA, Draft
 from swarmlet.cluster.store import ChangeConflict, OutcomeUnknown, Store
 from swarmlet.cluster.store import NotLeader as StoreNotLeader
 from swarmlet.daemon.autoscaling import Autoscaler, Dial
 from swarmlet.daemon.config import RAFT_FOLDER
-from swarmlet.daemon.faults import ManagerFault, explain
-from swarmlet.daemon.lateimages import LateImages
+from swarmlet.daemon.imagepinning import LateImages
 from swarmlet.daemon.logkeys import LogKeyKeeper, keys_for_raft
-from swarmlet.daemon.raftlink import RaftLink
-from swarmlet.daemon.superseded import FIRST_PATIENCE, PATIENCE, PERIOD, Superseded, find_successor
+from swarmlet.daemon.rafttransport import RaftLink
+from swarmlet.daemon.splitbrain import (
+    FIRST_PATIENCE,
+    PATIENCE,
+    PERIOD,
+    SplitBrainDetector,
+    find_successor,
+)
 from swarmlet.identity import Vault, new_key
 from swarmlet.identity.certificates import digest_of
 from swarmlet.manager import autolock
-from swarmlet.manager.confirming import ReachNode
 from swarmlet.manager.control import Control
 from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
+from swarmlet.manager.downcheck import ReachNode
+from swarmlet.manager.forcenewcluster import forget_keys, is_reborn, rebirth, without_retired
 from swarmlet.manager.gossipkeys import first_key
+from swarmlet.manager.imagepins import PinImage
+from swarmlet.manager.imageplatforms import LookUp, Survey, unknown
 from swarmlet.manager.leadership import Leadership, new_gossip_key
 from swarmlet.manager.membership import (
     AddLearner,
@@ -54,9 +65,6 @@ from swarmlet.manager.membership import (
     voters_wanted,
 )
 from swarmlet.manager.observations import Observations
-from swarmlet.manager.pins import PinImage
-from swarmlet.manager.rebirth import forget_keys, is_reborn, rebirth, without_retired
-from swarmlet.manager.survey import LookUp, Survey, unknown
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Cluster,
@@ -78,6 +86,53 @@ if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
 
 logger = logging.getLogger(__name__)
+
+# Why a manager cannot take part in Raft, and what to do about it, in an operator's words.
+#
+#  The node goes on without it: gossip, containers and the API on this host.
+
+
+_ANEW = (
+    "On another manager run `swarmlet node demote` and then `swarmlet node promote` for this node: "
+    "it begins with an empty log and gets everything from the others."
+)
+_ALONE = "If no majority of managers is left, run `swarmlet recover` on the one with the best log."
+
+
+class ManagerFault(Exception):
+    """This manager takes no part in Raft; the text says why and what to do."""
+
+
+def explain(failure: BaseException, folder: Path) -> str | None:
+    """Return what to say of *failure*, which ended a server of Raft; None if it is a bug."""
+    failure = leaf_of(failure)
+    match failure:
+        case LogMissing():
+            return (
+                f"the raft log in {folder} is gone, and with it what this manager has voted. "
+                f"{_ANEW} If it was the only manager, put a copy of the folder back."
+            )
+        case LogDamaged():
+            return f"the raft log in {folder} is damaged: {failure}. {_ANEW} {_ALONE}"
+        case WrongKey():
+            return (
+                f"the raft log in {folder} cannot be opened: {failure}. The identity folder beside "
+                f"it must be the one that it was written with: put that back. Or: {_ANEW}"
+            )
+        case BadMessage():
+            return (
+                f"this release of swarmlet cannot read the cluster's state ({failure}): "
+                "a newer one wrote it. Install here what the other managers run."
+            )
+        case DirectoryLocked():
+            return f"{failure}: is another daemon running on {folder.parent}? Stop one of the two."
+        case OSError():
+            return (
+                f"the disk under {folder} failed: {failure}. Nothing was answered that is not on "
+                f"it. See to the disk, then restart the daemon. {_ALONE}"
+            )
+    return None
+
 
 EPOCH_BITS = 62
 #: Seconds that a change of Raft's membership may take.
@@ -171,7 +226,7 @@ class Manager:
         #: Why this manager takes no part, and what to do; "" while it does.
         self.fault = ""
         #: Set once the swarm is known to go on without this manager's log.
-        self.superseded = Superseded.load(state_dir)
+        self.superseded = SplitBrainDetector.load(state_dir)
         #: Until when Raft here last knew of a leader.
         self.led_until = -math.inf
 

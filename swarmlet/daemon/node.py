@@ -1,4 +1,4 @@
-"""A node of a cluster, running: transport, gossip, agent, and on managers Raft and the store.
+"""A running node of a cluster: transport, gossip, agent, and on managers Raft and the store.
 
 A shell: composition. Nesting is dependency: the transport and gossip are outside, the agent and
 the manager inside.
@@ -8,42 +8,44 @@ from __future__ import annotations
 
 import dataclasses
 import logging
+import os
+import platform
 import random
 import time
 from collections.abc import Callable, Collection, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 import trio
 
+from swarmlet import VERSION
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.images import serve_blobs
-from swarmlet.api.calls.clients import Clients
-from swarmlet.api.calls.exchange import Peer as ApiPeer
-from swarmlet.api.calls.http import Respond
-from swarmlet.api.calls.listening import serve_peer
+from swarmlet.api.http.connections import Clients
+from swarmlet.api.http.exchange import Peer as ApiPeer
+from swarmlet.api.http.listeners import serve_peer
+from swarmlet.api.http.serving import Respond
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import BlobRequest, ManagerView, Twin, Welcome
-from swarmlet.cluster.state import ClusterState
+from swarmlet.cluster.state import SCHEMA, ClusterState
 from swarmlet.daemon.admission import NodeAdmission, ToldNodes, recheck_forever, who_may
-from swarmlet.daemon.calling import Calls
+from swarmlet.daemon.clonednode import CloneDetector
 from swarmlet.daemon.config import Membership, Settings, parse_address, present_address
-from swarmlet.daemon.doors import Doors, follow_detour, open_doors, open_when_possible
 from swarmlet.daemon.gossip import NodeGossip
+from swarmlet.daemon.imagesharing import NodeSharing
 from swarmlet.daemon.joining import open_journal
-from swarmlet.daemon.machine import machine_facts
+from swarmlet.daemon.listeners import NodeListeners, follow_detour, open_doors, open_when_possible
+from swarmlet.daemon.peercalls import Calls
 from swarmlet.daemon.quorum import votes_missed_by
 from swarmlet.daemon.raftlog import run_once_there_is_room, see_to_log
 from swarmlet.daemon.roots import RootFollower
-from swarmlet.daemon.sharing import NodeSharing
-from swarmlet.daemon.superseded import Superseded, ask_epoch, is_promoted_again
-from swarmlet.daemon.twins import Twins
+from swarmlet.daemon.splitbrain import SplitBrainDetector, ask_epoch, is_promoted_again
 from swarmlet.engine.overrides import Overrides
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.identity import ClusterClock, Credentials, Vault
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.images.store import ImageStore
-from swarmlet.model import NodeFacts, NodeId, Role
+from swarmlet.model import ARCHITECTURES, NodeFacts, NodeId, Role
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.natpeers import elsewhere
 from swarmlet.runtime.supervisor import Supervisor
@@ -65,14 +67,30 @@ from swarmlet.transport import (
 )
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
+from swarmlet.util.hostmemory import memory_bytes
 
 if TYPE_CHECKING:
     from swarmlet.daemon.founding import Founding
+    from swarmlet.daemon.imagepinning import ImagePinner
     from swarmlet.daemon.manager import Manager
-    from swarmlet.daemon.pinning import ImagePinner
     from swarmlet.manager.leadership import Leadership
 
 logger = logging.getLogger(__name__)
+
+# What a node tells the managers of its machine and its release.
+
+
+@cache
+def machine_facts() -> NodeFacts:
+    """What a node says of its machine and its release."""
+    return NodeFacts(
+        architecture=ARCHITECTURES.get(platform.machine(), platform.machine()),
+        nano_cpus=len(os.sched_getaffinity(0)) * 10**9,
+        memory_bytes=memory_bytes(),
+        engine_version=VERSION,
+        schema=SCHEMA,
+    )
+
 
 #: Seconds to tell the others that this node leaves for good, and round trips besides.
 FAREWELL_WITHIN, FAREWELL_ROUND_TRIPS = 10.0, 12
@@ -198,7 +216,7 @@ class Node:
             rng=rng,
             boundary=boundary,
         )
-        self.twins = Twins(
+        self.twins = CloneDetector(
             self.id,
             (membership.advertise, self.port),
             self.agent.assignment.index,
@@ -209,7 +227,7 @@ class Node:
             withdraw=withdraw,
             has_peers=self._has_peers,
         )
-        self._superseded = Superseded.load(settings.state_dir)
+        self._superseded = SplitBrainDetector.load(settings.state_dir)
         #: Whether it is to begin again without the log that it kept after a recovery elsewhere.
         self.rejoins = False
         #: Why its manager waits for `swarmlet unlock` (autolock), which its tasks do not; else "".
@@ -242,7 +260,7 @@ class Node:
         return self.agent.link.leader
 
     @property
-    def superseded(self) -> Superseded | None:
+    def superseded(self) -> SplitBrainDetector | None:
         """Set while this node keeps the log of a swarm that was recovered without it."""
         return self.manager.superseded if self.manager is not None else self._superseded
 
@@ -324,7 +342,7 @@ class Node:
         return await see_to_log(folder, self._vault, self._credentials, self.managers())
 
     async def _serve(
-        self, doors: Doors, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self, doors: NodeListeners, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         with doors.datagrams:
             async with trio.open_nursery() as nursery:
@@ -337,7 +355,7 @@ class Node:
     async def _serve_when_possible(self) -> None:
         await self._serve(await open_when_possible(*self._listen, ipv6=":" in self.address))
 
-    async def _serve_detour(self, doors: Doors) -> None:
+    async def _serve_detour(self, doors: NodeListeners) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.transport.serve, doors.listeners, self._handlers())
             nursery.start_soon(self.gossip.run_on_detour, doors.datagrams)
@@ -439,8 +457,8 @@ class Node:
 
     def _make_manager(self) -> Manager:
         # Workers need nothing of them.
+        from swarmlet.daemon.imagepinning import ImagePinner
         from swarmlet.daemon.manager import Manager
-        from swarmlet.daemon.pinning import ImagePinner
 
         self.pinner = ImagePinner(self._images, self._leadership)
         return Manager(

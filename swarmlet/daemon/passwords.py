@@ -14,7 +14,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from swarmlet.api.calls.listening import open_to_group
+from swarmlet.api.http.listeners import open_to_group
 from swarmlet.docker.localauth import GATEWAY_PASSWORD, REGISTRY_AUTH
 from swarmlet.files.durable import write_atomically
 from swarmlet.images.policy import MIRROR_HOST, OWN_USER, own_hosts

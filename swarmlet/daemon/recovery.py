@@ -1,7 +1,7 @@
 """The way out when a majority of the managers is lost for good: one of them goes on alone.
 
 A shell: it asks the other managers what they have, and lets the daemon end this node's life,
-rewrite its log, and begin another life. What that changes in the state: manager/rebirth.py.
+rewrite its log, and begin another life. What that changes in the state: manager/forcenewcluster.py.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from raft import boot, repair
 from raft.scan import LogMissing
 from raft.walframes import Keys
 from swarmlet.api.backend import ELECTION_SECONDS
-from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.cluster.recovery import read_state
+from swarmlet.api.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.raftstate import OtherManager, RaftPeer, RaftState, Survey
 from swarmlet.cluster.session import ManagerView
 from swarmlet.daemon.config import SUPERSEDED_NOTE
@@ -25,7 +25,7 @@ from swarmlet.daemon.manager import Manager, cluster_bytes, new_epoch
 from swarmlet.daemon.node import Node
 from swarmlet.daemon.quorum import raft_peers
 from swarmlet.daemon.removal import removed_text
-from swarmlet.daemon.superseded import own_epoch
+from swarmlet.daemon.splitbrain import own_epoch
 from swarmlet.manager.errors import Conflicting, ControlError, Unavailable
 from swarmlet.model import NodeId, Role
 from swarmlet.streams.addresses import format_address

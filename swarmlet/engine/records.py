@@ -21,7 +21,7 @@ from swarmlet.fields.paths import plain_path
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
 from swarmlet.model import Healthcheck, Ulimit
-from swarmlet.model.lans import LAN_MODES, PARENT_OPTION, mode_of, wire_of
+from swarmlet.model.networkoptions import LAN_MODES, PARENT_OPTION, mode_of, wire_of
 from swarmlet.util.records import dataclass
 
 #: Where LocalNetworks is, in the state folder.

@@ -31,7 +31,7 @@ from swarmlet.engine.records import (
 from swarmlet.fields.paths import plain_path
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
-from swarmlet.model.attachments import takes_ipv6
+from swarmlet.model.networkoptions import takes_ipv6
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.specs import IMAGE_USER
 from swarmlet.runtime import spec as runtime

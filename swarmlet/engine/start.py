@@ -1,6 +1,6 @@
 """Prepares what a container needs before its process is made: files, volumes, devices and a spec.
 
-A shell around building.py. Everything here may be done again: a start that was cut off leaves
+A shell around build.py. Everything here may be done again: a start that was cut off leaves
 folders and volumes, which the next one finds.
 """
 

@@ -49,7 +49,7 @@ from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.model import Desired
-from swarmlet.model.attachments import takes_ipv6
+from swarmlet.model.networkoptions import takes_ipv6
 from swarmlet.network.controller import HostNetwork
 from swarmlet.runtime.diskusage import measure_usage
 from swarmlet.runtime.rootfs import MOUNTS

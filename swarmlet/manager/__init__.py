@@ -6,20 +6,20 @@ leader in the middle of a change.
 
 The life of a task
     1. orchestrator.py sees a service with a slot that no task fills, and decides NewTask
-       (places.py; for the runs of a job, jobs.py).
-    2. scheduler.py finds a node for it: the least loaded (candidates.py) of those that
-       fitting.py allows; or it says in words why there is none, which `service ps` shows. A replica
+       (slots.py; for the runs of a job, jobs.py).
+    2. scheduler.py finds a node for it: the least loaded (ranking.py) of those that
+       filters.py allows; or it says in words why there is none, which `service ps` shows. A replica
        stays on the node that has its data (bindings.py), and so does a pinned one
-       (homes.py). On mixed processors its image counts, too (survey.py).
+       (stickynodes.py). On mixed processors its image counts, too (imageplatforms.py).
     3. changes.py makes a guarded change of each decision; allocator.py gives the task its addresses
        in the same change. Raft agrees on it.
     4. assignments.py works out what that means for each node, and dispatcher.py tells the nodes
-       whose share is another one now. What many are told is packed once (parcels.py).
+       whose share is another one now. What many are told is packed once (assignmentdiffs.py).
     5. The agent's reports are observations (observations.py): memory, never the log.
     6. It ends. reaper.py puts how it ended into the log, once, and the orchestrator sees an empty
        slot. When the history is long enough, the reaper forgets the oldest.
     updater.py does the same a few places at a time when a service gets another version, and goes
-    back by itself if the new tasks fail, or take their hosts down (outages.py).
+    back by itself if the new tasks fail, or take their hosts down (losthosts.py).
 
 The life of a node's death
     Its session breaks, or gossip suspects it: liveness.py asks for a confirmation. The leader and
@@ -31,8 +31,9 @@ The loop
     leadership.py runs the roles one after the other: each is a function from a View (the state, the
     observations, the time) to Decisions. It is level-triggered. Nothing depends on having seen an
     event, so a new leader, a restart and a lost message are one case: look, act, wait for another
-    view. A flood of changes is taken together (lulls.py). The tasks stay sorted from one view to
-    the next (census.py), so what needs nothing is passed over (resting.py) at no cost for each.
+    view. A flood of changes is taken together (debounce.py). The tasks stay sorted from one view to
+    the next (taskindex.py), so what needs nothing is passed over (orchestrator.py) at no cost for
+    each.
 
 What always holds
     - Only the leader writes, one change after the other under a lock, and every change carries its
@@ -44,14 +45,14 @@ What always holds
     - A node is told only what its own tasks need, secrets included.
 
 What a host has of its own, ports of programs and addresses of cards, nodes tell the leader
-(hosts.py): tasks, networks and published ports keep out of it, or say what is in the way.
+(hostconflicts.py): tasks, networks and published ports keep out of it, or say what is in the way.
 
-What users change comes in through control.py (with networks.py, and payloads.py for secrets and
-configs), which refuses in words (errors.py); writing.py makes each change once, however often it is
+What users change comes in through control.py (with networks.py, and secrets.py for secrets and
+configs), which refuses in words (errors.py); writer.py makes each change once, however often it is
 asked for. Long changes of the cluster's own record go in steps that wait for the nodes
-(recordsteps.py): gossip's keys (gossipkeys.py) and the root certificate (rootrotation.py).
+(clustersteps.py): gossip's keys (gossipkeys.py) and the root certificate (rootrotation.py).
 membership.py says which managers vote; levels.py what all of them know, amid an upgrade;
-rebirth.py begins again after a lost quorum.
+forcenewcluster.py begins again after a lost quorum.
 
 Where we differ from swarmkit
     - Agents start what ends again by themselves, so a crash loop costs no traffic and no log.

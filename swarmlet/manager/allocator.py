@@ -27,12 +27,11 @@ from typing import TypeAlias
 from swarmlet.cluster.session import HostView
 from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.addresses import packed, parse_address, parse_subnet
+from swarmlet.manager.addresses import AddressCounts, packed, parse_address, parse_subnet
 from swarmlet.manager.errors import Exhausted
-from swarmlet.manager.holdings import Holdings
+from swarmlet.manager.lookup import is_away
 from swarmlet.manager.ports import PORT_CHOICE as PORT_CHOICE  # here in the first release
 from swarmlet.manager.ports import Ports
-from swarmlet.manager.rows import is_away
 from swarmlet.manager.subnets import choose_subnet, choose_vni
 from swarmlet.manager.subnets import refuse_on_ingress as refuse_on_ingress  # likewise
 from swarmlet.model import (
@@ -73,7 +72,7 @@ class Allocator:
         state: ClusterState,
         rng: random.Random,
         hosts: Mapping[NodeId, HostView] | None = None,
-        holdings: Holdings | None = None,
+        holdings: AddressCounts | None = None,
     ) -> None:
         self._state = state
         self._counted = holdings
@@ -292,9 +291,9 @@ class Allocator:
             },
         )
 
-    def _holdings_on(self, network: NetworkId) -> Holdings:
+    def _holdings_on(self, network: NetworkId) -> AddressCounts:
         """Where they must be counted, it is for that network alone: `network inspect` asks so."""
-        return self._counted or Holdings(self._tasks_on.get(network, ()))
+        return self._counted or AddressCounts(self._tasks_on.get(network, ()))
 
     @cached_property
     def _tasks_on(self) -> dict[NetworkId, list[Task]]:

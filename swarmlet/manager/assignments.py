@@ -1,4 +1,4 @@
-"""Assignments: all that one node needs to know, as items (swarmlet/cluster/session.py).
+"""Works out each node's assignment: all that it needs to know, as items (cluster/session.py).
 
 Pure. A node is told of its own tasks, of the networks that they are on, of all else on those
 networks, of the services found there, and of every published port, which it accepts too. Every
@@ -12,9 +12,9 @@ from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property, partial
-from operator import attrgetter
+from operator import attrgetter, is_
 from types import MappingProxyType
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from swarmlet.cluster.session import (
     ClusterView,
@@ -25,32 +25,21 @@ from swarmlet.cluster.session import (
     TaskAssignment,
 )
 from swarmlet.cluster.state import ClusterState
-from swarmlet.manager.copies import (
-    Lacks,
-    Pushed,
-    cluster_items,
-    find_keepers,
-    find_tag_keepers,
-    has_part,
-    images_of,
-    kind_of,
+from swarmlet.manager.assignmentdiffs import (
+    EMPTY,
+    AssignmentDiff,
+    Body,
+    DiffCache,
+    Items,
+    News,
+    Packer,
 )
-from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
-from swarmlet.manager.editions import Editions
-from swarmlet.manager.encrypting import can_encrypt
-from swarmlet.manager.endpoints import NOBODY, Endpoints, Told
-from swarmlet.manager.fitting import version_id
-from swarmlet.manager.gossippreset import preset_of
-from swarmlet.manager.keptlogs import explains_stop, kept_for_their_logs, was_stopped
-from swarmlet.manager.logins import login_of
-from swarmlet.manager.memo import Memo
-from swarmlet.manager.packing import Body, Packer
-from swarmlet.manager.parcels import EMPTY, Items, News, Parcel, Post
-from swarmlet.manager.parcels import difference as difference  # here in the first release
-from swarmlet.manager.readers import Readers
-from swarmlet.manager.rootrotation import trust_view
-from swarmlet.manager.roster import Roster, Tasks, roster_of
-from swarmlet.manager.rowviews import (
+from swarmlet.manager.assignmentdiffs import difference as difference  # here in the first release
+from swarmlet.manager.assignmentitems import (
+    NOBODY,
+    Endpoints,
+    TaskInputs,
+    Told,
     container_endpoint_view,
     displaced,
     displaced_view,
@@ -59,6 +48,25 @@ from swarmlet.manager.rowviews import (
     of_mode,
     service_view,
 )
+from swarmlet.manager.decisions import Attempt, Steps, at_once, straight
+from swarmlet.manager.encryption import can_encrypt
+from swarmlet.manager.filters import version_id
+from swarmlet.manager.gossippreset import preset_of
+from swarmlet.manager.imagecopies import (
+    Lacks,
+    Pushed,
+    Readers,
+    cluster_items,
+    find_keepers,
+    find_tag_keepers,
+    has_part,
+    images_of,
+    kind_of,
+)
+from swarmlet.manager.imagepins import login_of
+from swarmlet.manager.logretention import explains_stop, kept_for_their_logs, was_stopped
+from swarmlet.manager.nodetasks import Tasks, TasksByNode, roster_of
+from swarmlet.manager.rootrotation import trust_view
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
@@ -84,6 +92,59 @@ from swarmlet.model.localvolumes import keeps_anonymous_volumes
 from swarmlet.util.codec import pack
 from swarmlet.util.mapdiff import differing
 from swarmlet.util.records import dataclass
+
+# What was worked out for one view of the cluster, kept for the next.
+#
+# Rows and tables are never changed, so what was made from the same objects is the same.
+
+
+#: The objects that something is made from.
+Source: TypeAlias = tuple[object, ...]
+
+
+class Memo:
+    """Of one view. What it is not asked for is forgotten with the next."""
+
+    def __init__(self, before: Memo | None = None) -> None:
+        self._before = before._now if before is not None else {}
+        self._now: dict[object, tuple[Source, Any]] = {}
+
+    def find[T](self, key: object, source: Source, make: Callable[[], tuple[T, bool]]) -> T:
+        """Return what was made for *key* from the same objects, or else what *make* does now.
+
+        *make* says, too, whether that may be kept.
+        """
+        known = self._now.get(key) or self._before.get(key)
+        if (
+            known is None
+            or len(known[0]) != len(source)
+            or not all(map(is_, known[0], source, strict=False))
+        ):
+            made, may_be_kept = make()
+            if not may_be_kept:
+                return made
+            known = source, made
+        self._now[key] = known
+        found: T = known[1]
+        return found
+
+    def find_whole[T](
+        self, key: object, source: Source, make: Callable[[Memo], tuple[T, bool]]
+    ) -> T:
+        """The same for something of many parts, which *make* keeps in the memo that it is given.
+
+        They stay for as long as the whole does, though nobody asks for them until one changes.
+        """
+
+        def with_parts() -> tuple[tuple[T, Memo], bool]:
+            known = self._before.get(key)
+            parts = Memo(known[1][1] if known is not None else None)
+            made, may_be_kept = make(parts)
+            parts._before = {}
+            return (made, parts), may_be_kept
+
+        return self.find(key, source, with_parts)[0]
+
 
 #: The items of a node's tasks, and the networks that those are on; and if it lacks an image, the
 #: holders among which that was looked for.
@@ -155,7 +216,7 @@ class Assignments:
         attempt: Attempt = straight,
         before: Assignments | None = None,
         leaving: Mapping[TaskId, bool] = MappingProxyType({}),
-        roster: Roster | None = None,
+        roster: TasksByNode | None = None,
         lacks: Lacks = MappingProxyType({}),
         pushed: Pushed = MappingProxyType({}),
     ) -> None:
@@ -177,8 +238,10 @@ class Assignments:
         self._parts: dict[str, Items] = {}
         self._parts_before = before._parts if before is not None else {}
         self._made: Memo = Memo(before._made if before is not None else None)
-        self.roster: Roster = roster or at_once(roster_of(view, before.roster if before else None))
-        self._editions: Editions = Editions(
+        self.roster: TasksByNode = roster or at_once(
+            roster_of(view, before.roster if before else None)
+        )
+        self._editions: TaskInputs = TaskInputs(
             view.state, self.roster.versions, before._editions if before else None
         )
         cluster = view.state.cluster
@@ -187,7 +250,7 @@ class Assignments:
         self._sources = lacks, self._readers.answers, self._log_driver, self._editions.stamp
         #: Of a node: another object whenever it has got or lost an image.
         self._held: Mapping[NodeId, object] = before._held_with(holders) if before else {}
-        self._post = Post()
+        self._post = DiffCache()
         self._nodes: _Nodes = before._nodes if before is not None else _Nodes({}, {}, set(), ())
         self._endpoints = Endpoints(view, self._editions, self._packer, attempt)
         self._told: dict[NetworkId, Told] = {}
@@ -365,7 +428,7 @@ class Assignments:
         digests = tuple(digest_in(container.image) for container in template.containers)
         return (own, self._files[id(template)]), digests
 
-    def parcels(self, told: Plan, plan: Plan) -> list[Parcel]:
+    def parcels(self, told: Plan, plan: Plan) -> list[AssignmentDiff]:
         """What leads from *told* to *plan*, which is one of these."""
         return self._post.parcels((told.own, plan.own), told.shared, plan.shared)
 

@@ -18,13 +18,13 @@ from functools import cached_property
 
 from swarmlet.cluster.state import Draft, by_service
 from swarmlet.manager import levels
-from swarmlet.manager.census import Census, census_of
+from swarmlet.manager.constraints import first_unmet, may_keep
 from swarmlet.manager.decisions import Attempt, Decisions, Forget, Steps, Store, paced
 from swarmlet.manager.errors import BadRequest
-from swarmlet.manager.fitting import why_away
-from swarmlet.manager.homes import last_with_data, recency_of
-from swarmlet.manager.hosts import name_of
-from swarmlet.manager.placement import first_unmet, may_keep
+from swarmlet.manager.filters import why_away
+from swarmlet.manager.hostconflicts import name_of
+from swarmlet.manager.stickynodes import last_with_data, recency_of
+from swarmlet.manager.taskindex import TaskIndex, census_of
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Binding,
@@ -39,14 +39,16 @@ from swarmlet.model import (
     binding_id,
 )
 from swarmlet.model.localvolumes import (
+    REPLICAS_MAX,
+    Replica,
     data_volumes,
     has_slots,
     is_bound,
     is_claim,
     keeps_anonymous_volumes,
     local_volumes,
+    volume_marks,
 )
-from swarmlet.model.replicas import REPLICAS_MAX, Replica, volume_marks
 
 #: How the scheduler's explanation begins for a replica whose node cannot run it.
 WAITS = "waits for volume"
@@ -362,7 +364,7 @@ def abandon_notices(view: View, freed: Collection[Binding]) -> Iterator[str]:
 # Keeping the stored bindings up to date.
 
 
-def record(view: View, attempt: Attempt, census: Census | None = None) -> Steps[Decisions]:
+def record(view: View, attempt: Attempt, task_index: TaskIndex | None = None) -> Steps[Decisions]:
     """Store what nodes report of their volumes, and forget bindings whose volumes are gone."""
     decisions, state = Decisions(), view.state
     if not levels.has(state, levels.SAFE_DEFAULTS):
@@ -372,12 +374,12 @@ def record(view: View, attempt: Attempt, census: Census | None = None) -> Steps[
     keys = copies.keys() | {(row.service, row.slot) for row in state.bindings.values()}
     if not keys:
         return decisions
-    census = yield from census_of(view, census)
+    task_index = yield from census_of(view, task_index)
     services = {service.spec.name: service for service in state.services.values()}
     for (name, slot), pause in paced(sorted(keys)):
         yield from pause
         stored, service = state.bindings.get(binding_id(name, slot)), services.get(name)
-        tasks = census.crew_of(service.id).places.get(slot, {}).values() if service else ()
+        tasks = task_index.crew_of(service.id).places.get(slot, {}).values() if service else ()
         reported = copies.get((name, slot), [])
         row = stored and _after_reports(view, stored, dict(reported), tasks)
         if service is not None and service.spec.offline is OfflinePolicy.MOVE:

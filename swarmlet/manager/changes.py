@@ -17,6 +17,7 @@ from swarmlet.cluster.state import CHANGE_BYTES_MAX, STEP_BYTES_MAX, Change, Clu
 from swarmlet.docker.logins import carry_login
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
+from swarmlet.manager.addresses import AddressCounts
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.decisions import (
     Adopt,
@@ -36,7 +37,6 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.errors import Exhausted
-from swarmlet.manager.holdings import Holdings
 from swarmlet.manager.updater import UNDER_WAY
 from swarmlet.model import (
     Object,
@@ -95,7 +95,7 @@ def changes_of(
     now: float,
     rng: random.Random,
     attempt: Attempt = straight,
-    holdings: Holdings | None = None,
+    holdings: AddressCounts | None = None,
 ) -> Iterator[Made]:
     """Yield the changes that carry out *decisions*, each with the tasks that got no address.
 

@@ -36,18 +36,19 @@ from swarmlet.identity import Role as CertificateRole
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import RotationRefused
 from swarmlet.manager import (
+    attachments,
     autolock,
     bindings,
-    containerendpoints,
     imagetags,
     levels,
     networks,
-    payloads,
     rootrotation,
 )
+from swarmlet.manager import secrets as payloads
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.changes import check_same_kind, delete_service, new_id, put_size, put_spec
-from swarmlet.manager.encrypting import (
+from swarmlet.manager.constraints import address_faults
+from swarmlet.manager.encryption import (
     NEW,
     change_default,
     is_by_default,
@@ -56,15 +57,20 @@ from swarmlet.manager.encrypting import (
 )
 from swarmlet.manager.errors import BadRequest, Conflicting, NoPreviousSpec, NoSuchImage, TooLarge
 from swarmlet.manager.gossipkeys import revoked, rotated
-from swarmlet.manager.hosts import port_faults, usable_host
+from swarmlet.manager.hostconflicts import port_faults, usable_host
+from swarmlet.manager.imagepins import PinImage as PinImage  # here in the first release
+from swarmlet.manager.imagepins import (
+    hold_update,
+    images_in,
+    login_of,
+    pin,
+    with_images,
+    with_login,
+)
 from swarmlet.manager.leadership import Leadership, new_gossip_key
-from swarmlet.manager.logins import login_of, with_login
-from swarmlet.manager.pins import PinImage as PinImage  # here in the first release
-from swarmlet.manager.pins import hold_update, images_in, pin, with_images
-from swarmlet.manager.placement import address_faults
-from swarmlet.manager.rows import check_version, cluster_of, find_row, refuse_taken_name
+from swarmlet.manager.lookup import check_version, cluster_of, find_row, refuse_taken_name
 from swarmlet.manager.view import View
-from swarmlet.manager.writing import Unchanged, Writer
+from swarmlet.manager.writer import Unchanged, Writer
 from swarmlet.model import (
     Binding,
     Cluster,
@@ -374,14 +380,14 @@ class Control:
 
     async def put_container_endpoint(self, asked: ContainerEndpoint) -> None:
         def write(state: ClusterState, draft: Draft) -> str:
-            given = containerendpoints.put(state, draft, asked, self._allocator(state)).endpoint
+            given = attachments.put(state, draft, asked, self._allocator(state)).endpoint
             return f"{given.address} {given.mac}"
 
         made = await self._write(write)
         logger.info("container on network id=%s endpoint=%s", asked.id, made)
 
     async def remove_container_endpoints(self, ids: Collection[str], node: NodeId) -> None:
-        removed = await self._remove(partial(containerendpoints.remove, ids=ids, node=node))
+        removed = await self._remove(partial(attachments.remove, ids=ids, node=node))
         logger.info("containers off networks ids=%s", removed)
 
     # Nodes.
@@ -587,7 +593,7 @@ class Control:
     ) -> tuple[ServiceSpec, list[str]]:
         """Return *spec* with digests, and the images of *may_lack* that nobody has.
 
-        Those keep their names until the leader finds them (daemon/lateimages.py).
+        Those keep their names until the leader finds them (daemon/imagepinning.py).
         """
         images, lacking = {}, []
         for asked in images_in(spec):

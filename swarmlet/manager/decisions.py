@@ -36,7 +36,7 @@ class Attempt(Protocol):
     """How a role handles one object after the other, so that none stops the others.
 
     Runs *work*, which concerns *row* alone. If that fails, the answer is None, and the failure is
-    the object's own (attempts.py).
+    the object's own (errorboundary.py).
     """
 
     def __call__[T](self, row: Object, work: Callable[[], T]) -> T | None: ...

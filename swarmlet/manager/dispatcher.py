@@ -35,10 +35,11 @@ from swarmlet.cluster.state import Draft
 from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown
 from swarmlet.identity import NodeCertificate
 from swarmlet.manager.assignments import Assignments, managers_of
-from swarmlet.manager.attempts import Attempts
-from swarmlet.manager.confirming import ROUND_TRIES, Confirmer, ReachNode
+from swarmlet.manager.debounce import Debounce
+from swarmlet.manager.downcheck import ROUND_TRIES, Confirmer, ReachNode
 from swarmlet.manager.draining import Draining
-from swarmlet.manager.hosts import shuts_down, usable_host
+from swarmlet.manager.errorboundary import ErrorBoundary
+from swarmlet.manager.hostconflicts import shuts_down, usable_host
 from swarmlet.manager.leadership import Leadership, in_turns
 from swarmlet.manager.liveness import (
     SILENCE_MIN,
@@ -61,8 +62,7 @@ from swarmlet.manager.liveness import (
     Suspected,
     Tick,
 )
-from swarmlet.manager.lulls import Lulls
-from swarmlet.manager.roster import roster_of
+from swarmlet.manager.nodetasks import roster_of
 from swarmlet.manager.sessions import TOLD_A_STEP, Session
 from swarmlet.model import (
     ClusterSpec,
@@ -75,7 +75,7 @@ from swarmlet.model import (
     Table,
     Task,
 )
-from swarmlet.model.facts import usable_facts
+from swarmlet.model.nodefacts import usable_facts
 from swarmlet.transport import EndOfStream, FrameStream
 from swarmlet.util.codec import BadMessage, pack
 from swarmlet.util.waiting import Bell, wait_any
@@ -398,11 +398,11 @@ class Dispatcher:
 
     async def _push_forever(self) -> None:
         leadership = self._leadership
-        lulls = Lulls(leadership.news)
+        lulls = Debounce(leadership.news)
         while True:
             began = trio.current_time()
             index, seen = leadership.news()
-            view, attempts = leadership.view, Attempts(leadership.boundary)
+            view, attempts = leadership.view, ErrorBoundary(leadership.boundary)
             followed, draining = self._followed.rung, self._draining
             try:
                 before, holders = self._assignments, leadership.observations.holders

@@ -72,7 +72,7 @@ class Draining:
     def step(
         self, view: View, stopping: Iterable[Task], agents: Collection[Position], now: float
     ) -> None:
-        """Look at the tasks that are *stopping* (roster.py), and at how far the *agents* are."""
+        """Look at the tasks that are *stopping* (nodetasks.py), and at how far the *agents* are."""
         tasks = [task for task in stopping if _is_drained(view, task)]
         verdict = cache(partial(_verdict, agents))  # many tasks are stopped by one change
         known, self._deadlines = self._deadlines, {}

@@ -19,7 +19,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable
 
-from swarmlet.manager.recordsteps import Step, all_know
+from swarmlet.manager.clustersteps import Step, all_know
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, GossipKey
 

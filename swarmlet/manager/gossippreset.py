@@ -12,7 +12,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Collection
 
-from swarmlet.manager.recordsteps import Step
+from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import AUTOMATIC, Cluster
 

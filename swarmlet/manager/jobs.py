@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence, Set
 from itertools import filterfalse
 
-from swarmlet.manager.crews import Crew
+from swarmlet.manager.constraints import may_keep, may_start
 from swarmlet.manager.decisions import (
     Decisions,
     NewTask,
@@ -13,8 +13,8 @@ from swarmlet.manager.decisions import (
     Steps,
     paced,
 )
-from swarmlet.manager.placement import may_keep, may_start
-from swarmlet.manager.places import fill, find_loss, retire
+from swarmlet.manager.slots import fill, find_loss, retire
+from swarmlet.manager.taskindex import ServiceTasks
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
     Desired,
@@ -89,7 +89,7 @@ def _fits_nowhere(task: Task, at: float) -> bool:
 def run_job(
     view: View,
     service: Service,
-    crew: Crew,
+    service_tasks: ServiceTasks,
     places: Sequence[PlaceKey],
     most: int,
     rests: Set[PlaceKey],
@@ -97,13 +97,13 @@ def run_job(
     """See that a task ends well in each of *places*, in *most* of them at a time."""
     decisions = Decisions()
     schedule, version = service.spec.schedule, service.spec_version
-    done = crew.done.get(version, set()).intersection(places)
-    going_on = (crew.sole.get(version, {}).keys() & rests).intersection(places) - done
-    quiet = going_on | (done & crew.vacant)
-    tasks = crew.tasks_outside(quiet)
+    done = service_tasks.done.get(version, set()).intersection(places)
+    going_on = (service_tasks.sole.get(version, {}).keys() & rests).intersection(places) - done
+    quiet = going_on | (done & service_tasks.vacant)
+    tasks = service_tasks.tasks_outside(quiet)
     is_changed = service.run_version != version
     if schedule is not None and (is_changed or schedule.overlap is Overlap.ALLOW):
-        decisions.add((yield from _earlier_runs(view, service, crew, most)))
+        decisions.add((yield from _earlier_runs(view, service, service_tasks, most)))
         if is_changed:
             return decisions  # this version waits for its time
         tasks = [t for t in tasks if t.spec_version == version or t.outcome]
@@ -141,7 +141,7 @@ def run_job(
     return decisions
 
 
-def _earlier_runs(view: View, service: Service, tasks: Crew, most: int) -> Steps[Decisions]:
+def _earlier_runs(view: View, service: Service, tasks: ServiceTasks, most: int) -> Steps[Decisions]:
     """Let runs go on in their own version after the next has begun, or the job was changed.
 
     What fails in them is not tried again: a version that was mended since would fail for ever.

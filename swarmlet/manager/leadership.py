@@ -25,7 +25,7 @@ from swarmlet.cluster.state import STEP_BYTES_MAX, ClusterState, Draft
 from swarmlet.cluster.store import ChangeConflict, NotLeader, OutcomeUnknown, Store
 from swarmlet.manager import (
     bindings,
-    encrypting,
+    encryption,
     gossipkeys,
     levels,
     orchestrator,
@@ -34,16 +34,16 @@ from swarmlet.manager import (
     scheduler,
 )
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.attempts import Attempts
-from swarmlet.manager.census import Census
 from swarmlet.manager.changes import changes_of
 from swarmlet.manager.clock import ClusterTime, newest_stamp, restamped
+from swarmlet.manager.clustersteps import Step
+from swarmlet.manager.debounce import Debounce
 from swarmlet.manager.decisions import Attempt, Decisions, Steps
+from swarmlet.manager.errorboundary import ErrorBoundary
 from swarmlet.manager.gossippreset import PresetChoice
-from swarmlet.manager.lulls import Lulls
+from swarmlet.manager.imageplatforms import Survey
 from swarmlet.manager.observations import Observations
-from swarmlet.manager.recordsteps import Step
-from swarmlet.manager.survey import Survey
+from swarmlet.manager.taskindex import TaskIndex
 from swarmlet.manager.view import View
 from swarmlet.model import NodeId, Table, TaskId
 from swarmlet.util.boundary import UNMARKED, Boundary
@@ -64,7 +64,7 @@ FAILED_RETRY = 5.0
 REPORTS_PATIENCE = 10.0
 
 
-Role: TypeAlias = Callable[[View, Attempt, Census], Decisions | Steps[Decisions]]
+Role: TypeAlias = Callable[[View, Attempt, TaskIndex], Decisions | Steps[Decisions]]
 
 
 async def in_turns[T](work: Steps[T]) -> T:
@@ -113,7 +113,7 @@ class Leadership:
         self._survey = survey
         self._heard_by = math.inf
         self.writing = trio.Lock()  #: held from the look at the state to the commit
-        self._census = Census()  # used under that lock
+        self._census = TaskIndex()  # used under that lock
         self.wall = wall
         self.time = ClusterTime(wall, time.monotonic, own=own, floor=newest_stamp(store.state))
         self.now = self.time.now
@@ -166,7 +166,7 @@ class Leadership:
             scheduler.connect_nodes,  # last: a new node must not take a replica's address
         )
         began = trio.current_time()  # not the cluster's time, which may be put right later
-        lulls = Lulls(self.news)
+        lulls = Debounce(self.news)
         while True:
             (index, seen), looked = self.news(), trio.current_time()
             wake_at = self.now() + RESYNC
@@ -181,7 +181,7 @@ class Leadership:
                         wake_at = min(wake_at, decisions.wake_at)
                 for next_step in (
                     self._gossip_keys,
-                    encrypting.next_step,
+                    encryption.next_step,
                     self._preset.next_step,
                     rootrotation.next_step,
                     levels.next_step,
@@ -230,7 +230,7 @@ class Leadership:
     async def _look(self, role: Role) -> Decisions:
         """Let one role look once, and write what it decides, change by change."""
         async with self.writing:
-            view, attempts = self.view, Attempts(self.boundary)
+            view, attempts = self.view, ErrorBoundary(self.boundary)
             try:
                 work = role(view, attempts, self._census)
                 decisions = work if isinstance(work, Decisions) else await in_turns(work)
@@ -262,20 +262,20 @@ class Leadership:
             logger.warning("allocation refused reason=%s", text)
         self._refused[who] = refused
 
-    def _schedule(self, view: View, attempt: Attempt, census: Census) -> Steps[Decisions]:
+    def _schedule(self, view: View, attempt: Attempt, task_index: TaskIndex) -> Steps[Decisions]:
         decisions, explanations = yield from scheduler.schedule_in_steps(
-            view, attempt, census, self._misfits
+            view, attempt, task_index, self._misfits
         )
         self.observations.explain(explanations)
-        if self._survey is not None and census.waiting:
-            self._survey.ask(view.state, census.waiting.values())
+        if self._survey is not None and task_index.waiting:
+            self._survey.ask(view.state, task_index.waiting.values())
         return decisions
 
     async def _take_step(self, next_step: Callable[[View], Step], began: float) -> float | None:
         """Take the step of the cluster's record that is due; return when the next one may be."""
         async with self.writing:
             view = replace(self.view, led_for=trio.current_time() - began)
-            attempts = Attempts(self.boundary)
+            attempts = ErrorBoundary(self.boundary)
             if view.state.cluster is None:
                 return None
             step = attempts(view.state.cluster, partial(next_step, view))

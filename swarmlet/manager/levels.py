@@ -13,8 +13,8 @@ import dataclasses
 from typing import TypeAlias
 
 from swarmlet.cluster.state import SCHEMA, SINCE, ClusterState, Draft
+from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.errors import BadRequest
-from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import (
     ClusterSpec,
@@ -25,10 +25,9 @@ from swarmlet.model import (
     ServiceSpec,
     TaskTemplate,
 )
-from swarmlet.model.attachments import SYSCTLS_OPTION
-from swarmlet.model.networkchecks import has_small_mtu
-from swarmlet.model.secretvariables import is_file, placeholders
-from swarmlet.model.validation import VALUE_SIGNS
+from swarmlet.model.networkoptions import SYSCTLS_OPTION
+from swarmlet.model.secretenv import is_file, placeholders
+from swarmlet.model.validation import VALUE_SIGNS, has_small_mtu
 
 #: Levels that a node must have, each with what is said of one that has not.
 Asked: TypeAlias = tuple[tuple[int, str], ...]

@@ -12,15 +12,17 @@ from itertools import chain, count
 
 from swarmlet.cluster.state import ClusterState, Draft
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager import containerendpoints, levels
+from swarmlet.manager import attachments as containerendpoints
+from swarmlet.manager import levels
 from swarmlet.manager.allocator import INGRESS_NAME, Allocator
 from swarmlet.manager.changes import new_id
-from swarmlet.manager.encrypting import is_by_default, refuse_plain_nodes, refuse_without_wireguard
+from swarmlet.manager.encryption import is_by_default, refuse_plain_nodes, refuse_without_wireguard
 from swarmlet.manager.errors import Ambiguous, Conflicting
-from swarmlet.manager.lans import check_lan, check_wire
 from swarmlet.manager.leadership import Leadership
-from swarmlet.manager.rows import cluster_of, find_row, is_away, refuse_taken_name
+from swarmlet.manager.lookup import cluster_of, find_row, is_away, refuse_taken_name
 from swarmlet.manager.subnets import (
+    check_lan,
+    check_wire,
     choose_vni,
     gateway_of,
     refuse_shared_ipv6,
@@ -40,12 +42,10 @@ from swarmlet.model import (
     Table,
     Task,
 )
-from swarmlet.model.attachments import needs_ipv6
-from swarmlet.model.lans import flag_of
-from swarmlet.model.networkchecks import check_network_spec, has_small_mtu
+from swarmlet.model.networkoptions import flag_of, needs_ipv6
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import longest_beside
-from swarmlet.model.validation import VXLAN_OPTION
+from swarmlet.model.validation import VXLAN_OPTION, check_network_spec, has_small_mtu
 
 
 def create(

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Mapping
 
 from swarmlet.cluster.session import IMAGES_BYTES_MAX, HeldImage, HostView, Report
 from swarmlet.cluster.state import ClusterState
-from swarmlet.manager.copies import Lacks, Pushed
-from swarmlet.manager.crews import drop
+from swarmlet.manager.imagecopies import Lacks, Pushed
+from swarmlet.manager.taskindex import drop
 from swarmlet.manager.view import View
 from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, TaskId
-from swarmlet.model.replicas import Replica, ReplicaNews
+from swarmlet.model.localvolumes import Replica, ReplicaNews
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.mapdiff import Successor
 from swarmlet.util.waiting import Bell

@@ -1,4 +1,4 @@
-"""Orchestrator: the tasks that the services want and the tasks that there are.
+"""The orchestrator compares the tasks that services want with the tasks that exist.
 
 Pure and complete: it looks at the whole view, as the census has sorted it, and not at what changed.
 So a lost event, a new leader and a restart are all the same case.
@@ -14,15 +14,16 @@ a node that comes back before that keeps them, and the replacement goes.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Set
 from dataclasses import replace
 from functools import partial
 from heapq import heapify, heappop, heapreplace
 from itertools import filterfalse, islice
-from typing import cast
+from typing import TypeAlias, cast
 
-from swarmlet.manager.census import Census, census_of
-from swarmlet.manager.crews import Crew
+from swarmlet.cluster.state import ClusterState
+from swarmlet.manager.constraints import NodeIndex, first_unmet, may_keep, may_start
 from swarmlet.manager.decisions import (
     TASKS_A_STEP,
     TASKS_FOR_A_SERVICE,
@@ -37,26 +38,107 @@ from swarmlet.manager.decisions import (
     straight,
 )
 from swarmlet.manager.jobs import begin_due_run, run_job
-from swarmlet.manager.orders import config_of
-from swarmlet.manager.outages import spare_hosts
-from swarmlet.manager.placement import NodeIndex, may_keep, may_start
-from swarmlet.manager.places import fill, find_loss, retire
-from swarmlet.manager.resting import Resting
+from swarmlet.manager.losthosts import spare_hosts
 from swarmlet.manager.scheduler import Room
-from swarmlet.manager.updater import advance_in_steps
+from swarmlet.manager.slots import fill, find_loss, retire
+from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, census_of
+from swarmlet.manager.updateorder import config_of
+from swarmlet.manager.updater import SETTLED, advance_in_steps
 from swarmlet.manager.view import PlaceKey, View, is_wanted
 from swarmlet.model import (
     ORDINAL,
+    Availability,
     Desired,
     Global,
     GlobalJob,
     NodeId,
+    NodeState,
+    Placement,
     Replicated,
     ReplicatedJob,
     Service,
     Task,
 )
 from swarmlet.model.specs import RECREATE
+
+# The places that plainly need nothing, found at little cost.
+#
+# That is so of almost all places at almost every look, and the orchestrator passes them over. It
+# would decide the same without this file.
+
+
+#: Whether tasks are tied to their nodes, and where those have to be; None: that is not plain.
+_Terms: TypeAlias = tuple[bool, tuple[Placement, ...]] | None
+
+
+class SettledSlots:
+    """Of one look. A node is judged once for all tasks that ask the same of it."""
+
+    def __init__(self, state: ClusterState) -> None:
+        self._state = state
+        #: The nodes that were found to keep their tasks.
+        self._keeping: defaultdict[_Terms, set[NodeId]] = defaultdict(set)
+
+    def places(self, service: Service, service_tasks: ServiceTasks) -> set[PlaceKey]:
+        """The slots, or else the nodes, that have one wanted task, which stays where it is."""
+        rests = set[PlaceKey]().union(*service_tasks.sole.values())
+        for version, nodes in service_tasks.sole_on.items():
+            terms = self._terms(service, next(iter(service_tasks.sole[version].values())))
+            rests.difference_update(*(nodes[id_] for id_ in self._losing(nodes, terms)))
+            if _is_tied(service):  # a task that waits for the scheduler has its node already
+                rests -= self._losing(cast(set[NodeId], nodes.get(NodeId(""), ())), terms)
+        return rests
+
+    def is_settled(self, service: Service, service_tasks: ServiceTasks) -> bool:
+        """Whether the whole service needs nothing: each change has all others looked at, too."""
+        mode, update, version = service.spec.mode, service.update, service.spec_version
+        if not isinstance(mode, Replicated) or service.spec.schedule or service_tasks.held:
+            return False
+        if update is not None and update.phase not in SETTLED:
+            return False
+        if (
+            not mode.replicas
+            == len(service_tasks.places)
+            == len(service_tasks.sole.get(version, ()))
+        ):
+            return False
+        terms = False, (service.spec.task.placement,)
+        return not self._losing(service_tasks.sole_on.get(version, ()), terms)
+
+    def _losing(self, nodes: Iterable[NodeId], terms: _Terms) -> set[NodeId]:
+        """Those of *nodes* that may not keep their tasks."""
+        keeping = self._keeping[terms]
+        if unknown := set(nodes) - keeping:
+            keeping.update([id_ for id_ in unknown if self._keeps(id_, terms)])
+        return unknown - keeping
+
+    def _terms(self, service: Service, task: Task) -> _Terms:
+        is_tied, present = _is_tied(service), service.spec.task
+        if task.spec_version == service.spec_version:
+            return is_tied, (present.placement,)
+        own = self._state.template_of(task) or present
+        if not is_tied:
+            return False, (own.placement,)
+        if service.update is None or service.update.phase in SETTLED:
+            return None  # its node may have missed the update
+        return True, (own.placement, present.placement)
+
+    def _keeps(self, id_: NodeId, terms: _Terms) -> bool:
+        if not id_:
+            return True  # the task waits for the scheduler
+        node = self._state.nodes.get(id_)
+        if node is None or terms is None or node.spec.availability is Availability.DRAIN:
+            return False
+        is_tied, placements = terms
+        for placement in placements:
+            if first_unmet(placement, node):
+                return False
+        return is_tied or node.state is NodeState.READY  # no other takes a tied one's place
+
+
+def _is_tied(service: Service) -> bool:
+    return isinstance(service.spec.mode, Global | GlobalJob)
+
 
 #: How long a replacement waits for the old task of its slot to stop, beyond its grace.
 OLD_TASK_TIMEOUT = 60.0
@@ -68,86 +150,95 @@ def reconcile(view: View, attempt: Attempt = straight) -> Decisions:
 
 
 def reconcile_in_steps(
-    view: View, attempt: Attempt, census: Census | None = None
+    view: View, attempt: Attempt, task_index: TaskIndex | None = None
 ) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions, services = Decisions(), view.state.services
-    census = yield from census_of(view, census)
-    looked_at, room, resting = 0, Room(view, census), Resting(view.state)
+    task_index = yield from census_of(view, task_index)
+    looked_at, room, resting = 0, Room(view, task_index), SettledSlots(view.state)
     index = NodeIndex(view.state.nodes.values())
     for service in services.values():
-        crew = census.crew_of(service.id)
+        service_tasks = task_index.crew_of(service.id)
         before = len(decisions)
-        if not attempt(service, partial(resting.is_settled, service, crew)):
-            steps = _service(view, service, crew, room, index, resting)
+        if not attempt(service, partial(resting.is_settled, service, service_tasks)):
+            steps = _service(view, service, service_tasks, room, index, resting)
             decisions.add((yield from attempt_steps(attempt, service, steps)))
             looked_at += TASKS_FOR_A_SERVICE
-        looked_at += 1 + len(crew.places) + len(decisions) - before
+        looked_at += 1 + len(service_tasks.places) + len(decisions) - before
         if looked_at >= TASKS_A_STEP:
             looked_at = 0
             yield
-    for id_ in sorted(census.crews.keys() - services.keys()):  # the service was removed
-        decisions.extend(retire(census.crews[id_], Desired.REMOVE))
+    for id_ in sorted(task_index.crews.keys() - services.keys()):  # the service was removed
+        decisions.extend(retire(task_index.crews[id_], Desired.REMOVE))
     return decisions
 
 
 def _service(
-    view: View, service: Service, crew: Crew, room: Room, index: NodeIndex, resting: Resting
+    view: View,
+    service: Service,
+    service_tasks: ServiceTasks,
+    room: Room,
+    index: NodeIndex,
+    resting: SettledSlots,
 ) -> Steps[Decisions]:
     decisions = Decisions()
     constraints = service.spec.task.placement.constraints
-    rests = resting.places(service, crew)
+    rests = resting.places(service, service_tasks)
     match service.spec.mode:
         case Replicated(replicas):
-            decisions.add((yield from _replicated(view, service, crew, replicas, rests)))
+            decisions.add((yield from _replicated(view, service, service_tasks, replicas, rests)))
         case Global():
-            decisions.add(_global(view, service, crew, index.sift(constraints)[0], rests))
+            decisions.add(_global(view, service, service_tasks, index.sift(constraints)[0], rests))
         case ReplicatedJob(completions=completions, concurrent=concurrent):
             slots, most = range(1, completions + 1), concurrent or completions
-            decisions.add((yield from run_job(view, service, crew, slots, most, rests)))
+            decisions.add((yield from run_job(view, service, service_tasks, slots, most, rests)))
         case GlobalJob():
-            used = view.state.nodes.keys() & crew.places.keys()
+            used = view.state.nodes.keys() & service_tasks.places.keys()
             nodes, most = sorted(used.union(index.sift(constraints)[0])), len(view.state.nodes)
-            decisions.add((yield from run_job(view, service, crew, nodes, most, rests)))
+            decisions.add((yield from run_job(view, service, service_tasks, nodes, most, rests)))
     if service.spec.schedule is not None:
-        decisions.add(begin_due_run(view, service, service.spec.schedule, crew, decisions))
-    if len(crew.places) >= TASKS_A_STEP:
+        decisions.add(begin_due_run(view, service, service.spec.schedule, service_tasks, decisions))
+    if len(service_tasks.places) >= TASKS_A_STEP:
         yield
-    if (until := _recreated_at(view, service, crew)) > view.now:
+    if (until := _recreated_at(view, service, service_tasks)) > view.now:
         decisions[:] = (
             replace(one, desired=Desired.READY) if isinstance(one, NewTask) else one
             for one in decisions
         )
         decisions.wake(until)
-    elif crew.held:
+    elif service_tasks.held:
         # To let one run that was retired just now would undo that, and its successor is made.
         retired = {one.task.id for one in decisions if isinstance(one, SetDesired)}
-        held = [task for task in crew.tasks_in(crew.held) if task.id not in retired]
+        held = [
+            task for task in service_tasks.tasks_in(service_tasks.held) if task.id not in retired
+        ]
         decisions.add((yield from _promote(view, service, held)))
     coming = {(one.slot, one.only_node) for one in decisions if isinstance(one, NewTask)}
-    steps = yield from advance_in_steps(view, service, crew, room, coming=len(coming))
+    steps = yield from advance_in_steps(view, service, service_tasks, room, coming=len(coming))
     # A place may lose its task just when it is its turn: it gets one successor, not two.
     steps[:] = (
         s for s in steps if not (isinstance(s, NewTask) and (s.slot, s.only_node) in coming)
     )
     decisions.add(steps)
-    spare_hosts(view, service, crew, decisions)
+    spare_hosts(view, service, service_tasks, decisions)
     return decisions
 
 
 def _replicated(
-    view: View, service: Service, crew: Crew, replicas: int, rests: Set[PlaceKey]
+    view: View, service: Service, service_tasks: ServiceTasks, replicas: int, rests: Set[PlaceKey]
 ) -> Steps[Decisions]:
     decisions, removed = Decisions(), Desired.REMOVE
-    used = cast(set[int], crew.places.keys() - crew.given_up)
+    used = cast(set[int], service_tasks.places.keys() - service_tasks.given_up)
     if ORDINAL in service.spec.task.container.hostname:  # others count on db-0 to db-N
         beyond = {slot for slot in used if slot > replicas}
-        decisions.extend(retire(crew.tasks_in(beyond), removed))
+        decisions.extend(retire(service_tasks.tasks_in(beyond), removed))
         used -= beyond
     slots: dict[int, list[Task]] = {}
     for slot, pause in paced(used if len(used) > replicas else used - rests):
         yield from pause
-        slots[slot] = [task for task in crew.places[slot].values() if task.desired < removed]
+        slots[slot] = [
+            task for task in service_tasks.places[slot].values() if task.desired < removed
+        ]
     for slot, pause in paced((yield from _surplus(view, slots, replicas))):
         yield from pause
         decisions.extend(retire(slots.pop(slot), removed))
@@ -196,13 +287,17 @@ def _surplus(view: View, slots: dict[int, list[Task]], replicas: int) -> Steps[l
 
 
 def _global(
-    view: View, service: Service, crew: Crew, met: Set[NodeId], rests: Set[PlaceKey]
+    view: View,
+    service: Service,
+    service_tasks: ServiceTasks,
+    met: Set[NodeId],
+    rests: Set[PlaceKey],
 ) -> Decisions:
     """*met*: the nodes that meet its constraints."""
     decisions = Decisions()
     template = service.spec.task
     on_node: dict[NodeId, list[Task]] = {node: [] for node in sorted(met - rests)}
-    for task in crew.tasks_outside(rests):
+    for task in service_tasks.tasks_outside(rests):
         if task.desired < Desired.REMOVE:
             on_node.setdefault(task.only_node, []).append(task)
     nodes = view.state.nodes

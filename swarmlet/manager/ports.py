@@ -9,7 +9,7 @@ from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager import levels
 from swarmlet.manager.errors import Exhausted
-from swarmlet.manager.hosts import swarm_ports
+from swarmlet.manager.hostconflicts import swarm_ports
 from swarmlet.model import (
     PortConfig,
     Protocol,

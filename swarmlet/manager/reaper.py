@@ -11,8 +11,6 @@ from itertools import chain
 from operator import attrgetter
 
 from swarmlet.cluster.state import ClusterState
-from swarmlet.manager.census import Census, census_of
-from swarmlet.manager.crews import Crew, Tasks
 from swarmlet.manager.decisions import (
     Attempt,
     Decisions,
@@ -24,9 +22,10 @@ from swarmlet.manager.decisions import (
     paced,
     straight,
 )
-from swarmlet.manager.homes import has_home, last_with_data
-from swarmlet.manager.keptlogs import explains_stop
-from swarmlet.manager.payloads import named_again, unneeded
+from swarmlet.manager.logretention import explains_stop
+from swarmlet.manager.secrets import named_again, unneeded
+from swarmlet.manager.stickynodes import has_home, last_with_data
+from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, Tasks, census_of
 from swarmlet.manager.view import View, history_key
 from swarmlet.model import (
     Desired,
@@ -50,20 +49,22 @@ def reap(view: View, attempt: Attempt = straight) -> Decisions:
     return at_once(reap_in_steps(view, attempt))
 
 
-def reap_in_steps(view: View, attempt: Attempt, census: Census | None = None) -> Steps[Decisions]:
+def reap_in_steps(
+    view: View, attempt: Attempt, task_index: TaskIndex | None = None
+) -> Steps[Decisions]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     state, nodes = view.state, view.state.nodes
-    census = yield from census_of(view, census)
-    doubtful = yield from _doubtful(view, census, decisions)
+    task_index = yield from census_of(view, task_index)
+    doubtful = yield from _doubtful(view, task_index, decisions)
     for task, pause in paced(doubtful.values()):
         yield from pause
         decisions.add(attempt(task, partial(_live, view, task)))
-    decisions.extend(map(Forget, _forgettable(state, census.removed)))
-    for id_, crew in census.crews.items():
-        if crew.history:
-            decisions.extend((yield from _beyond_history(state, id_, crew)))
-    decisions.add(_revisions(view, census))
+    decisions.extend(map(Forget, _forgettable(state, task_index.removed)))
+    for id_, service_tasks in task_index.crews.items():
+        if service_tasks.history:
+            decisions.extend((yield from _beyond_history(state, id_, service_tasks)))
+    decisions.add(_revisions(view, task_index))
     decisions.extend(map(Forget, unneeded(state)))
     decisions.extend(map(Relist, named_again(state)))
     for token in state.join_tokens.values():
@@ -79,17 +80,17 @@ def reap_in_steps(view: View, attempt: Attempt, census: Census | None = None) ->
     return decisions
 
 
-def _doubtful(view: View, census: Census, decisions: Decisions) -> Steps[Tasks]:
+def _doubtful(view: View, task_index: TaskIndex, decisions: Decisions) -> Steps[Tasks]:
     """The tasks without an outcome that may have ended. Has *decisions* wake for some others."""
     found: Tasks = {}
-    uneasy = (crew.uneasy.values() for crew in census.crews.values())
+    uneasy = (service_tasks.uneasy.values() for service_tasks in task_index.crews.values())
     for task, pause in paced(chain.from_iterable(uneasy)):
         yield from pause
         if (seen := view.observations.get(task.id)) is not None and seen.state.is_terminal:
             found[task.id] = task
-    for node in sorted(census.on_node.keys() - view.state.nodes.keys()):
-        found |= census.on_node[node]
-    for node, tasks in census.stopping.items():
+    for node in sorted(task_index.on_node.keys() - view.state.nodes.keys()):
+        found |= task_index.on_node[node]
+    for node, tasks in task_index.stopping.items():
         at = _orphaned_at(view, next(iter(tasks.values())))
         if at is not None and view.now < at and node not in view.acknowledged:
             decisions.wake(at)  # a lost site has thousands, for a day
@@ -112,19 +113,27 @@ def _forgettable(state: ClusterState, removed: Tasks) -> list[Task]:
     return [task for task in removed.values() if task.id not in kept]
 
 
-def _beyond_history(state: ClusterState, id_: ServiceId, crew: Crew) -> Steps[list[Forget]]:
+def _beyond_history(
+    state: ClusterState, id_: ServiceId, service_tasks: ServiceTasks
+) -> Steps[list[Forget]]:
     """Forget those of a service's ended tasks that their places have too many."""
     # The last one stays in any case: restarts are counted from it, and a job knows by it that it
     # was done.
     kept = max(history_limit(state, id_), 1)
-    if max(crew.history.values()) <= kept:
+    if max(service_tasks.history.values()) <= kept:
         return []
     service = state.services.get(id_)
     run = service.spec_version if service is not None and service.spec.is_job else 0
     found: list[Forget] = []
-    for place, pause in paced(place for place, count in crew.history.items() if count > kept):
+    for place, pause in paced(
+        place for place, count in service_tasks.history.items() if count > kept
+    ):
         yield from pause
-        ended = [t for t in crew.places[place].values() if t.outcome and t.desired < Desired.REMOVE]
+        ended = [
+            t
+            for t in service_tasks.places[place].values()
+            if t.outcome and t.desired < Desired.REMOVE
+        ]
         ended.sort(
             key=lambda task: (task.completed and task.spec_version == run, history_key(task))
         )
@@ -190,10 +199,10 @@ def _orphaned_at(view: View, task: Task) -> float | None:
     return node.state_since + ORPHANED_AFTER
 
 
-def _revisions(view: View, census: Census) -> Decisions:
+def _revisions(view: View, task_index: TaskIndex) -> Decisions:
     """Task templates of versions that no task and no service speaks of."""
     return Decisions(
         Forget(revision)
         for revision in view.state.revisions.values()
-        if not census.crew_of(revision.service).has_version(revision.spec_version)
+        if not task_index.crew_of(revision.service).has_version(revision.spec_version)
     )

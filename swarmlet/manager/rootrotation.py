@@ -16,7 +16,7 @@ from swarmlet.identity import CertificateAuthority, KeyPair, TrustBundle
 from swarmlet.identity.certificates import digest_of, load_untrusted
 from swarmlet.identity.rotation import NodeTrust, Phase, Rotation, advance, begin
 from swarmlet.identity.trust import pem_of
-from swarmlet.manager.recordsteps import Step, knows
+from swarmlet.manager.clustersteps import Step, knows
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Node, NodeState, Roots
 from swarmlet.util.records import dataclass

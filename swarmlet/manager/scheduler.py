@@ -1,7 +1,7 @@
 """Scheduler: a node for each task that has none, or the reason why there is none.
 
-Pure. Filters first (fitting.py), each counting the nodes it refused; then the spread over the
-placement preferences, and the least loaded node (candidates.py). The refusals become the text a
+Pure. Filters first (filters.py), each counting the nodes it refused; then the spread over the
+placement preferences, and the least loaded node (ranking.py). The refusals become the text a
 user reads in `service ps`.
 """
 
@@ -16,9 +16,7 @@ from typing import TypeAlias
 
 from swarmlet.cluster.state import ClusterState, by_service
 from swarmlet.manager.bindings import Bindings, stale_text, waiting_text
-from swarmlet.manager.candidates import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
-from swarmlet.manager.census import Census, census_of
-from swarmlet.manager.crews import Crew
+from swarmlet.manager.constraints import NodeIndex, may_keep
 from swarmlet.manager.decisions import (
     Attempt,
     Connect,
@@ -30,7 +28,7 @@ from swarmlet.manager.decisions import (
     paced,
     straight,
 )
-from swarmlet.manager.fitting import (
+from swarmlet.manager.filters import (
     BRIDGE_FULL,
     HostPort,
     Load,
@@ -46,7 +44,9 @@ from swarmlet.manager.fitting import (
     why_full,
     why_unfit,
 )
-from swarmlet.manager.homes import (
+from swarmlet.manager.hostconflicts import ports_in_use, swarm_ports, unreserved_first
+from swarmlet.manager.ranking import FAILURES_MAX, FAILURES_WINDOW, Candidates, Pool, Present
+from swarmlet.manager.stickynodes import (
     Home,
     former_homes,
     has_home,
@@ -54,8 +54,7 @@ from swarmlet.manager.homes import (
     predecessor_at_home,
     told_replicas,
 )
-from swarmlet.manager.hosts import ports_in_use, swarm_ports, unreserved_first
-from swarmlet.manager.placement import NodeIndex, may_keep
+from swarmlet.manager.taskindex import ServiceTasks, TaskIndex, census_of
 from swarmlet.manager.view import View, is_wanted, place_key
 from swarmlet.model import (
     Binding,
@@ -133,25 +132,28 @@ def schedule(view: View, attempt: Attempt = straight) -> Placements:
 
 
 def schedule_in_steps(
-    view: View, attempt: Attempt, census: Census | None = None, misfits: Misfits | None = None
+    view: View,
+    attempt: Attempt,
+    task_index: TaskIndex | None = None,
+    misfits: Misfits | None = None,
 ) -> Steps[Placements]:
     """The same, with a pause in which others may have their turn after every few milliseconds."""
     decisions = Decisions()
     misfits = misfits or Misfits()
     explanations = misfits.recall(view)
-    census = yield from census_of(view, census)
+    task_index = yield from census_of(view, task_index)
     # Also if no task waits: the next one is not to pay for all that has changed until then.
-    loads = yield from census.loads(view, attempt)
-    waiting = [task for task in census.waiting.values() if task.id not in explanations]
+    loads = yield from task_index.loads(view, attempt)
+    waiting = [task for task in task_index.waiting.values() if task.id not in explanations]
     if not waiting:
         return decisions, explanations
     places = _Places(view, loads, waiting, misfits.versions)
     services, asked = view.state.services, {task.service for task in waiting}
-    yield from places.recall({id_: census.crews[id_] for id_ in asked})
+    yield from places.recall({id_: task_index.crews[id_] for id_ in asked})
     pinned = {id_ for id_ in asked if is_pinned(services.get(id_))}
     homed = {id_: its for id_, its in by_service(waiting).items() if has_home(services.get(id_))}
-    homes = yield from _homes(view, attempt, census, places, homed)
-    bound = yield from _bound(view, attempt, census, places.bindings, waiting)
+    homes = yield from _homes(view, attempt, task_index, places, homed)
+    bound = yield from _bound(view, attempt, task_index, places.bindings, waiting)
     yield
     # Those of one service in a row: what others add to the nodes meanwhile spoils its heap.
     # But first those that have a node of their own, before others take their room there;
@@ -177,7 +179,7 @@ def schedule_in_steps(
         if task.service in unheard and not is_known and view.now < heard_by:
             decisions.wake(heard_by)
             continue
-        siblings = census.crews[task.service].places[place_key(task)].values()
+        siblings = task_index.crews[task.service].places[place_key(task)].values()
         match attempt(task, partial(_place, view, places, misfits, task, siblings, home)):
             case Place() as place:
                 decisions.append(place)
@@ -187,14 +189,14 @@ def schedule_in_steps(
 
 
 def _bound(
-    view: View, attempt: Attempt, census: Census, bindings: Bindings, waiting: Iterable[Task]
+    view: View, attempt: Attempt, task_index: TaskIndex, bindings: Bindings, waiting: Iterable[Task]
 ) -> Steps[set[TaskId]]:
     """Those of the *waiting* tasks that can only run on the node that has their data."""
     found = set()
     for task, pause in paced(waiting):
         yield from pause
         if (service := view.state.services.get(task.service)) is not None and has_home(service):
-            siblings = census.crews[task.service].places[place_key(task)].values()
+            siblings = task_index.crews[task.service].places[place_key(task)].values()
             if attempt(task, partial(bindings.find, service, task.slot, siblings)):
                 found.add(task.id)
     return found
@@ -203,7 +205,7 @@ def _bound(
 def _homes(
     view: View,
     attempt: Attempt,
-    census: Census,
+    task_index: TaskIndex,
     places: _Places,
     homed: dict[ServiceId, list[Task]],
 ) -> Steps[dict[TaskId, Home]]:
@@ -215,7 +217,7 @@ def _homes(
     told = cache(partial(told_replicas, view, {services[id_].spec.name for id_ in homed}))
     for id_, waiting in homed.items():
         yield
-        service, tasks = services[id_], census.crews[id_]
+        service, tasks = services[id_], task_index.crews[id_]
         slots = {task.slot: tasks.places[place_key(task)] for task in waiting}
         lasts: dict[int, Task] = {}
         for (slot, its), pause in paced(slots.items()):
@@ -306,14 +308,18 @@ class _Places:
         self._has_natives: dict[tuple[frozenset[str], Placement], bool] = {}
         #: Since a task was last placed: by the pool and the size.
         self._tried: dict[tuple[Pool, Hashable], Candidates] = {}
-        self._crews: Mapping[ServiceId, Crew] = {}
+        self._crews: Mapping[ServiceId, ServiceTasks] = {}
         #: The nodes that have got tasks of a service in this look.
         self._given: defaultdict[ServiceId, set[NodeId]] = defaultdict(set)
 
-    def recall(self, crews: Mapping[ServiceId, Crew]) -> Steps[None]:
+    def recall(self, crews: Mapping[ServiceId, ServiceTasks]) -> Steps[None]:
         """Note where the services that have tasks to place are, and where they have failed."""
         self._crews = crews
-        over = (tasks.values() for crew in crews.values() for tasks in crew.over.values())
+        over = (
+            tasks.values()
+            for service_tasks in crews.values()
+            for tasks in service_tasks.over.values()
+        )
         for task, pause in paced(chain.from_iterable(over)):
             yield from pause
             if task.outcome is not None and task.outcome.state in _FAILED:
@@ -357,7 +363,7 @@ class _Places:
             yield self._loads[node]
 
     def awaits_images(self, task: Task) -> bool:
-        """Whether its node depends on what the leader is just finding out (survey.py)."""
+        """Whether its node depends on what the leader is just finding out (imageplatforms.py)."""
         if self._runs_on is None or task.only_node:
             return False
         version = self._version_of(task)
@@ -462,7 +468,7 @@ class _Places:
         return _waiting_for(load, reason)
 
     def returning(
-        self, service: Service, like: Task, lasts: dict[int, Task], tasks: Crew
+        self, service: Service, like: Task, lasts: dict[int, Task], tasks: ServiceTasks
     ) -> Steps[dict[int, Task]]:
         """Those of *lasts*, by slot, whose nodes are to get their successors, such as *like*.
 
@@ -552,9 +558,9 @@ class _Places:
 class Room(_Places):
     """Where tasks would fit, for updates with a waiting task to ask. It serves one look."""
 
-    def __init__(self, view: View, census: Census) -> None:
+    def __init__(self, view: View, task_index: TaskIndex) -> None:
         super().__init__(view, {}, (), {})
-        self._census = census
+        self._census = task_index
         self._fits: dict[tuple[VersionId, NodeId], bool] = {}
         #: A task of each version that waits for a node, by the node that it has to be.
         self._waiting: dict[NodeId, dict[VersionId, Task]] = {}

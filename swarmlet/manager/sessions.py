@@ -10,9 +10,9 @@ import trio
 
 from swarmlet.cluster import wire
 from swarmlet.cluster.session import FILE_KINDS, Assign, HeldFile, Probe, in_pieces
+from swarmlet.manager.assignmentdiffs import AssignmentDiff
 from swarmlet.manager.assignments import NOTHING, Assignments, Plan
 from swarmlet.manager.draining import Position
-from swarmlet.manager.parcels import Parcel
 from swarmlet.model import Cluster, NodeId
 from swarmlet.transport import FrameStream
 from swarmlet.util.codec import pack_with
@@ -102,6 +102,6 @@ class Session:
         return replace(plan, own={**plan.own, **held}) if held else plan
 
 
-def _joined(parcels: list[Parcel]) -> tuple[int, bytes]:
+def _joined(parcels: list[AssignmentDiff]) -> tuple[int, bytes]:
     count = sum([len(parcel.keys) for parcel in parcels])
     return count, b"".join([parcel.pack() for parcel in parcels])

@@ -1,4 +1,4 @@
-"""Subnets and VNIs for new networks, clear of other networks and of the nodes' hosts. Pure."""
+"""Chooses and checks the subnets and VNIs of new networks, macvlan and ipvlan included. Pure."""
 
 from __future__ import annotations
 
@@ -13,8 +13,7 @@ from swarmlet.cluster.state import ClusterState
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.addresses import parse_subnet
 from swarmlet.manager.errors import Exhausted
-from swarmlet.manager.hosts import Used, used_addresses
-from swarmlet.manager.lans import are_apart
+from swarmlet.manager.hostconflicts import Used, used_addresses
 from swarmlet.model import (
     Cluster,
     ClusterSpec,
@@ -23,9 +22,65 @@ from swarmlet.model import (
     NetworkSpec,
     NodeId,
 )
+from swarmlet.model.networkoptions import (
+    FLAG_OPTION,
+    FLAGS,
+    IPVLAN,
+    LAN_MODES,
+    PARENT_OPTION,
+    mode_of,
+    wire_of,
+    wire_with,
+)
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import hides, roomy_subnet, usual_gateway
+from swarmlet.model.validation import INTERFACE
 from swarmlet.util.numerals import is_number
+
+# What a network of the swarm must be to be a part of a LAN (macvlan, ipvlan).
+
+
+def check_lan(spec: NetworkSpec) -> None:
+    """Raises SpecError."""
+    if not spec.subnet:
+        reason = "is missing: give the LAN's, as in --subnet 192.168.1.0/24"
+        raise SpecError("ipam.config[0].subnet", reason)
+    if not INTERFACE.match(parent := spec.options.get(PARENT_OPTION, "")):
+        wrong = f"{parent[:40]!r} is not the name of an interface" if parent else "is missing"
+        reason = f"{wrong}: name that of the nodes on the LAN, as in -o parent=eth0"
+        raise SpecError(f"options.{PARENT_OPTION}", reason)
+    option, modes = LAN_MODES[spec.driver]
+    if (mode := mode_of(spec.driver, spec.options)) not in modes:
+        raise SpecError(f"options.{option}", f"{mode[:40]!r} is not {' or '.join(modes)}")
+    if spec.driver == IPVLAN and (flag := spec.options.get(FLAG_OPTION)) and flag not in FLAGS:
+        raise SpecError(f"options.{FLAG_OPTION}", f"{flag[:40]!r} is not {' or '.join(FLAGS)}")
+    if spec.ingress:
+        raise SpecError("ingress", "the ingress network is an overlay: say --driver overlay")
+    if spec.encrypted:
+        raise SpecError("options.encrypted", "only an overlay can be: leave it out")
+
+
+def check_wire(spec: NetworkSpec, others: Iterable[Network]) -> None:
+    """Raises SpecError if one of the *others* has its parent in another way.
+
+    Of networks that are made from a configuration, each node names the parent for itself.
+    """
+    parent, wire = spec.options.get(PARENT_OPTION), wire_of(spec.driver, spec.options)
+    for network in others:
+        other = network.spec
+        is_beside = other.is_lan and other.options.get(PARENT_OPTION) == parent
+        theirs = wire_with(other.driver, mode_of(other.driver, other.options), network.ipvlan_flag)
+        if is_beside and theirs != wire and not (spec.config_from or other.config_from):
+            reason = f"network {other.name} uses {parent} as {theirs}: {wire} cannot be there, too"
+            raise SpecError(f"options.{PARENT_OPTION}", reason)
+
+
+def are_apart(one: Subnet, other: Subnet) -> bool:
+    """Whether they are parts of one subnet that have no address in common."""
+    ranges = [ipaddress.ip_network(s.ip_range) for s in (one, other) if s.ip_range]
+    is_same = ipaddress.ip_network(one.subnet) == ipaddress.ip_network(other.subnet)
+    return len(ranges) == 2 and is_same and not ranges[0].overlaps(ranges[1])
+
 
 VNI_MIN, VNI_MAX = 4097, (1 << 24) - 1
 #: The ingress network is larger than others by so many bits, where the pool allows it: each node

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Set
 from functools import cache, partial, reduce
 from operator import attrgetter, or_
 
-from swarmlet.manager.crews import Crew
+from swarmlet.manager.constraints import may_keep
 from swarmlet.manager.decisions import (
     Adopt,
     Decisions,
@@ -26,9 +26,7 @@ from swarmlet.manager.decisions import (
     Steps,
     paced,
 )
-from swarmlet.manager.homes import is_pinned, last_at_home
-from swarmlet.manager.orders import config_of, order_of
-from swarmlet.manager.outages import (
+from swarmlet.manager.losthosts import (
     NOTICED_WITHIN,
     PAUSED,
     SEVERAL_TIMES,
@@ -36,8 +34,10 @@ from swarmlet.manager.outages import (
     is_halted,
     taken_down,
 )
-from swarmlet.manager.placement import may_keep
 from swarmlet.manager.scheduler import Room
+from swarmlet.manager.stickynodes import is_pinned, last_at_home
+from swarmlet.manager.taskindex import ServiceTasks
+from swarmlet.manager.updateorder import config_of, order_of
 from swarmlet.manager.view import PlaceKey, View, is_wanted, place_key
 from swarmlet.model import (
     Availability,
@@ -80,7 +80,7 @@ class _PlaceUnderUpdate:
 
 
 def advance_in_steps(
-    view: View, service: Service, crew: Crew, room: Room, *, coming: int = 0
+    view: View, service: Service, service_tasks: ServiceTasks, room: Room, *, coming: int = 0
 ) -> Steps[Decisions]:
     """Return the next steps of *service*'s update; none when there is none.
 
@@ -88,28 +88,32 @@ def advance_in_steps(
     """
     status = service.update
     if status is not None and status.phase in PAUSED and not is_halted(status):
-        return (yield from _watch_paused(view, service, crew, status))
+        return (yield from _watch_paused(view, service, service_tasks, status))
     if status is None or status.phase not in UNDER_WAY:
-        return _reopen(view, service, crew)
+        return _reopen(view, service, service_tasks)
     rolling_back = status.phase is UpdatePhase.ROLLBACK_STARTED
     config = config_of(service)
     order = order_of(service, config)
-    absent = away = yield from _slots_away(view, service, crew)
+    absent = away = yield from _slots_away(view, service, service_tasks)
     if isinstance(service.spec.mode, Global):
         # An update waits for no node that is away, perhaps for months, and takes no task from a
         # paused one, which would get no other. Those are replaced later (orchestrator.py).
-        absent = {node for node in crew.places if not _takes_tasks(view, NodeId(str(node)))}
-    passed, queues = yield from _passed_over(view, service, crew, absent, config)
-    by_place = yield from _places(view, service, crew.tasks_outside(passed | absent), config)
+        absent = {
+            node for node in service_tasks.places if not _takes_tasks(view, NodeId(str(node)))
+        }
+    passed, queues = yield from _passed_over(view, service, service_tasks, absent, config)
+    by_place = yield from _places(
+        view, service, service_tasks.tasks_outside(passed | absent), config
+    )
     places = [by_place[key] for key in sorted(by_place)]
-    failures = yield from taken_down(view, service, crew, config.monitor, order)
+    failures = yield from taken_down(view, service, service_tasks, config.monitor, order)
     count = len(places) + len(passed) + sum(key not in by_place for key in failures)
     failures |= {key: place.failed for key, place in by_place.items() if place.failed}
     too_many = len(failures) > config.max_failure_ratio * count
     if too_many and config.failure_action is not FailureAction.CONTINUE:
         first = min(failures, key=lambda key: (not failures[key].blames_hosts, key))
         return _on_failure(service, config, failures[first])
-    if _awaits_report(view, service, crew):
+    if _awaits_report(view, service, service_tasks):
         return Decisions()
     if (away or coming) and not places:
         return Decisions()  # the new version has not been tried anywhere
@@ -120,7 +124,7 @@ def advance_in_steps(
             decisions.append(Adopt(place.old[0], service))
     if decisions:
         return decisions
-    crowded_out = yield from _crowded_out(view, service, crew, places, room)
+    crowded_out = yield from _crowded_out(view, service, service_tasks, places, room)
     busy = coming
     dirty: list[_PlaceUnderUpdate] = []
     for place, pause in paced(places):
@@ -173,7 +177,7 @@ def advance_in_steps(
 
 
 def _watch_paused(
-    view: View, service: Service, tasks: Crew, status: UpdateStatus
+    view: View, service: Service, tasks: ServiceTasks, status: UpdateStatus
 ) -> Steps[Decisions]:
     """Tasks that end are replaced by the new version, which may yet take hosts down."""
     config = service.spec.update if status.phase is UpdatePhase.PAUSED else service.spec.rollback
@@ -200,11 +204,11 @@ def missed_update(service: Service, task: Task, node: Node) -> bool:
     )
 
 
-def _reopen(view: View, service: Service, crew: Crew) -> Decisions:
+def _reopen(view: View, service: Service, service_tasks: ServiceTasks) -> Decisions:
     """Go on with an update that ended without the slots of a node, which is back now."""
     if not _waits_for_nodes(service):
         return Decisions()
-    tasks = crew.tasks_outside(crew.sole.get(service.spec_version, {}).keys())
+    tasks = service_tasks.tasks_outside(service_tasks.sole.get(service.spec_version, {}).keys())
     since = service.spec_version_at  # a rollback meets earlier tasks of its version
     # Not by one that was stopped since the update ended without its node.
     tries = (task for task in tasks if task.created_at >= since and task.desired <= Desired.RUNNING)
@@ -229,7 +233,11 @@ def _waits_for_nodes(service: Service) -> bool:
 
 
 def _crowded_out(
-    view: View, service: Service, crew: Crew, places: list[_PlaceUnderUpdate], room: Room
+    view: View,
+    service: Service,
+    service_tasks: ServiceTasks,
+    places: list[_PlaceUnderUpdate],
+    room: Room,
 ) -> Steps[dict[tuple[int, NodeId], Task]]:
     """The new tasks that fit nowhere, and would not in the version that ran before, by place."""
     waiting = [
@@ -241,11 +249,11 @@ def _crowded_out(
         return {}
     yield from room.count_all()
     version = service.spec_version
-    older = [task for task in crew if task.node and task.spec_version != version]
+    older = [task for task in service_tasks if task.node and task.spec_version != version]
     before = max(older, key=attrgetter("created_at", "id"), default=waiting[0])
     held = {
         task.place
-        for task in crew.tasks_in(map(place_key, waiting))
+        for task in service_tasks.tasks_in(map(place_key, waiting))
         if task.spec_version != version and task.outcome is None and view.is_up(task.node)
     }
     return {
@@ -328,7 +336,11 @@ def _only_moves(view: View, service: Service, task: Task) -> bool:
 
 
 def _passed_over(
-    view: View, service: Service, crew: Crew, absent: Set[PlaceKey], config: UpdateConfig
+    view: View,
+    service: Service,
+    service_tasks: ServiceTasks,
+    absent: Set[PlaceKey],
+    config: UpdateConfig,
 ) -> Steps[tuple[set[PlaceKey], list[Iterable[Task]]]]:
     """The slots, or else the nodes, that are plainly done or far from their turn.
 
@@ -337,21 +349,23 @@ def _passed_over(
     passed over are returned too, in their order: those that serve, and those that do not.
     """
     version, now, since = service.spec_version, view.now, service.spec_version_at
-    ended = crew.over.get(version, {}).values()
+    ended = service_tasks.over.get(version, {}).values()
     may_have_failed = {place_key(task) for task in ended if task.created_at >= since}
     unclear = absent | may_have_failed
     is_unsteady = cache(lambda node: not _is_steady(view, node))
-    uneasy = {place_key(task) for task in crew.uneasy.values() if is_wanted(task)}
-    uneasy = uneasy.union(*(crew.sole_where(each, is_unsteady) for each in crew.sole))
+    uneasy = {place_key(task) for task in service_tasks.uneasy.values() if is_wanted(task)}
+    uneasy = uneasy.union(
+        *(service_tasks.sole_where(each, is_unsteady) for each in service_tasks.sole)
+    )
     yield
-    new, ready_since = crew.sole.get(version, {}), view.ready_since
+    new, ready_since = service_tasks.sole.get(version, {}), view.ready_since
     done = [
         place
         for place in new.keys() - unclear - uneasy
         if ready_since.get(new[place].id, now) + config.monitor + config.delay < now
     ]
     passed, queues = set(sorted(done)[1:]), list[Iterable[Task]]()
-    older = [tasks for each, tasks in crew.sole.items() if each != version]
+    older = [tasks for each, tasks in service_tasks.sole.items() if each != version]
     if not config.parallelism or any(
         _only_moves(view, service, next(iter(tasks.values()))) for tasks in older
     ):
@@ -387,20 +401,23 @@ def _places(
     return by_place
 
 
-def _slots_away(view: View, service: Service, crew: Crew) -> Steps[set[PlaceKey]]:
+def _slots_away(view: View, service: Service, service_tasks: ServiceTasks) -> Steps[set[PlaceKey]]:
     """The slots that wait for their node. They are updated when it is back (_reopen)."""
     if not _waits_for_nodes(service):
         return set()
     pinned, bound, patience = is_pinned(service), is_bound(service), service.spec.replace_after
-    present = (crew.sole_where(version, partial(_takes_tasks, view)) for version in crew.sole)
+    present = (
+        service_tasks.sole_where(version, partial(_takes_tasks, view))
+        for version in service_tasks.sole
+    )
     away = set()
-    for slot, pause in paced(crew.places.keys() - set[PlaceKey]().union(*present)):
+    for slot, pause in paced(service_tasks.places.keys() - set[PlaceKey]().union(*present)):
         yield from pause
         if bound:
-            if _waits_for_data(view, service, crew.places[slot].values()):
+            if _waits_for_data(view, service, service_tasks.places[slot].values()):
                 away.add(slot)
             continue
-        last = last_at_home(crew.places[slot].values())
+        last = last_at_home(service_tasks.places[slot].values())
         node = view.state.nodes.get(last.node) if last else None
         if last is None or node is None or _takes_tasks(view, node.id):
             continue
@@ -499,11 +516,11 @@ def _held(view: View, task: Task, *, is_last: bool) -> float:
     return view.held.get(task.id, 0.0)
 
 
-def _awaits_report(view: View, service: Service, crew: Crew) -> bool:
+def _awaits_report(view: View, service: Service, service_tasks: ServiceTasks) -> bool:
     """Whether a node has yet to tell a new leader how soon a task of this version failed."""
     return any(
         _is_steady(view, task.node)
-        for task in crew.over.get(service.spec_version, {}).values()
+        for task in service_tasks.over.get(service.spec_version, {}).values()
         if task.outcome is not None and task.node not in view.reported
         if task.outcome.state in _FAILED
     )

@@ -25,7 +25,7 @@ from swarmlet.model import (
     TaskId,
     TaskState,
 )
-from swarmlet.model.replicas import Replica
+from swarmlet.model.localvolumes import Replica
 from swarmlet.util.records import dataclass
 
 #: A slot, or the node of a global service.
@@ -72,7 +72,7 @@ class View:
     #: its host has just booted, and found the swarm without a leader: others may still be off
     after_boot: bool = False
     #: by digest, the architectures that run an image: none if that could not be found out.
-    #: None if nobody looks images up (survey.py)
+    #: None if nobody looks images up (imageplatforms.py)
     runs_on: Mapping[str, frozenset[str]] | None = None
     #: without a leader, the nodes whose tasks go on though their daemons may be away; else None
     serving: frozenset[NodeId] | None = None

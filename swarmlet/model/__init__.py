@@ -5,9 +5,9 @@ Pure, and nothing of ours below it: every other package may speak these words.
     specs.py       what a user wrote, in Docker's vocabulary; the cluster never changes it
     objects.py     what the managers agree on: a spec, and what was allocated and assigned for it
     status.py      what is seen of a thing; in memory only
-    lans.py        what is said of networks that are a part of a LAN
+    networkoptions.py        what is said of networks that are a part of a LAN
     schedules.py   when jobs are due
-    validation.py  what a spec must be before it enters the store (networks: networkchecks.py)
+    validation.py  what a spec must be before it enters the store (networks: validation.py)
 
 The records are stored and sent as they are (swarmlet.util.codec), so they live by two rules: a
 field is added at the end, with a default that means "as before", and is never removed, moved or
@@ -71,7 +71,6 @@ from swarmlet.model.specs import (
     Autoscale,
     Availability,
     ClusterSpec,
-    Companion,
     ContainerTemplate,
     EndpointMode,
     EndpointSpec,
@@ -103,6 +102,7 @@ from swarmlet.model.specs import (
     Schedule,
     ServiceMode,
     ServiceSpec,
+    Sidecar,
     TaskTemplate,
     Ulimit,
     UpdateConfig,
@@ -141,7 +141,6 @@ __all__ = [
     "Cluster",
     "ClusterId",
     "ClusterSpec",
-    "Companion",
     "Config",
     "Connection",
     "ContainerEndpoint",
@@ -197,6 +196,7 @@ __all__ = [
     "ServiceId",
     "ServiceMode",
     "ServiceSpec",
+    "Sidecar",
     "Table",
     "Task",
     "TaskId",

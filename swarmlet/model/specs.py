@@ -12,12 +12,28 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Mapping
 from dataclasses import field, replace
-from typing import TypeAlias
+from typing import Literal, TypeAlias
 
-from swarmlet.model.attachments import takes_ipv6
-from swarmlet.model.lans import LAN_MODES
-from swarmlet.model.reservations import peak
+from swarmlet.model.networkoptions import LAN_MODES, takes_ipv6
 from swarmlet.util.records import dataclass
+
+# What the containers of a task reserve together, counted as Kubernetes does.
+
+
+def peak(task: TaskTemplate, resource: Literal["nano_cpus", "memory_bytes"]) -> int:
+    """The most at one time. One that ends first runs only beside the side cars before it."""
+    lasting: int = getattr(task.reservations, resource)
+    most = side_cars = 0
+    for one in task.companions:
+        amount: int = getattr(one.reservations, resource)
+        if one.is_awaited:
+            most = max(most, side_cars + amount)
+        elif one.init:
+            side_cars += amount
+        else:
+            lasting += amount
+    return max(most, side_cars + lasting)
+
 
 #: The wait before a task that fails again and again is tried once more doubles from the first,
 #: or from its policy's delay, up to the second. A delay of zero must not make it a hot loop.
@@ -249,7 +265,7 @@ class NetworkAttachment:
 
     target: str
     aliases: tuple[str, ...] = ()
-    #: Those of attachments.py; others have no effect.
+    #: Those of networkoptions.py; others have no effect.
     options: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -260,7 +276,7 @@ class LogDriver:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Companion:
+class Sidecar:
     """Another container of each task: it has the task's networks, and goes where the task goes.
 
     An *init* one is started before the task's own container, in the order of the list, and has to
@@ -291,7 +307,7 @@ class TaskTemplate:
     log_driver: LogDriver | None = None
     force_update: int = 0  # a counter: its change alone replaces every task
     drain: float = 0.0  # seconds for which open connections may end before the stop signal
-    companions: tuple[Companion, ...] = ()
+    companions: tuple[Sidecar, ...] = ()
     shares: tuple[str, ...] = ()  # "ipc", "pid": what companions share with it besides networks
 
     @property
@@ -307,7 +323,7 @@ class TaskTemplate:
         return replace(self, container=change(self.container), companions=others)
 
     @property
-    def awaited(self) -> tuple[Companion, ...]:
+    def awaited(self) -> tuple[Sidecar, ...]:
         """Those that have to end before a task that ends, as a job's, has ended."""
         if self.restart.condition is RestartCondition.ANY or "pid" in self.shares:
             return ()  # with the own container's processes all others end
@@ -492,7 +508,8 @@ class ServiceSpec:
     replace_after: float = 0.0  # seconds a node must have been DOWN before its tasks are replaced
     schedule: Schedule | None = None  # of a job; None: it runs at once, and when it is updated
     autoscale: Autoscale | None = None  # of a replicated service
-    #: How its client worded it, by paths in Docker's JSON (api/convert/wording.py); only shown.
+    #: How its client worded it, by paths in Docker's JSON (api/convert/specspelling.py); only
+    #: shown.
     as_written: Mapping[str, str] = field(default_factory=dict)
 
     def with_task_of(self, other: ServiceSpec) -> ServiceSpec:

@@ -1,8 +1,9 @@
-"""Subnets of networks: a free one for another network, and the IPv6 beside an IPv4. Pure."""
+"""Subnet arithmetic: finding a free subnet, the IPv6 subnet of an IPv4 one, and overlaps. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 from ipaddress import (
     IPV6LENGTH,
@@ -14,7 +15,7 @@ from ipaddress import (
     ip_network,
 )
 from itertools import islice
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
 from swarmlet.util.numerals import is_number
 
@@ -124,3 +125,36 @@ def size_in(text: str) -> int:
     address, _, length = text.partition("/")
     least, most = {"0.0.0.0": (8, 32), "::": (48, 128)}.get(address, (1, 0))
     return int(length) if is_number(length) and least <= int(length) <= most else 0
+
+
+# Which of many subnets overlap with a given one, found without a look at each.
+
+
+class HasSubnet(Protocol):
+    @property
+    def subnet(self) -> IPNetwork: ...
+
+
+class BySubnet[T: HasSubnet]:
+    def __init__(self, things: Iterable[T]) -> None:
+        self._things = list(things)
+        self._spans = sorted((*_span(one.subnet), at) for at, one in enumerate(self._things))
+        self._lengths = {(one.subnet.version, one.subnet.prefixlen) for one in self._things}
+
+    def overlapping(self, subnets: Iterable[IPNetwork]) -> list[T]:
+        """In the order that they were given in. Of two that overlap, one is within the other."""
+        found: list[tuple[int, ...]] = []
+        for subnet in subnets:
+            version, first, last = _span(subnet)
+            found += self._between((version, first), (version, last + 1))
+            for length in (n for v, n in self._lengths if v == version and n < subnet.prefixlen):
+                around = _span(subnet.supernet(new_prefix=length))
+                found += self._between(around, (*around, len(self._things)))
+        return [self._things[at] for at in sorted({span[-1] for span in found})]
+
+    def _between(self, low: tuple[int, ...], high: tuple[int, ...]) -> Sequence[tuple[int, ...]]:
+        return self._spans[bisect_left(self._spans, low) : bisect_left(self._spans, high)]
+
+
+def _span(subnet: IPNetwork) -> tuple[int, int, int]:
+    return subnet.version, int(subnet.network_address), int(subnet.broadcast_address)

@@ -1,4 +1,4 @@
-"""What a spec must be before it enters the store: each refusal names the path to the field.
+"""Validates a spec before it enters the store. Each error names the path to the field.
 
 Pure. Checks that need no other object are here; names that are taken, networks that do not
 exist and ports that are in use are the manager's to refuse (swarmlet/manager/control.py).
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.paths import plain_path
 from swarmlet.model.devices import REQUEST
-from swarmlet.model.lans import LAN_MODES
+from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.specs import (
     HOST_GATEWAY,
     HOST_NETWORK,
@@ -39,9 +39,11 @@ from swarmlet.model.specs import (
     Resources,
     RestartPolicy,
     ServiceSpec,
+    Subnet,
     TaskTemplate,
     UpdateConfig,
 )
+from swarmlet.model.subnets import IPNetwork, gateway_fault
 from swarmlet.util.numerals import is_number
 
 NAME_CHARACTERS_MAX = 63
@@ -476,13 +478,6 @@ def check_node(spec: NodeSpec) -> None:
     check_labels(spec.labels, "labels")
 
 
-def check_network_spec(spec: NetworkSpec) -> None:
-    """Where the first release had it. Raises SpecError."""
-    from swarmlet.model import networkchecks  # which builds on this module
-
-    networkchecks.check_network_spec(spec)
-
-
 def read_mtu(text: str, path: str) -> int:
     """0 says nothing, as with Docker."""
     if text != "0" and not (is_number(text) and LINK_MTU_MIN <= int(text) <= MTU_MAX):
@@ -530,3 +525,104 @@ def check_network(text: str, path: str) -> ipaddress.IPv4Network | ipaddress.IPv
         return ipaddress.ip_network(text, strict=True)
     except ValueError as exc:
         raise SpecError(path, f"{text!r} is not an IP network: {exc}") from None
+
+
+# What the spec of a network must be before it enters the store, as in validation.py.
+
+
+#: Of one family in one network. Each is compared with every other one.
+SUBNETS_MAX = 64
+#: The smallest subnet has eight addresses.
+HOST_BITS_MIN = 3
+
+
+def check_network_spec(spec: NetworkSpec) -> None:
+    check_name(spec.name, "name", "network")
+    check_labels(spec.labels, "labels")
+    if spec.driver not in SWARM_DRIVERS:
+        raise SpecError("driver", f"{spec.driver!r} is not supported; use overlay")
+    if MTU_OPTION in spec.options:
+        read_mtu(spec.options[MTU_OPTION], f"options.{MTU_OPTION}")
+    if max(len(spec.subnets), len(spec.subnets_ipv6)) > SUBNETS_MAX:
+        raise SpecError("ipam.config", f"more than {SUBNETS_MAX} subnets; give larger ones")
+    _check_subnets_are_named(spec)
+    subnets: list[IPNetwork] = []
+    for position, one in enumerate((*spec.subnets, *spec.subnets_ipv6)):
+        path, is_beside = f"ipam.config[{position}]", position >= len(spec.subnets)
+        subnet = _check_subnet(spec, one.subnet, f"{path}.subnet", is_beside=is_beside)
+        for other in filter(subnet.overlaps, subnets):
+            raise SpecError(f"{path}.subnet", f"{subnet} overlaps {other}")
+        _check_parts(one, subnet, path)
+        # Nothing goes by the gateway of an overlay, and the first release took any address for it.
+        if spec.is_lan and one.gateway and (fault := gateway_fault(subnet, one.gateway)):
+            raise SpecError(f"{path}.gateway", fault)
+        subnets.append(subnet)
+    for name, address in spec.reserved.items():
+        path = f"ipam.config[0].auxiliary_addresses.{name}"
+        parsed = _check_plain(address, path)
+        alike = [subnet for subnet in subnets if subnet.version == parsed.version]
+        if not alike:
+            raise _needs_subnet("an address")
+        if not any(parsed in subnet for subnet in alike):
+            raise SpecError(path, f"{address} is not in {' or '.join(map(str, alike))}")
+    if spec.ingress and spec.more:
+        raise SpecError(
+            "ipam.config[1].subnet", "the ingress network has one subnet: give a larger"
+        )
+    if spec.ingress and has_small_mtu(spec):  # every node is on it, whatever its release
+        raise SpecError(f"options.{MTU_OPTION}", f"the ingress network needs {MTU_MIN} or more")
+    if spec.ingress and not spec.has_ipv4:
+        raise SpecError("ingress", "the ingress network has IPv4: leave out --ipv4=false")
+
+
+def has_small_mtu(spec: NetworkSpec) -> bool:
+    text = spec.options.get(MTU_OPTION, "")
+    return is_number(text) and 0 < int(text) < MTU_MIN
+
+
+def _check_subnets_are_named(spec: NetworkSpec) -> None:
+    if not spec.subnet and (spec.gateway or spec.ip_range or spec.more):
+        raise _needs_subnet(
+            "a gateway" if spec.gateway else "an IP range" if spec.ip_range else "each entry"
+        )
+    if spec.subnet_ipv6:
+        return
+    if spec.ip_range_ipv6 or spec.more_ipv6:
+        raise _needs_subnet("an IP range" if spec.ip_range_ipv6 else "each entry")
+    if (
+        spec.gateway_ipv6
+        and not _check_plain(spec.gateway_ipv6, "ipam.config[1].gateway").is_link_local
+    ):
+        raise _needs_subnet("a gateway")
+
+
+def _needs_subnet(what: str) -> SpecError:
+    return SpecError("ipam.config[0].subnet", f"{what} needs a subnet: give it with --subnet")
+
+
+def _check_subnet(spec: NetworkSpec, text: str, path: str, *, is_beside: bool) -> IPNetwork:
+    subnet = check_network(text, path)
+    if subnet.version == 6 and not (spec.ipv6 or is_beside):
+        raise SpecError(path, f"{subnet} is of IPv6, which needs --ipv6")
+    if subnet.version != (version := 4 if spec.has_ipv4 and not is_beside else 6):
+        raise SpecError(path, f"{subnet} is not a subnet of IPv{version}")
+    shortest, longest = 1 if is_beside else 8, subnet.max_prefixlen - HOST_BITS_MIN
+    if not shortest <= subnet.prefixlen <= longest:
+        raise SpecError(path, f"/{subnet.prefixlen} is not /{shortest} to /{longest}")
+    return subnet
+
+
+def _check_parts(one: Subnet, subnet: IPNetwork, path: str) -> None:
+    if one.gateway:
+        gateway = _check_plain(one.gateway, f"{path}.gateway")
+        is_on_link = gateway.version == subnet.version == 6 and gateway.is_link_local
+        if gateway not in subnet and not is_on_link:
+            raise SpecError(f"{path}.gateway", f"{one.gateway} is not in {subnet}")
+    if one.ip_range:
+        part = check_network(one.ip_range, f"{path}.ip_range")
+        if part.version != subnet.version or not part.subnet_of(subnet):  # type: ignore[arg-type]
+            raise SpecError(f"{path}.ip_range", f"{part} is not in {subnet}")
+
+
+def _check_plain(text: str, path: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    return check_network(str(check_address(text, path)), path).network_address

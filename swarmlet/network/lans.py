@@ -16,7 +16,7 @@ from overlay.sublinks import VETH, VLAN
 from overlay.topology import Network, Sandbox, Topology, is_interface
 from swarmlet.cluster.session import NetworkView
 from swarmlet.fields.reader import Fields
-from swarmlet.model.lans import PARENT_OPTION, card_of, wire_with
+from swarmlet.model.networkoptions import PARENT_OPTION, card_of, wire_with
 from swarmlet.util.records import dataclass
 
 

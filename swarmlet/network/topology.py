@@ -63,7 +63,7 @@ from swarmlet.model import (
     detour_port,
     tunnel_port,
 )
-from swarmlet.model.attachments import endpoint_settings
+from swarmlet.model.networkoptions import endpoint_settings
 from swarmlet.network import discovery
 from swarmlet.network.discovery import Networks, ip, ipv6_of
 from swarmlet.network.local import (

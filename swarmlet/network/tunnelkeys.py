@@ -25,7 +25,7 @@ from overlay.topology import IPAddress
 from overlay.tunnel import Device, Peer
 from swarmlet.cluster.session import NodeView
 from swarmlet.model import NodeId, tunnel_port
-from swarmlet.model.facts import tunnel_keys_digest
+from swarmlet.model.nodefacts import tunnel_keys_digest
 from swarmlet.network.natpeers import place_of, vtep_of
 from swarmlet.util.records import dataclass
 

@@ -48,7 +48,7 @@ from swarmlet.setup.netmanagers import DROP_INS
 
 #: Seconds that the daemon gets to end by itself, and a killed process to be gone.
 STOP_SECONDS = 15.0
-#: The same for one that stops its containers first (SECONDS_MAX in daemon/hostdown.py).
+#: The same for one that stops its containers first (SECONDS_MAX in daemon/hostshutdown.py).
 HALT_SECONDS = 340.0
 #: Each process that is waited for takes a descriptor, of which a shell allows 1024.
 ENDED_AT_ONCE = 512

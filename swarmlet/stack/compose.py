@@ -13,7 +13,7 @@ from typing import Any
 
 from swarmlet.cli.parsing import parse_env_file
 from swarmlet.files.textfiles import decode
-from swarmlet.model.lans import LAN_MODES
+from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.stack.companions import (
     container_names,
     join,

@@ -18,7 +18,7 @@ from swarmlet.api.convert.network import ASKED
 from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
-from swarmlet.model.lans import LAN_MODES
+from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.stack.compose import read_text
 from swarmlet.stack.naming import DEFAULT, FIRST_NAME, IMAGE, asked_image, free_name, scoped
 from swarmlet.stack.remainder import SECTION, find_fields, write_remainder

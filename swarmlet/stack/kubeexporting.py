@@ -14,7 +14,7 @@ from typing import Any
 from swarmlet.api.convert.network import ASKED
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import NAMESPACE
-from swarmlet.model.lans import LAN_MODES
+from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.stack.exporting import given, own_options
 from swarmlet.stack.kubefiles import Files
 from swarmlet.stack.kubenames import join_shared, manifest, pod_of

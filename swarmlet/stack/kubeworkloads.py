@@ -14,7 +14,7 @@ from swarmlet.cli.parsing import NANOSECONDS
 from swarmlet.fields.users import split_user
 from swarmlet.model import CONTAINER_NAME, NAMESPACE, TEMPLATED
 from swarmlet.model.podnames import DOMAIN
-from swarmlet.model.secretvariables import NO_FILE, placeholder
+from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.model.specs import ACCESS, ALL, HOST_GATEWAY, IMAGE_USER, ORDINAL, RECREATE
 from swarmlet.stack.companions import all_containers
 from swarmlet.stack.exporting import GRACE, given

@@ -26,7 +26,7 @@ from swarmlet.util.records import dataclass
 CONFIG_MAP, FILE = "swarmlet.kubernetes.configmap", "swarmlet.kubernetes.file"
 #: The label of a secret that holds one empty line in place of an empty value.
 EMPTY = "swarmlet.kubernetes.empty"
-#: The largest secret (manager/payloads.py), and the largest config that every release takes.
+#: The largest secret (manager/secrets.py), and the largest config that every release takes.
 KEPT_BYTES_MAX = 500 * 1024
 #: A name has 64 characters at most, and a later content adds a number such as `.12` to it.
 NAME_MAX = 60

@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmlet.model import ORDINAL
-from swarmlet.model.secretvariables import NO_FILE, placeholder
+from swarmlet.model.secretenv import NO_FILE, placeholder
 from swarmlet.stack.payloads import Known
 from swarmlet.stack.tree import Spot
 

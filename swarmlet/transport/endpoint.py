@@ -37,7 +37,7 @@ from swarmlet.transport.dial import dial, encode_verdict, printable
 from swarmlet.transport.dialqueue import Turns
 from swarmlet.transport.errors import BROKEN, EndOfStream, PeerRefused, explain_handshake
 from swarmlet.transport.framing import Codec, FrameStream, close
-from swarmlet.transport.limits import Census, Complaints, discharge, source_of
+from swarmlet.transport.limits import Complaints, TaskIndex, discharge, source_of
 from swarmlet.transport.protocols import (
     CONNECT_TIMEOUT,
     CONNECTIONS_MAX,
@@ -145,7 +145,7 @@ class Transport:
         self._stranger_lifetime = stranger_lifetime
         #: called when a peer says that our certificate has ended
         self.on_ended: Callable[[], object] = lambda: None
-        self._census = Census()
+        self._census = TaskIndex()
         self._complaints = Complaints()
         self._turns = Turns()
         self._round_trips: dict[str, float] = {}  # by node; the latest is the last

@@ -32,7 +32,7 @@ from swarmlet.util.codec import BadMessage
 HEADER_BYTES = 4
 #: One receive takes so much at most: four TLS records.
 RECEIVE_BYTES = 64 * 1024
-#: The buffer for much at once. Larger blocks cost page faults at each use (daemon/malloc.py).
+#: The buffer for much at once. Larger blocks cost page faults at each use (daemon/memory.py).
 BULK_BYTES = 64 * 1024
 #: Frames that are given out of one receive before other tasks have a turn: about a millisecond.
 AT_ONCE_MAX = 32

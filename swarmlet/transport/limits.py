@@ -84,7 +84,7 @@ class Buckets:
         return len(self._buckets)
 
 
-class Census:
+class TaskIndex:
     """Who is connected. A connection is a stranger first, and a node's once it is admitted."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ from swarmlet.agent.bindings import LOOK, Replicas
 from swarmlet.agent.journal import Journal
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import Desired, Observation, TaskState
-from swarmlet.model.replicas import RAN_AFTER
+from swarmlet.model.localvolumes import RAN_AFTER
 from tests.agent.test_claims import with_volumes
 from tests.agent.test_persistence import Plain
 from tests.agent.test_worker_faults import VICTIM

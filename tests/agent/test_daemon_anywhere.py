@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.engine.taskids import companion_of
-from swarmlet.model import Companion, RestartCondition, RestartPolicy, TaskState
+from swarmlet.model import RestartCondition, RestartPolicy, Sidecar, TaskState
 from tests.agent.test_next_daemon import CHECKED, PLAIN, run_daemon, shut_down, with_one
 from tests.agent.test_worker_faults import VICTIM
 from tests.seeds import IS_LONG, fresh
@@ -34,7 +34,7 @@ COMPANIONS = {
 
 def some_companions(rng):
     return tuple(
-        Companion(name=name, container=rng.choice(KINDS), init=init, restart=restart)
+        Sidecar(name=name, container=rng.choice(KINDS), init=init, restart=restart)
         for name, (init, restart) in COMPANIONS.items()
         if rng.random() < 0.6
     )

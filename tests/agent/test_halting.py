@@ -10,7 +10,7 @@ import trio
 
 from swarmlet.agent.worker import HALT_DRAIN_MAX
 from swarmlet.engine.taskids import companion_of
-from swarmlet.model import Companion, Desired, Hook, RestartCondition, RestartPolicy, TaskState
+from swarmlet.model import Desired, Hook, RestartCondition, RestartPolicy, Sidecar, TaskState
 from tests.agent.test_next_daemon import FIRST, PLAIN, run_daemon, shut_down, stop_slowly, with_one
 from tests.agent.test_worker_faults import NEIGHBOUR, VICTIM, assigned
 from tests.doubles import Session
@@ -52,7 +52,7 @@ async def test_a_task_neither_completes_nor_fails_by_it(
 async def test_hooks_run_and_side_cars_end_last(autojump_clock, host, monkeypatch):
     signals = stop_slowly(host, monkeypatch)
     host.runtime.enter = AsyncMock(side_effect=lambda *_: Session())
-    proxy = Companion(name="proxy", container=replace(PLAIN, stop_grace=7), init=True)
+    proxy = Sidecar(name="proxy", container=replace(PLAIN, stop_grace=7), init=True)
     own = replace(PLAIN, stop_grace=60, pre_stop=(Hook(command=("leave",)),))
     await halt_under(host, with_one(own, companions=(proxy,)))
     assert signals == [(1, 60), (61, 7)]
@@ -60,7 +60,7 @@ async def test_hooks_run_and_side_cars_end_last(autojump_clock, host, monkeypatc
 
 
 async def test_a_migration_that_was_stopped_is_not_done(autojump_clock, host):
-    first = Companion(name="migrate", container=PLAIN, init=True, restart=RestartCondition.NONE)
+    first = Sidecar(name="migrate", container=PLAIN, init=True, restart=RestartCondition.NONE)
     given = with_one(PLAIN, companions=(first,), restart=NEVER)
     await halt_under(host, given)
     host.runtime.end(FIRST, code=137)  # it never began

@@ -39,7 +39,7 @@ from swarmlet.cluster.session import (
     Welcome,
 )
 from swarmlet.model import NodeFacts, NodeId, Observation, TaskId, TaskState
-from swarmlet.model.replicas import Replica
+from swarmlet.model.localvolumes import Replica
 from swarmlet.model.status import End
 from swarmlet.transport import EndOfStream, FrameStream, Peer, Protocol
 from swarmlet.util.boundary import Boundary

@@ -14,12 +14,12 @@ from swarmlet.engine.notes import Cause
 from swarmlet.engine.taskids import companion_of
 from swarmlet.images.errors import ImageError
 from swarmlet.model import (
-    Companion,
     ContainerTemplate,
     Desired,
     Hook,
     RestartCondition,
     RestartPolicy,
+    Sidecar,
     TaskId,
     TaskState,
 )
@@ -34,7 +34,7 @@ either_container = pytest.mark.parametrize("is_companion", [False, True])
 
 def with_one(container: ContainerTemplate, is_companion: bool = False, **more: Any) -> Assignment:
     if is_companion:
-        container, more["companions"] = PLAIN, (Companion(name="side", container=container),)
+        container, more["companions"] = PLAIN, (Sidecar(name="side", container=container),)
     template = replace(TASK.template, container=container, **more)
     return Assignment(records={KEY: replace(TASK, template=template)})
 
@@ -184,7 +184,7 @@ async def test_a_job_that_was_stopped_as_unhealthy_is_not_complete(
 ):
     fail_checks(host)
     never = RestartCondition.NONE
-    side = (Companion(name="side", container=CHECKED, restart=never),) if is_companion else ()
+    side = (Sidecar(name="side", container=CHECKED, restart=never),) if is_companion else ()
     given = with_one(
         PLAIN if side else CHECKED, restart=RestartPolicy(condition=never), companions=side
     )
@@ -198,14 +198,14 @@ async def test_a_job_that_was_stopped_as_unhealthy_is_not_complete(
 
 async def test_an_unhealthy_companion_is_started_again_whatever_its_exit_code(autojump_clock, host):
     fail_checks(host)
-    side = Companion(name="side", container=CHECKED, restart=RestartCondition.ON_FAILURE)
+    side = Sidecar(name="side", container=CHECKED, restart=RestartCondition.ON_FAILURE)
     await run_daemon(host, with_one(PLAIN, companions=(side,)), 60)
     assert host.runtime.starts[-1].endswith("side.1")
 
 
 async def test_a_job_whose_companion_fails_while_no_daemon_runs_has_failed(autojump_clock, host):
     never = RestartCondition.NONE
-    side = Companion(name="side", container=PLAIN, restart=never)
+    side = Sidecar(name="side", container=PLAIN, restart=never)
     given = with_one(PLAIN, restart=RestartPolicy(condition=never), companions=(side,))
     await run_daemon(host, given)
     for container in host.runtime.starts:
@@ -299,7 +299,7 @@ async def test_a_job_that_is_done_before_its_hook_is_complete(autojump_clock, ho
 @pytest.mark.parametrize("code", [0, 1])
 async def test_an_init_container_is_not_begun_again(autojump_clock, host, code):
     first = [
-        Companion(name=name, container=PLAIN, init=True, restart=restart)
+        Sidecar(name=name, container=PLAIN, init=True, restart=restart)
         for name, restart in [("proxy", RestartCondition.ANY), ("migrate", RestartCondition.NONE)]
     ]
     given = with_one(PLAIN, companions=tuple(first), restart=ON_FAILURE)

@@ -11,11 +11,11 @@ from swarmlet.agent.taskconfig import part_of
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.taskids import companion_of
 from swarmlet.model import (
-    Companion,
     Healthcheck,
     Hook,
     NetworkAttachment,
     RestartCondition,
+    Sidecar,
     TaskState,
 )
 from swarmlet.runtime.failures import RuntimeFailure
@@ -34,7 +34,7 @@ from tests.agent.test_next_daemon import (
 from tests.agent.test_worker_faults import VICTIM
 from tests.doubles import Session
 
-PROXY = Companion(name="proxy", container=PLAIN, init=True, restart=RestartCondition.ANY)
+PROXY = Sidecar(name="proxy", container=PLAIN, init=True, restart=RestartCondition.ANY)
 MIGRATE = replace(PROXY, name="migrate", restart=RestartCondition.NONE)
 
 
@@ -56,7 +56,7 @@ async def test_it_is_started_again_while_an_init_container_runs(autojump_clock, 
 
 async def test_it_is_stopped_last(autojump_clock, host, monkeypatch):
     stop_slowly(host, monkeypatch)
-    given = with_one(PLAIN, companions=(PROXY, Companion(name="second", container=PLAIN)))
+    given = with_one(PLAIN, companions=(PROXY, Sidecar(name="second", container=PLAIN)))
     await run_daemon(host, given)
     await run_daemon(host, shut_down(given), 2.5 * PLAIN.stop_grace)
     assert running(host.runtime) == ["proxy"]
@@ -105,7 +105,7 @@ async def test_the_end_of_a_jobs_first_container_disturbs_no_other(autojump_cloc
     assert not any(seen.error for seen in host.told[VICTIM])
 
 
-SECOND = Companion(name="second", container=PLAIN)
+SECOND = Sidecar(name="second", container=PLAIN)
 
 
 @pytest.mark.parametrize(

@@ -26,15 +26,15 @@ from swarmlet.api.backend import (
     LocalState,
     LocalStatus,
     ManagerAddress,
+    Shared,
     TaskContainer,
 )
-from swarmlet.api.calls.call import Route
-from swarmlet.api.calls.exchange import Peer
-from swarmlet.api.calls.http import serve_stream
-from swarmlet.api.calls.router import Router
 from swarmlet.api.convert.task import task_name
+from swarmlet.api.http.call import Route
+from swarmlet.api.http.exchange import Peer
+from swarmlet.api.http.router import Router
+from swarmlet.api.http.serving import serve_stream
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
-from swarmlet.api.sharing import Shared
 from swarmlet.build.builder import Builder
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import NodeView
@@ -43,7 +43,7 @@ from swarmlet.engine.engine import Engine
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
-from swarmlet.manager.pins import Pinned
+from swarmlet.manager.imagepins import Pinned
 from swarmlet.manager.view import View
 from swarmlet.model import (
     ClusterId,

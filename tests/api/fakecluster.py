@@ -11,7 +11,8 @@ from typing import Any
 from swarmlet.cluster.session import HostView
 from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
 from swarmlet.identity import CertificateAuthority
-from swarmlet.manager import autolock, containerendpoints, imagetags, payloads
+from swarmlet.manager import attachments as containerendpoints
+from swarmlet.manager import autolock, imagetags, secrets
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.bindings import abandon
 from swarmlet.manager.control import settle_gossip
@@ -57,8 +58,7 @@ from swarmlet.model import (
     VirtualAddress,
     revision_id,
 )
-from swarmlet.model.networkchecks import check_network_spec
-from swarmlet.model.validation import check_node, check_service
+from swarmlet.model.validation import check_network_spec, check_node, check_service
 from swarmlet.swim.settings import read_settings
 
 NOW = 1_700_000_000.0
@@ -190,7 +190,7 @@ class FakeCluster:
     ) -> Service:
         check_service(spec)
         spec = self._resolve(spec)
-        payloads.check_references(self.state, spec)
+        secrets.check_references(self.state, spec)
         if any(s.spec.name == spec.name for s in self.state.services.values()):
             raise Conflicting(f"service {spec.name} already exists; choose another name")
         ports = tuple(
@@ -310,7 +310,7 @@ class FakeCluster:
         templating: str = "",
     ) -> P:
         draft, id_ = Draft(self.state), self.new_id()
-        made = payloads.create(
+        made = secrets.create(
             self.state,
             draft,
             cls,
@@ -328,7 +328,7 @@ class FakeCluster:
         self, cls: type[P], id_: str, labels: Mapping[str, str], *, version: int
     ) -> P:
         draft = Draft(self.state)
-        made = payloads.relabel(
+        made = secrets.relabel(
             self.state, draft, cls, id_=id_, labels=labels, version=version, now=NOW
         )
         self.commit(draft)
@@ -338,7 +338,7 @@ class FakeCluster:
         self, cls: type[P], id_: str, *, if_unused: bool = False
     ) -> None:
         draft = Draft(self.state)
-        payloads.remove(self.state, draft, cls, id_=id_, if_unused=if_unused)
+        secrets.remove(self.state, draft, cls, id_=id_, if_unused=if_unused)
         self.commit(draft)
 
     async def put_image_tag(self, tag: ImageTag) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.gossipstate import Member, MemberNews, Setting, UserNews
+from swarmlet.api.backend import Member, MemberNews, Setting, UserNews
 from swarmlet.model import NodeId
 from swarmlet.swim.messages import MemberId, UserEvent, short_id
 from tests.api.fakecluster import NAMES, NOW

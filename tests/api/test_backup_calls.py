@@ -6,8 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from swarmlet.api.calls.exchange import ApiError
-from swarmlet.api.cluster.backup import restore
+from swarmlet.api.cluster.recovery import restore
+from swarmlet.api.http.exchange import ApiError
 from tests.api.fake import FakeNode
 from tests.api.serving import Api
 
@@ -24,6 +24,6 @@ async def test_a_passphrase_that_is_not_ascii_is_refused() -> None:
 async def test_no_backup_is_given_out_that_restore_would_refuse(
     api: Api, monkeypatch: pytest.MonkeyPatch, size: int, status: int
 ) -> None:
-    monkeypatch.setattr("swarmlet.api.cluster.backup.FILE_BYTES_MAX", 100)
+    monkeypatch.setattr("swarmlet.api.cluster.recovery.FILE_BYTES_MAX", 100)
     monkeypatch.setattr(FakeNode, "backup", AsyncMock(return_value=(bytes(size), "")))
     assert (await api.call("POST", "/swarmlet/backup", {"Passphrase": "x"})).status == status

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.api.host.buildcalls import known_failure, send_to_client
+from swarmlet.api.host.buildcommon import known_failure, send_to_client
 
 
 async def test_a_client_that_leaves_its_build_is_not_a_fault(

@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls import clients
-from swarmlet.api.calls.clients import (
+from swarmlet.api.asyncclient import Connector, Daemon
+from swarmlet.api.client import Refused
+from swarmlet.api.http import connections
+from swarmlet.api.http.connections import (
     CLIENTS_MAX,
     CLIENTS_PER_USER_MAX,
     ROOM_FOR_ROOT,
@@ -18,10 +19,8 @@ from swarmlet.api.calls.clients import (
     Client,
     Clients,
 )
-from swarmlet.api.calls.exchange import Answer, Peer, Request, Upgraded, json_response
-from swarmlet.api.calls.listening import serve_peer, serve_unix
-from swarmlet.api.client import Refused
-from swarmlet.api.connector import Connector
+from swarmlet.api.http.exchange import Answer, Peer, Request, Upgraded, json_response
+from swarmlet.api.http.listeners import serve_peer, serve_unix
 from swarmlet.identity.certificates import Role
 from swarmlet.model import NodeId
 from swarmlet.model import Role as NodeRole
@@ -104,7 +103,7 @@ async def test_connections_to_containers_do_not_keep_commands_out(
         return json_response("well")
 
     for name, most in (("CLIENTS_MAX", 2), ("ROOM_FOR_ROOT", 0), ("TUNNELS_MAX", 3)):
-        monkeypatch.setattr(clients, name, most)
+        monkeypatch.setattr(connections, name, most)
     daemon = Daemon(str(await nursery.start(serve, tmp_path / "s.sock", respond)))
     connector = Connector(daemon)
     held = [await connector.connect("task", "node", 80) for _ in range(3)]
@@ -117,7 +116,7 @@ async def test_connections_to_containers_do_not_keep_commands_out(
 
 
 def test_a_tunnel_that_ended_or_never_began_makes_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clients, "TUNNELS_MAX", 1)
+    monkeypatch.setattr(connections, "TUNNELS_MAX", 1)
     socket = Socket()
     (idle,), (first, second) = socket.connect(ROOT), socket.connect(ROOT, 2, idle=False)
     assert all(map(socket.clients.make_tunnel, (idle, first, first)))

@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 import trio
 
-from swarmlet.api.calls import exchange
 from swarmlet.api.containers import files
+from swarmlet.api.http import exchange
 
 
 async def test_it_is_given_up_and_the_container_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.api.cluster.masking import mask_service
-from swarmlet.api.convert.cluster import write_cluster
+from swarmlet.api.cluster.redaction import mask_service
 from swarmlet.api.convert.containerspec import read_container, write_container
 from swarmlet.api.convert.network import read_network_spec, write_network
 from swarmlet.api.convert.node import read_node_spec, write_node_spec
@@ -22,6 +21,7 @@ from swarmlet.api.convert.swarm import (
     read_cluster_spec,
     read_init,
     read_join,
+    write_cluster,
     write_cluster_spec,
 )
 from swarmlet.docker.times import duration, parse_timestamp, timestamp
@@ -33,7 +33,6 @@ from swarmlet.model import (
     Cluster,
     ClusterId,
     ClusterSpec,
-    Companion,
     ContainerTemplate,
     EndpointMode,
     EndpointSpec,
@@ -66,6 +65,7 @@ from swarmlet.model import (
     Service,
     ServiceId,
     ServiceSpec,
+    Sidecar,
     TaskTemplate,
     Ulimit,
     UpdateConfig,
@@ -159,7 +159,7 @@ containers = st.builds(
 reservations = st.builds(Resources, nano_cpus=counts, memory_bytes=counts)
 resources = st.builds(Resources, nano_cpus=counts, memory_bytes=counts, pids=counts)
 companions = st.builds(
-    Companion,
+    Sidecar,
     name=words,
     container=containers,
     limits=resources,

@@ -9,7 +9,7 @@ import pytest
 
 from swarmlet.api.convert.containers import command_text, write_host_config
 from swarmlet.api.convert.create import discarded_of_host, read_create, read_exposed
-from swarmlet.api.convert.hostwording import with_empty_as_sent
+from swarmlet.api.convert.hostconfigspelling import with_empty_as_sent
 from swarmlet.api.convert.limits import LIFTED, read_limits
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs, write_mount, write_points
 from swarmlet.engine.records import BY_MOUNT, ContainerRecord, MountKind, MountPoint

@@ -16,12 +16,12 @@ import pytest
 import trio
 
 from swarmlet.agent.images import PeerSource
-from swarmlet.api.calls.exchange import Answer, ApiError, Request
-from swarmlet.api.calls.listening import serve_tcp
-from swarmlet.api.distribution.mirroring import Mirror
+from swarmlet.api.backend import read_nodes_untrusted
+from swarmlet.api.distribution.mirror import Mirror
 from swarmlet.api.distribution.repositories import Repository
-from swarmlet.api.distribution.serving import Registry
-from swarmlet.api.sharing import read_nodes_untrusted
+from swarmlet.api.distribution.server import Registry
+from swarmlet.api.http.exchange import Answer, ApiError, Request
+from swarmlet.api.http.listeners import serve_tcp
 from swarmlet.images.blobs import Blobs
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.manifest import OCI_INDEX, OCI_MANIFEST, Descriptor, Platform

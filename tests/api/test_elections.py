@@ -10,8 +10,8 @@ import trio
 from trio.testing import MockClock, memory_stream_pair
 
 from swarmlet.api.backend import ELECTION_SECONDS
-from swarmlet.api.calls import proxy
-from swarmlet.api.calls.proxy import RETRY_SECONDS
+from swarmlet.api.http import forwarding
+from swarmlet.api.http.forwarding import RETRY_SECONDS
 from swarmlet.manager.errors import Unavailable, Unclear
 from swarmlet.model import NodeId
 from tests.api.fake import H1, H2, H3, NOW
@@ -68,7 +68,7 @@ async def test_the_networks_of_the_swarm_are_listed_from_memory_only_if_no_leade
 async def test_a_silent_leader_is_waited_for_only_until_there_is_another(
     api: Api, monkeypatch: pytest.MonkeyPatch, words, wanted
 ) -> None:
-    monkeypatch.setattr(proxy, "REPLACED_AFTER", 0)
+    monkeypatch.setattr(forwarding, "REPLACED_AFTER", 0)
     await api.call("POST", "/networks/create", SHOP)
     node = api.fake.nodes[H2]
     node.status = replace(node.status, has_majority=True, leader=H3)
@@ -81,14 +81,14 @@ async def test_a_silent_leader_is_waited_for_only_until_there_is_another(
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(elect)
-        with trio.fail_after(proxy.ANSWER_SECONDS / 2):
+        with trio.fail_after(forwarding.ANSWER_SECONDS / 2):
             assert wanted in (await api.call(*words, node=H2)).text
 
 
 @pytest.mark.parametrize("target", ["/_ping", "/version"], ids=["not JSON", "too long"])
 async def test_an_unusable_answer_is_not_asked_for_again(api: Api, target: str) -> None:
     node = api.fake.nodes[H3]
-    assert await proxy.look_at_leader(node, target, seconds=5, bytes_max=10) == (0, None)
+    assert await forwarding.look_at_leader(node, target, seconds=5, bytes_max=10) == (0, None)
     assert len(api.fake.dialled) == 1
 
 

@@ -6,7 +6,6 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.containers.exectable import (
     EXECS_KEPT,
     EXECS_MAX,
@@ -15,6 +14,7 @@ from swarmlet.api.containers.exectable import (
     Exec,
     ExecTable,
 )
+from swarmlet.api.http.exchange import ApiError
 from swarmlet.engine.errors import NoSuch
 from swarmlet.runtime.spec import Process
 

@@ -16,10 +16,10 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.api.calls.exchange import ApiError
-from swarmlet.api.calls.filters import with_pattern
 from swarmlet.api.containers.queries import _Ancestors
 from swarmlet.api.host.prunefilters import parse_until
+from swarmlet.api.http.exchange import ApiError
+from swarmlet.api.http.filters import with_pattern
 from swarmlet.cli.container import moment
 from swarmlet.cluster.state import Draft
 from swarmlet.docker.expressions import matching
@@ -396,7 +396,7 @@ def test_a_very_long_name_does_not_use_up_the_time_of_the_others():
 
 
 def test_many_expressions_share_a_limit_of_time(monkeypatch):
-    monkeypatch.setattr("swarmlet.api.calls.filters.PATTERNS_SECONDS_MAX", 0.01)
+    monkeypatch.setattr("swarmlet.api.http.filters.PATTERNS_SECONDS_MAX", 0.01)
     slow = tuple(f"^(a+)+{number}" for number in range(1000))  # each is well within its own
     with pytest.raises(ApiError, match="so many expressions take too long"):
         with_pattern({"name": slow}, "name", ["a" * 14], lambda name: (name,))

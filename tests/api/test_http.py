@@ -18,8 +18,9 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.calls import clients, http
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.http import connections as clients
+from swarmlet.api.http import serving
+from swarmlet.api.http.exchange import (
     QUERY_FIELDS_MAX,
     Answer,
     ApiError,
@@ -32,8 +33,8 @@ from swarmlet.api.calls.exchange import (
     Streamed,
     Upgraded,
 )
-from swarmlet.api.calls.http import serve_stream, split_version
-from swarmlet.api.calls.listening import serve_tcp, serve_unix
+from swarmlet.api.http.listeners import serve_tcp, serve_unix
+from swarmlet.api.http.serving import serve_stream, split_version
 from swarmlet.model import Role
 from tests.api.fake import H1
 
@@ -124,7 +125,7 @@ async def test_chunks_that_came_together_are_one_piece_but_not_without_a_bound(
     async def pieces(request: Request) -> Answer:
         return Response(200, b"|".join([piece async for piece in request.body.pieces()]) + b".")
 
-    wire, most = Wire(nursery, pieces), http.CHUNKS_AT_ONCE
+    wire, most = Wire(nursery, pieces), serving.CHUNKS_AT_ONCE
     head = b"PUT / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
     await wire.send(head + b"1\r\na\r\n" * (most + 2) + b"0\r\n\r\n")
     assert (await wire.read_until(b"a.")).endswith(b"\r\n" + b"a" * most + b"|aa.")
@@ -189,11 +190,11 @@ async def test_times_are_bounded(
     await slow_body.send(b"POST /b HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nabc")
     began = trio.current_time()
     assert b" 408 " in await _patient(slow_head)
-    assert trio.current_time() - began == pytest.approx(http.HEAD_SECONDS)
+    assert trio.current_time() - began == pytest.approx(serving.HEAD_SECONDS)
     assert b" 408 " in await _patient(slow_body)
-    assert trio.current_time() - began == pytest.approx(http.BODY_SECONDS)
+    assert trio.current_time() - began == pytest.approx(serving.BODY_SECONDS)
     assert await _patient(idle) == b""
-    assert trio.current_time() - began == pytest.approx(http.IDLE_SECONDS)
+    assert trio.current_time() - began == pytest.approx(serving.IDLE_SECONDS)
 
 
 async def test_another_node_may_pause_with_the_client_that_it_serves(
@@ -208,7 +209,7 @@ async def test_another_node_may_pause_with_the_client_that_it_serves(
     ours, theirs = trio.testing.lockstep_stream_pair()
     nursery.start_soon(partial(serve_stream, theirs, respond, peer=Peer(H1, Role.MANAGER)))
     await ours.send_all(GET)
-    await trio.sleep(http.SEND_SECONDS / 2)
+    await trio.sleep(serving.SEND_SECONDS / 2)
     assert b"all of it" in b"".join([await ours.receive_some(1000) for _ in range(2)])
 
 
@@ -249,7 +250,7 @@ async def test_unread_body_is_read_away_or_ends_the_connection(nursery: trio.Nur
     text += await wire.read_until(b"fine")
     assert text.count(b"200") == 2
     wire = Wire(nursery, ignore)
-    length = http.DRAIN_BYTES_MAX * 4
+    length = serving.DRAIN_BYTES_MAX * 4
     await wire.send(b"POST /b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % length)
     async with trio.open_nursery() as inner:
 
@@ -484,9 +485,9 @@ def test_version_is_split_off_the_path() -> None:
 async def test_bug_of_a_handler_is_a_500_with_a_traceback_in_the_log(
     caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
-    from swarmlet.api.calls.call import Call, Route
-    from swarmlet.api.calls.rights import Right
-    from swarmlet.api.calls.router import Router
+    from swarmlet.api.http.call import Call, Route
+    from swarmlet.api.http.rights import Right
+    from swarmlet.api.http.router import Router
     from tests.api.fake import H1, Fake
 
     async def broken(call: Call) -> Answer:
@@ -519,9 +520,9 @@ async def test_bug_of_a_handler_is_a_500_with_a_traceback_in_the_log(
 async def test_an_error_while_the_client_goes_away_ends_its_connection_alone(
     tmp_path: Path, nursery: trio.Nursery
 ) -> None:
-    from swarmlet.api.calls.call import Call, Route
-    from swarmlet.api.calls.rights import Right
-    from swarmlet.api.calls.router import Router
+    from swarmlet.api.http.call import Call, Route
+    from swarmlet.api.http.rights import Right
+    from swarmlet.api.http.router import Router
     from tests.api.fake import H1, Fake
 
     async def fail_when_cancelled() -> None:
@@ -549,9 +550,9 @@ async def test_an_error_while_the_client_goes_away_ends_its_connection_alone(
 
 
 def test_routes_are_loaded_until_one_is_for_the_call(tmp_path: Path) -> None:
-    from swarmlet.api.calls.call import Call, Route
-    from swarmlet.api.calls.rights import Right
-    from swarmlet.api.calls.router import Router
+    from swarmlet.api.http.call import Call, Route
+    from swarmlet.api.http.rights import Right
+    from swarmlet.api.http.router import Router
     from tests.api.fake import H1, Fake
 
     loaded = []

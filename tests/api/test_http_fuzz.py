@@ -18,9 +18,9 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.calls import proxy
-from swarmlet.api.calls.exchange import Peer
-from swarmlet.api.calls.http import serve_stream
+from swarmlet.api.http import forwarding
+from swarmlet.api.http.exchange import Peer
+from swarmlet.api.http.serving import serve_stream
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES, make_router
 from swarmlet.model import NodeId, Role
 from tests.api.fake import H1, H2, H3, Fake
@@ -130,7 +130,7 @@ async def test_whatever_the_bytes(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Among the requests are some that make the leader leave; nobody is elected here.
-    monkeypatch.setattr(proxy, "RETRY_SECONDS", 0.0)
+    monkeypatch.setattr(forwarding, "RETRY_SECONDS", 0.0)
     trio.socket.set_custom_hostname_resolver(NoNames())
     seed = int(os.environ.get("SWARMLET_SEED", random.randrange(1 << 32)))
     print(f"replay with SWARMLET_SEED={seed}")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.api.calls.exchange import Query
 from swarmlet.api.containers.logoptions import (
     _parse_count,
     parse_log_options,
     write_entries,
     write_query,
 )
+from swarmlet.api.http.exchange import Query
 from swarmlet.docker.multiplexing import FrameReader
 
 

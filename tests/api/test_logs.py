@@ -9,8 +9,6 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.calls.exchange import Peer
-from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.containers.logoptions import (
     LogOptions,
     read_runs,
@@ -18,6 +16,8 @@ from swarmlet.api.containers.logoptions import (
     write_entries,
     write_runs,
 )
+from swarmlet.api.http.exchange import Peer
+from swarmlet.api.http.upstream import Upstream
 from swarmlet.docker.loglines import read_details, source_name, write_places
 from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
 from swarmlet.docker.times import timestamp

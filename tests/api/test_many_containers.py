@@ -11,9 +11,9 @@ import trio
 
 from swarmlet.api.backend import TaskContainer
 from swarmlet.api.containers import lookup
-from swarmlet.api.host import turns
+from swarmlet.api.host import batches
 from swarmlet.cluster.assignment import Assignment
-from swarmlet.daemon.taskimages import images_of_tasks
+from swarmlet.daemon.imagegc import images_of_tasks
 from swarmlet.engine.records import ContainerConfig
 from swarmlet.runtime.spec import Root
 from swarmlet.runtime.state import Status
@@ -40,7 +40,7 @@ async def test_a_short_id_is_compared_with_ids_alone(node, monkeypatch):
 
 @pytest.mark.parametrize("path", ["/containers/json", "/images/json", "/networks/bridge"])
 async def test_containers_may_go_while_they_are_described(api, node, monkeypatch, path):
-    monkeypatch.setattr(turns, "ROWS_AT_ONCE", 1)
+    monkeypatch.setattr(batches, "ROWS_AT_ONCE", 1)
     described = count(monkeypatch, lookup, "_of_task")
 
     async def remove_all():

@@ -9,16 +9,16 @@ from urllib.parse import quote
 import pytest
 import trio
 
-from swarmlet.api.cluster import history, whereabouts
+from swarmlet.api.cluster import containerlookup, taskhistory
 from swarmlet.api.cluster import tasks as task_calls
-from swarmlet.api.host import turns
-from swarmlet.manager import hosts
+from swarmlet.api.host import batches
+from swarmlet.manager import hostconflicts
 from swarmlet.model import NetworkSpec
 from swarmlet.model.identifiers import row_id
 from tests.api.fake import H2
 from tests.api.serving import Api
-from tests.api.test_history import ends, see
 from tests.api.test_services import create
+from tests.api.test_taskhistory import ends, see
 from tests.cli.world import open_shell
 from tests.images.test_cost import count
 
@@ -39,7 +39,7 @@ async def task(api: Api) -> str:
 async def test_finding_one_makes_no_rows_of_the_others(
     api: Api, task: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made = count(monkeypatch, history, "_past")
+    made = count(monkeypatch, taskhistory, "_past")
     for id_ in (task, row_id(f"{task}.0")):
         for reference in (id_, id_[:12], f"web.1.{id_}"):
             made.reset_mock()
@@ -51,8 +51,8 @@ async def test_finding_one_makes_no_rows_of_the_others(
 async def test_other_work_has_its_turn_while_rows_are_made(
     api: Api, task: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(turns, "ROWS_AT_ONCE", 1)
-    made, seen = count(monkeypatch, history, "_past"), set()
+    monkeypatch.setattr(batches, "ROWS_AT_ONCE", 1)
+    made, seen = count(monkeypatch, taskhistory, "_past"), set()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(api.call, "GET", "/tasks")
         while nursery.child_tasks:
@@ -97,7 +97,7 @@ async def test_a_list_of_one_node_or_stack_makes_no_rows_of_the_others(api, task
     on_node = sum(one.node == H2 for one in api.fake.cluster.state.tasks.values())
     assert 0 < on_node < TASKS
     await create(api, Name="other", Labels={"stack": "small"})
-    made = count(monkeypatch, history, "_past")
+    made = count(monkeypatch, taskhistory, "_past")
     rows = (await api.call("GET", f"/tasks?filters={quote(json.dumps({'node': [H2]}))}")).json
     assert {row["NodeID"] for row in rows} == {H2}
     assert made.call_count == ENDS * on_node
@@ -109,7 +109,7 @@ async def test_a_list_of_one_node_or_stack_makes_no_rows_of_the_others(api, task
 
 async def test_finding_a_container_names_no_other_task(api, task, monkeypatch):
     see(api, task, container=f"{task}.0")
-    named = count(monkeypatch, whereabouts, "task_name")
+    named = count(monkeypatch, containerlookup, "task_name")
     for reference in task, task[:12], f"{task}.0", f"web.1.{task}", "web.1":
         named.reset_mock()
         found = (await api.call("GET", f"/swarmlet/containers/{reference}")).json
@@ -125,7 +125,7 @@ async def test_a_list_looks_at_the_hosts_and_writes_a_network_once(api, monkeypa
     template = {"ContainerSpec": {"Image": "busybox:1"}, "Networks": [{"Target": "shop"}]}
     for name in "ab":
         await create(api, Name=name, TaskTemplate=template)
-    looks = count(monkeypatch, hosts, "holders_in")
+    looks = count(monkeypatch, hostconflicts, "holders_in")
     written = count(monkeypatch, task_calls, "write_network_brief")
     rows = (await api.call("GET", "/tasks")).json
     names = [one["Network"]["Spec"]["Name"] for row in rows for one in row["NetworksAttachments"]]
@@ -133,7 +133,7 @@ async def test_a_list_looks_at_the_hosts_and_writes_a_network_once(api, monkeypa
     assert len(rows) > 1
     assert (looks.call_count, written.call_count) == (0, 1)  # the list has its own look
 
-    looks = count(monkeypatch, hosts, "used_addresses")
+    looks = count(monkeypatch, hostconflicts, "used_addresses")
     api.fake.cluster.add_network(NetworkSpec(name="yard"))
     assert {"shop", "yard"} < {row["Name"] for row in (await api.call("GET", "/networks")).json}
     assert looks.call_count == 1

@@ -18,11 +18,11 @@ import trio.lowlevel
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from swarmlet.api.backend import NO_NODE
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Peer
-from swarmlet.api.calls.once import Once
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.upstream import Upstream
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Peer
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.upstream import Upstream
 from swarmlet.engine.records import PublishedPort
 from swarmlet.manager.errors import Unclear
 from swarmlet.model import Role, Table

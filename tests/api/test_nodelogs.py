@@ -12,16 +12,16 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, Peer, RawStream, Upgraded
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import Router
-from swarmlet.api.calls.upstream import Upstream
 from swarmlet.api.cluster import logs, nodelogs
-from swarmlet.api.cluster.merging import PARTS_AT_ONCE, Merge, Source
+from swarmlet.api.cluster.logmerge import PARTS_AT_ONCE, Merge, Source
 from swarmlet.api.containers import logbundle
 from swarmlet.api.containers.logbundle import HEAD, WINDOW_BYTES, Bundle, Kind
 from swarmlet.api.containers.logoptions import LogOptions
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, Peer, RawStream, Upgraded
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.router import Router
+from swarmlet.api.http.upstream import Upstream
 from swarmlet.api.server import EARLY_ROUTES
 from swarmlet.docker.times import timestamp
 from swarmlet.model import NodeId, Role, ServiceId, Task, TaskId

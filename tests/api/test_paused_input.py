@@ -8,17 +8,17 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.api.calls import proxy
-from swarmlet.api.calls.exchange import RawStream, Upgraded
-from swarmlet.api.calls.kept import _Call
-from swarmlet.api.calls.upstream import Head, Upstream
+from swarmlet.api.http import forwarding
+from swarmlet.api.http.exchange import RawStream, Upgraded
+from swarmlet.api.http.peerpool import _Call
+from swarmlet.api.http.upstream import Head, Upstream
 from swarmlet.streams import keepalive
 from tests.lab import eventually
 
 
 async def test_it_is_waited_for_until_its_client_leaves(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keepalive, "_LOOK_SECONDS", 0.01)
-    monkeypatch.setattr(proxy, "LEFT_INPUT_SECONDS", 0)
+    monkeypatch.setattr(forwarding, "LEFT_INPUT_SECONDS", 0)
     ours, client = map(trio.SocketStream, trio.socket.socketpair())
 
     async def has_no_limit() -> bool:
@@ -30,7 +30,7 @@ async def test_it_is_waited_for_until_its_client_leaves(monkeypatch: pytest.Monk
         tcp = await trio.open_tcp_stream(*node.getsockname())
         keepalive.keep_alive(tcp)
         call = _Call(Mock(stream=Mock(wraps=tcp, transport_stream=tcp)), Mock())
-        answer = await proxy._relay(Head(101, (), is_upgraded=True), Upstream(call), "h2")
+        answer = await forwarding._relay(Head(101, (), is_upgraded=True), Upstream(call), "h2")
         assert isinstance(answer, Upgraded)
         async with tcp, ours, trio.open_nursery() as nursery, client:
             nursery.start_soon(answer.run, RawStream(ours))

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.calls.exchange import ApiError, Response
 from swarmlet.api.distribution.repositories import Repository
-from swarmlet.api.distribution.serving import Registry
+from swarmlet.api.distribution.server import Registry
+from swarmlet.api.http.exchange import ApiError, Response
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore

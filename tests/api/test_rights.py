@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from swarmlet.api.backend import LocalState, LocalStatus, ManagerAddress
-from swarmlet.api.calls.exchange import Peer
-from swarmlet.api.calls.rights import Decision, Forward, Refuse, Right, Serve, decide
+from swarmlet.api.http.exchange import Peer
+from swarmlet.api.http.rights import Decision, Forward, Refuse, Right, Serve, decide
 from swarmlet.api.server import EARLY_ROUTES, LATE_ROUTES
 from swarmlet.model import NodeId, Role
 

@@ -11,10 +11,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.api.calls.call import Call
 from swarmlet.api.cluster.services import service_status
 from swarmlet.api.convert.service import write_task_template
 from swarmlet.api.host.system import file_system_of
+from swarmlet.api.http.call import Call
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.cluster.state import Draft
 from swarmlet.manager.view import View
@@ -490,7 +490,7 @@ async def test_other_work_has_its_turn_while_a_list_is_written(
         body = {**SPEC, "Name": name} if kind == "service" else {"Name": name, "Data": "eHh4"}
         await api.call("POST", f"/{kind}s/create", body)
     whole = (await api.call("GET", f"/{kind}s")).json
-    monkeypatch.setattr("swarmlet.api.calls.exchange.LIST_BYTES_AT_ONCE", 1)
+    monkeypatch.setattr("swarmlet.api.http.exchange.LIST_BYTES_AT_ONCE", 1)
     for module in ("services", "payloads"):
         monkeypatch.setattr(f"swarmlet.api.cluster.{module}.error_of", note)
     assert (await api.call("GET", f"/{kind}s")).json == whole

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.api.calls.exchange import ApiError, Body
-from swarmlet.api.calls.http import BODY_SECONDS
 from swarmlet.api.containers.files import _receive_giving_way
+from swarmlet.api.http.exchange import ApiError, Body
+from swarmlet.api.http.serving import BODY_SECONDS
 from swarmlet.engine.container import Container
 
 

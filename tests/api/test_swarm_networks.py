@@ -9,10 +9,10 @@ import pytest
 import trio
 
 from swarmlet.api.backend import LocalState
-from swarmlet.api.calls.exchange import json_response
 from swarmlet.api.cluster import networks as swarm
 from swarmlet.api.host import networks
-from swarmlet.daemon.overlays import SwarmNetworks
+from swarmlet.api.http.exchange import json_response
+from swarmlet.daemon.swarmnetworks import SwarmNetworks
 from swarmlet.engine.lifecycle import Stage
 from swarmlet.manager.errors import Unavailable
 from tests.api.fake import H1, H3

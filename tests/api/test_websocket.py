@@ -6,9 +6,9 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.api.calls.exchange import RawStream
-from swarmlet.api.calls.websocket import WebSocketStream
 from swarmlet.api.containers.streams import ClientLeft, Wanted, carry
+from swarmlet.api.http.exchange import RawStream
+from swarmlet.api.http.websocket import WebSocketStream
 from swarmlet.runtime.sessions import Session
 
 MASK = bytes(4)

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.calls.http import HEAD_BYTES_MAX
 from swarmlet.api.client import Client, Unreachable, target_of
+from swarmlet.api.http.serving import HEAD_BYTES_MAX
 from swarmlet.cli import following
 from swarmlet.docker.loglines import PREFIX, read_places, write_places
 from swarmlet.docker.multiplexing import STDOUT, encode_frames

@@ -586,7 +586,7 @@ def test_a_stack_may_have_more_services_than_a_filter_takes(
 ) -> None:
     deploy(shell, "services: {web: {image: a}, db: {image: a}}")
     shell.type("swarmlet service create -d --name other a")
-    monkeypatch.setattr("swarmlet.api.calls.filters.VALUES_MAX", 1)
+    monkeypatch.setattr("swarmlet.api.http.filters.VALUES_MAX", 1)
     monkeypatch.setattr("swarmlet.cli.service_show.FILTER_IDS_MAX", 1)
     _, out, err = shell.type("swarmlet stack ps shop --format '{{.Name}}'")
     assert (err, out.split()) == ("", ["shop_db.1", "shop_web.1"])

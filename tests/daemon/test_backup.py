@@ -11,9 +11,14 @@ import pytest
 from swarmlet import model
 from swarmlet.cluster.session import RESTORE_GAP
 from swarmlet.cluster.state import SCHEMA, ClusterState
-from swarmlet.daemon.backup import Backup, index_after_restore, read_backup_untrusted, write_backup
+from swarmlet.daemon.backup import (
+    Backup,
+    index_after_restore,
+    read_backup_untrusted,
+    restore_cluster,
+    write_backup,
+)
 from swarmlet.daemon.config import Settings
-from swarmlet.daemon.restoring import restore_cluster
 from swarmlet.identity import CertificateAuthority, KeyPair, TrustBundle, Vault
 from swarmlet.manager.errors import BadRequest
 from swarmlet.manager.rootrotation import begun

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.daemon import doors
+from swarmlet.daemon import listeners
 from swarmlet.swim.sealing import Keyring
 from tests.daemon.nodes import founder
 from tests.swim.group import eventually, group
@@ -26,17 +26,17 @@ async def test_it_listens_at_its_present_address_there_unless_it_keeps_to_loopba
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock, is_card: bool
 ) -> None:
     if is_card:
-        monkeypatch.setattr(doors, "is_loopback", lambda _: False)
+        monkeypatch.setattr(listeners, "is_loopback", lambda _: False)
     hosts = "127.0.0.2", "127.0.0.3"
     with closing(await founder(tmp_path)) as node:
-        first = await doors.open_doors("127.0.0.1", 0)
+        first = await listeners.open_doors("127.0.0.1", 0)
         node._listen = first.listeners[0].socket.getsockname()
         node.gossip.configure(Keyring(b"cluster", {1: bytes(32)}, 1), "lan", {})
         async with trio.open_nursery() as nursery:
             await nursery.start(node._serve, first)
             for own in (*hosts, ""):
                 monkeypatch.setattr(node._network.detour, "own_address", own)
-                await trio.sleep(2 * doors.LISTEN_RETRY)
+                await trio.sleep(2 * listeners.LISTEN_RETRY)
                 for host in hosts:
                     assert listens(host, node.port) is (is_card and host == own)
             nursery.cancel_scope.cancel()

@@ -8,7 +8,7 @@ import msgpack
 
 from swarmlet import VERSION
 from swarmlet.cluster.session import PROTOCOL
-from swarmlet.daemon.facts import FORMAT, Facts, own_facts, read_facts
+from swarmlet.daemon.gossip import FORMAT, Facts, own_facts, read_facts
 from swarmlet.swim.messages import FACTS_BYTES_MAX
 from tests.seeds import run_seed
 

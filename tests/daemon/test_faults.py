@@ -9,7 +9,7 @@ import pytest
 
 from swarmlet.cluster.state import SNAPSHOT_FORMAT
 from swarmlet.cluster.store import Store
-from swarmlet.daemon.faults import explain
+from swarmlet.daemon.manager import explain
 from swarmlet.util.codec import BadMessage
 
 

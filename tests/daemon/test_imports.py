@@ -50,7 +50,7 @@ def test_is_loaded_when_it_is_needed(module: str, loaded: set[str]) -> None:
 
 
 def test_a_worker_loads_nothing_of_managers() -> None:
-    loaded = loaded_by("swarmlet.daemon.belonging, swarmlet.api.cluster.belonging")
+    loaded = loaded_by("swarmlet.daemon.membership, swarmlet.api.cluster.membership")
     assert "swarmlet.daemon.node" in loaded
     of_managers = ("raft", "swarmlet.manager", "swarmlet.cluster.store")
     found = {name for name in loaded if name.startswith(of_managers)}

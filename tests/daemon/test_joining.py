@@ -19,7 +19,7 @@ from swarmlet.identity import Issued, JoinFault, Role, Token, Vault
 from swarmlet.manager.errors import BadRequest, Unavailable
 from swarmlet.streams.addresses import format_address
 from swarmlet.transport import EnrolmentRefused, EnrolmentUnavailable, StreamBroken, Unreachable
-from swarmlet.transport.limits import Census
+from swarmlet.transport.limits import TaskIndex
 from swarmlet.util.waiting import leaf_of
 from tests.identity.makers import Cluster
 from tests.transport.makers import manager_of, serving
@@ -104,7 +104,7 @@ async def test_a_manager_with_too_many_connections_is_asked_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(joining, "JOIN_PAUSE", 0.0)
-    monkeypatch.setattr(Census, "full", Mock(side_effect=["a crowd", None, None]))
+    monkeypatch.setattr(TaskIndex, "full", Mock(side_effect=["a crowd", None, None]))
     registry = Registry(Cluster())
     with socket.create_server(("127.0.0.1", 0)) as probe:
         free = probe.getsockname()

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 import trio
 
-from swarmlet.daemon.lateimages import AGAIN_MAX, LOOK_SECONDS, LateImages
+from swarmlet.daemon.imagepinning import AGAIN_MAX, LOOK_SECONDS, LateImages
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.manager.control import Control
 from swarmlet.manager.errors import NoSuchImage
 from swarmlet.model import FailureAction, NodeId, Replicated, UpdateConfig, UpdatePhase
 from swarmlet.swim.settings import read_settings
-from tests.daemon.test_pinning import NAME, NEW, OLD, PUSHED, hold, pinner_of
+from tests.daemon.test_imagepinning import NAME, NEW, OLD, PUSHED, hold, pinner_of
 from tests.manager.world import service_spec
 
 EARLIER = f"127.0.0.1:1/web:0@{OLD}"

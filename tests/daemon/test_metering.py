@@ -7,8 +7,8 @@ from typing import Any
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from swarmlet.api.calls.exchange import Answer, Request, error_response, json_response
-from swarmlet.api.calls.http import serve_stream
+from swarmlet.api.http.exchange import Answer, Request, error_response, json_response
+from swarmlet.api.http.serving import serve_stream
 from swarmlet.daemon.autoscaling import Meter
 from swarmlet.manager.autoscaling import Usage
 from swarmlet.model import NodeId, TaskId

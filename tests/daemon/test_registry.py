@@ -10,7 +10,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 import trio
 
-from swarmlet.api.calls.exchange import Request, Response
+from swarmlet.api.http.exchange import Request, Response
 from swarmlet.daemon import registry
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from raft import boot, disk, snapshots, wal
-from swarmlet.daemon import copies
+from swarmlet.daemon import preflight
 from swarmlet.daemon.config import was_in_cluster
 from swarmlet.daemon.main import make_private
 from swarmlet.daemon.raftlog import see_to_log
@@ -20,7 +20,7 @@ from swarmlet.runtime.pids import start_ticks
 
 
 def start(folder: Path) -> str:
-    return copies.check_copy(folder / "lock", folder / "layers")
+    return preflight.check_copy(folder / "lock", folder / "layers")
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def test_a_copy_is_warned_of_while_containers_run_in_the_original(
     used: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = Mock(pid=os.getpid(), start_ticks=start_ticks(os.getpid()))
-    monkeypatch.setattr(copies, "read_state", lambda _: state)
+    monkeypatch.setattr(preflight, "read_state", lambda _: state)
     copy = shutil.copytree(used, used.with_name("new"))
     assert not start(used.rename(used.with_name("renamed")))
     assert "still write to the original" in start(copy)

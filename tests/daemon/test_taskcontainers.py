@@ -11,13 +11,13 @@ from swarmlet.daemon.taskcontainers import containers_of
 from swarmlet.engine.records import ContainerConfig
 from swarmlet.engine.taskids import companion_id
 from swarmlet.model import (
-    Companion,
     ContainerTemplate,
     Desired,
     End,
     NetworkAttachment,
     NodeId,
     ServiceId,
+    Sidecar,
     TaskId,
     TaskTemplate,
 )
@@ -51,7 +51,7 @@ def test_a_task_keeps_its_name_while_it_stops_after_its_service_was_removed() ->
 
 
 def test_an_older_container_of_a_companion_has_its_image() -> None:
-    side = Companion(name="side", container=ContainerTemplate(image="proxy"))
+    side = Sidecar(name="side", container=ContainerTemplate(image="proxy"))
     task = replace(TASK, template=replace(TASK.template, companions=(side,)))
     made = [companion_id(f"{TASK.id}.0", "side", life) for life in range(2)]
     config = ContainerConfig(image="")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from overlay.naming import ENCRYPTED_VXLAN, TUNNEL_NAMESPACE, Naming
-from swarmlet.model.attachments import SYSCTLS_OPTION
+from swarmlet.model.networkoptions import SYSCTLS_OPTION
 from tests.e2e.cluster import SERVE_NAME, swarm
 from tests.engine.test_compose import PROGRAMS
 from tests.lab import Host, eventually

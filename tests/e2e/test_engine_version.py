@@ -7,7 +7,7 @@ import json
 import pytest
 
 from swarmlet import VERSION
-from swarmlet.api.calls.router import DOCKER_VERSION
+from swarmlet.api.http.router import DOCKER_VERSION
 from tests.lab import Lab
 
 pytestmark = pytest.mark.level5

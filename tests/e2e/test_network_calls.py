@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.model.attachments import NAME_OPTION, SYSCTLS_OPTION
+from swarmlet.model.networkoptions import NAME_OPTION, SYSCTLS_OPTION
 from tests.e2e.cluster import swarm
 from tests.seeds import fresh
 

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from swarmlet.api.calls.kept import KEPT_PER_NODE_MAX
+from swarmlet.api.http.peerpool import KEPT_PER_NODE_MAX
 from tests.e2e.cluster import swarm
 from tests.lab import Host, eventually
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.api.convert.standalone_network import read_local_network
+from swarmlet.api.convert.localnetwork import read_local_network
 from swarmlet.fields.errors import SpecError
 from tests.engine.box import Box, box
 from tests.lab import eventually

@@ -15,7 +15,7 @@ from swarmlet.engine.cdi import Edits, Mounted, NoDevice, Registry, with_librari
 from swarmlet.engine.cdifiles import read_registry, soname
 from swarmlet.engine.devices import handed_to
 from swarmlet.engine.records import ContainerConfig, DeviceRequest
-from swarmlet.model import Companion, RestartCondition
+from swarmlet.model import RestartCondition, Sidecar
 from swarmlet.model.devices import has, task_counts
 from tests.agent.test_next_daemon import KEY, PLAIN, with_one
 from tests.agent.test_worker_faults import until
@@ -164,7 +164,7 @@ async def test_only_what_ends_first_borrows_the_device_of_its_task(
     monkeypatch.setattr("swarmlet.engine.devices.read_registry", lambda: registry)
     monkeypatch.setattr("swarmlet.agent.factory.touch", AsyncMock(side_effect=lambda _, do: do()))
     asking = replace(PLAIN, devices=("gpu:1",))
-    first = Companion(name="first", container=asking, init=True, restart=restart)
+    first = Sidecar(name="first", container=asking, init=True, restart=restart)
     given = with_one(asking, companions=(first,))
     assert task_counts(given.records[KEY].template) == {"gpu": count}
     async with host.daemon(given):

@@ -7,7 +7,7 @@ import errno
 import pytest
 import trio
 
-from swarmlet.daemon.ground import wait_for_state_disks
+from swarmlet.daemon.preflight import wait_for_state_disks
 from swarmlet.engine.volumes import mounts
 from swarmlet.util.unusable import BadVolume
 from tests.e2e.cluster import swarm

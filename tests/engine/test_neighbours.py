@@ -11,7 +11,7 @@ import pytest
 from swarmlet.engine.errors import Taken
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.records import Attachment
-from swarmlet.model.attachments import NAME_OPTION, SYSCTLS_OPTION
+from swarmlet.model.networkoptions import NAME_OPTION, SYSCTLS_OPTION
 from tests.engine.box import box
 from tests.engine.test_networks import YARD, record
 

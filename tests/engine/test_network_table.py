@@ -17,7 +17,7 @@ from swarmlet.engine.networks import table as nettable
 from swarmlet.engine.records import Attachment, Pool
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.errors import Exhausted
-from swarmlet.manager.hosts import address_faults
+from swarmlet.manager.hostconflicts import address_faults
 from swarmlet.model import ClusterSpec
 from swarmlet.model.specs import NetworkSpec, Subnet
 from swarmlet.model.subnets import OF_BRIDGE

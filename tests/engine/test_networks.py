@@ -27,7 +27,7 @@ from swarmlet.engine.records import (
     ContainerRecord,
     LocalNetwork,
 )
-from swarmlet.model.attachments import NAME_OPTION
+from swarmlet.model.networkoptions import NAME_OPTION
 from swarmlet.network.local import local_sandbox
 from tests.engine.box import Box, box
 from tests.lab import eventually

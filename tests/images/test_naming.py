@@ -12,8 +12,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from swarmlet.agent.images import Images
-from swarmlet.api.calls.exchange import Response
-from swarmlet.api.distribution.mirroring import Mirror
+from swarmlet.api.distribution.mirror import Mirror
+from swarmlet.api.http.exchange import Response
 from swarmlet.images import pressure, registry
 from swarmlet.images.errors import BadReference, ImageNotFound, RegistryDenied, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor

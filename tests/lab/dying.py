@@ -95,7 +95,7 @@ def heed_changes(folder: Path, disk: str) -> None:
 
 
 def die_before_the_answer(wish: Path) -> None:
-    from swarmlet.manager.writing import Writer
+    from swarmlet.manager.writer import Writer
 
     write = Writer.write
 

@@ -37,7 +37,7 @@ from swarmlet.model import (
 )
 from swarmlet.model.objects import endpoint_id
 from swarmlet.util.codec import unpack_untrusted
-from tests.manager.test_roster import stirred
+from tests.manager.test_nodetasks import stirred
 from tests.manager.test_simulation import act
 from tests.manager.world import World, on_network, service_spec, with_task
 

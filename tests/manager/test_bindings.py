@@ -23,8 +23,7 @@ from swarmlet.model import (
     UpdateOrder,
     UpdatePhase,
 )
-from swarmlet.model.localvolumes import data_volumes
-from swarmlet.model.replicas import Replica, volume_marks
+from swarmlet.model.localvolumes import Replica, data_volumes, volume_marks
 from tests.manager.test_updater import rolling, with_image
 from tests.manager.world import GIB, World, service_spec, with_task
 

@@ -15,13 +15,12 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.manager import reaper
 from swarmlet.manager.control import Control
 from swarmlet.manager.errors import BadRequest, Conflicting, OutOfSequence, TooLarge
+from swarmlet.manager.imagepins import Pinned
 from swarmlet.manager.leadership import Leadership
-from swarmlet.manager.pins import Pinned
-from swarmlet.manager.rows import cluster_of
+from swarmlet.manager.lookup import cluster_of
 from swarmlet.model import (
     Availability,
     ClusterSpec,
-    Companion,
     ContainerTemplate,
     EndpointSpec,
     JoinToken,
@@ -36,6 +35,7 @@ from swarmlet.model import (
     Replicated,
     Role,
     ServiceSpec,
+    Sidecar,
     UpdatePhase,
     UpdateStatus,
 )
@@ -362,7 +362,7 @@ async def test_the_registry_of_a_side_car_does_not_get_the_login_for_another() -
         return Pinned(image)
 
     control = Control(lead(World(1)), own=NodeId("n1"), pin_image=note, check_gossip=read_settings)
-    side = Companion(name="side", container=ContainerTemplate(image="b.example/b"))
+    side = Sidecar(name="side", container=ContainerTemplate(image="b.example/b"))
     spec = with_task(service_spec(image="a.example/a"), companions=(side,))
     await control._pinned(spec, "login", ask_registry=True)
     assert shown == {"a.example/a": "login", "b.example/b": ""}

@@ -17,13 +17,13 @@ import trio
 
 from swarmlet.cluster.state import Draft
 from swarmlet.manager import leadership, networks, orchestrator, reaper, scheduler
+from swarmlet.manager.assignmentitems import Endpoints
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import TASKS_A_STEP, Decisions, at_once, straight
 from swarmlet.manager.draining import Draining, Position
-from swarmlet.manager.endpoints import Endpoints
 from swarmlet.manager.errors import Conflicting
+from swarmlet.manager.nodetasks import roster_of
 from swarmlet.manager.ports import Ports
-from swarmlet.manager.roster import roster_of
 from swarmlet.manager.view import place_key
 from swarmlet.model import (
     EndpointSpec,
@@ -303,7 +303,9 @@ def test_a_service_that_needs_nothing_costs_a_look_few_calls() -> None:
             world.add_service(service_spec(f"s{number}", 1))
         world.tick()
         world.look()
-        return sum(calls_in(orchestrator.reconcile_in_steps(world.view, straight, world.census)))
+        return sum(
+            calls_in(orchestrator.reconcile_in_steps(world.view, straight, world.task_index))
+        )
 
     assert calls(110) - calls(10) < 100 * 8
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.manager.outages import is_halted
+from swarmlet.manager.losthosts import is_halted
 from swarmlet.manager.updater import SETTLED, UNDER_WAY
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (

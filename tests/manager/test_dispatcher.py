@@ -28,10 +28,10 @@ from swarmlet.cluster.session import (
 )
 from swarmlet.cluster.state import Draft
 from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.confirming import ReachNode
 from swarmlet.manager.dispatcher import Dispatcher, ReportCopy
+from swarmlet.manager.downcheck import ReachNode
+from swarmlet.manager.forcenewcluster import forget_keys
 from swarmlet.manager.leadership import Leadership
-from swarmlet.manager.rebirth import forget_keys
 from swarmlet.manager.sessions import TOLD_A_STEP
 from swarmlet.model import (
     Connection,

@@ -12,7 +12,7 @@ from swarmlet.cluster.state import SCHEMA
 from swarmlet.manager.assignments import Assignments
 from swarmlet.manager.decisions import at_once
 from swarmlet.manager.draining import HELD_SECONDS_MAX, Draining, Position
-from swarmlet.manager.roster import roster_of
+from swarmlet.manager.nodetasks import roster_of
 from swarmlet.model import Desired, NodeState, Task
 from swarmlet.util.codec import unpack_untrusted
 from tests.manager.world import World, on_network, service_spec

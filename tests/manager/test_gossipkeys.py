@@ -9,6 +9,7 @@ import random
 import pytest
 
 from swarmlet.cluster.state import Applied, ClusterState, Draft, apply
+from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.gossipkeys import (
     KEYS_MAX,
     PATIENCE,
@@ -18,7 +19,6 @@ from swarmlet.manager.gossipkeys import (
     revoked,
     rotated,
 )
-from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, ClusterId, ClusterSpec, Node, NodeId, NodeSpec, NodeState, Role
 from tests.manager.world import World

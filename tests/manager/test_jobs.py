@@ -11,7 +11,7 @@ import pytest
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.manager.jobs import DOWN_NODE_HOLDS_UP
-from swarmlet.manager.keptlogs import kept_for_their_logs
+from swarmlet.manager.logretention import kept_for_their_logs
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
     Availability,

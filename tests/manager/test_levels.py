@@ -9,11 +9,11 @@ import pytest
 
 from swarmlet.cluster.state import SCHEMA, SINCE, ClusterState, Draft
 from swarmlet.cluster.store import COMMAND_FORMAT, Store
-from swarmlet.manager import containerendpoints, levels, networks
+from swarmlet.manager import attachments, levels, networks
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.errors import ControlError, Denied
 from swarmlet.manager.leadership import Leadership
-from swarmlet.manager.writing import Writer
+from swarmlet.manager.writer import Writer
 from swarmlet.model import (
     Cluster,
     ClusterId,
@@ -200,9 +200,7 @@ def test_a_network_of_several_subnets_is_for_nodes_that_know_all_of_them() -> No
         endpoint=Endpoint(network=wide.id, address="", mac=""),
     )
     with pytest.raises(Denied, match="older release, which knows one subnet a network; upgrade"):
-        containerendpoints.put(
-            world.state, Draft(world.state), asked, Allocator(world.state, world.rng)
-        )
+        attachments.put(world.state, Draft(world.state), asked, Allocator(world.state, world.rng))
 
 
 async def test_a_table_that_an_older_manager_does_not_know_waits_for_its_upgrade(

@@ -10,13 +10,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.api.calls.call import Call
-from swarmlet.api.cluster.whereabouts import look_for
+from swarmlet.api.cluster.containerlookup import look_for
+from swarmlet.api.http.call import Call
 from swarmlet.cluster.session import HostPrefix, HostView, Report, Status
 from swarmlet.manager import reaper
 from swarmlet.manager.errors import Unavailable
 from swarmlet.manager.leadership import REPORTS_PATIENCE
-from swarmlet.manager.writing import Writer
+from swarmlet.manager.writer import Writer
 from swarmlet.model import (
     ContainerTemplate,
     Desired,

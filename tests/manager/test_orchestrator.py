@@ -11,11 +11,10 @@ import pytest
 from swarmlet.cluster.state import CHANGE_BYTES_MAX, Draft
 from swarmlet.manager import orchestrator, reaper
 from swarmlet.manager.changes import changes_of
+from swarmlet.manager.constraints import is_met, parse_choice
 from swarmlet.manager.decisions import TASKS_A_STEP, straight
-from swarmlet.manager.orchestrator import reconcile_in_steps
-from swarmlet.manager.pins import put_image
-from swarmlet.manager.placement import is_met, parse_choice
-from swarmlet.manager.resting import Resting
+from swarmlet.manager.imagepins import put_image
+from swarmlet.manager.orchestrator import SettledSlots, reconcile_in_steps
 from swarmlet.model import (
     Availability,
     Desired,
@@ -412,7 +411,7 @@ def test_a_service_that_is_passed_over_as_settled_needs_nothing(seed: int, monke
         act(world, number)
         quick = orchestrator.reconcile(world.view)
         with monkeypatch.context() as patch:
-            patch.setattr(Resting, "is_settled", lambda *_: False)
+            patch.setattr(SettledSlots, "is_settled", lambda *_: False)
             thorough = orchestrator.reconcile(world.view)
         assert (quick, quick.wake_at) == (thorough, thorough.wake_at)
         world.tick(world.rng.randint(0, 6))

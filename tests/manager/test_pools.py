@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
+from swarmlet.api.convert.localnetwork import read_local_network
 from swarmlet.api.convert.network import (
     addresses_on,
     read_network_spec,
     without_effect,
     write_network,
 )
-from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.engine.errors import Invalid
 from swarmlet.engine.networks.table import pool_in
@@ -26,7 +26,7 @@ from swarmlet.manager.errors import ControlError, Denied, Exhausted
 from swarmlet.model import Endpoint, Network, OfflinePolicy, Task
 from swarmlet.model.validation import MTU_OPTION
 from swarmlet.util.codec import unpack_untrusted
-from tests.manager.test_containerendpoints import CACHE, DB, join
+from tests.manager.test_attachments import CACHE, DB, join
 from tests.manager.test_levels import create_network, give_worker, world_of
 from tests.manager.world import World, on_network, service_spec
 

@@ -13,8 +13,8 @@ from swarmlet.identity import CertificateAuthority, Role, TrustBundle
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import GRACE, PATIENCE, PATIENCE_OF_NEW_LEADER, RotationRefused
 from swarmlet.identity.trust import pem_of
+from swarmlet.manager.clustersteps import Step
 from swarmlet.manager.leadership import RESYNC
-from swarmlet.manager.recordsteps import Step
 from swarmlet.manager.rootrotation import (
     NOT_TRUSTED,
     authority_of,

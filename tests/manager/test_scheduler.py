@@ -9,12 +9,11 @@ import pytest
 
 from swarmlet.cluster.session import HostView
 from swarmlet.cluster.state import SCHEMA
-from swarmlet.manager.hosts import usable_host
+from swarmlet.manager.hostconflicts import usable_host
 from swarmlet.model import (
     HOST_NETWORK,
     Availability,
     ClusterSpec,
-    Companion,
     ContainerTemplate,
     EndpointSpec,
     Global,
@@ -27,6 +26,7 @@ from swarmlet.model import (
     PublishMode,
     Resources,
     ServiceId,
+    Sidecar,
     TaskState,
     UpdateConfig,
     UpdateOrder,
@@ -151,7 +151,7 @@ def test_a_node_of_an_older_release_gets_no_task_of_several_containers() -> None
     world = World(2)
     node = next(iter(world.state.nodes.values()))
     world.write(dataclasses.replace(node, facts=dataclasses.replace(node.facts, schema=SCHEMA)))
-    side = Companion(name="side", container=ContainerTemplate(image="side"))
+    side = Sidecar(name="side", container=ContainerTemplate(image="side"))
     one = world.add_service(with_task(service_spec(), companions=(side,)))
     world.tick(3)
     assert {task.node for task in world.tasks(one)} == {node.id}
@@ -206,7 +206,7 @@ def test_tasks_go_where_their_devices_are_and_share_none_of_their_own() -> None:
 
 @pytest.fixture
 def small_bridges(monkeypatch) -> None:
-    monkeypatch.setattr("swarmlet.manager.fitting.SANDBOXES_MAX", 3)
+    monkeypatch.setattr("swarmlet.manager.filters.SANDBOXES_MAX", 3)
 
 
 @pytest.mark.usefixtures("small_bridges")

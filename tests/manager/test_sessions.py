@@ -11,15 +11,15 @@ from swarmlet.cluster import wire
 from swarmlet.cluster.assignment import Assignment, Receiver
 from swarmlet.cluster.session import RECORDS_MAX, Assign, Item, ItemKey, Kind
 from swarmlet.cluster.state import Draft
-from swarmlet.manager import parcels, payloads
+from swarmlet.manager import assignmentdiffs, secrets
+from swarmlet.manager.assignmentdiffs import DiffCache
 from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.parcels import Post
 from swarmlet.manager.sessions import Session
 from swarmlet.model import Config, ContainerTemplate, FileReference, NodeId
 from swarmlet.transport import FrameStream, Peer, Protocol
 from swarmlet.util.codec import BadMessage, pack_columns
-from tests.manager.test_census import lines_in
 from tests.manager.test_simulation import act
+from tests.manager.test_taskindex import lines_in
 from tests.manager.world import World, on_network, service_spec, with_task
 from tests.seeds import fresh
 
@@ -30,7 +30,9 @@ async def test_a_large_config_and_many_removals_arrive_together() -> None:
     config = Item(Kind.CONFIG, "c" * 25, bytes(1000 * 1024))
     gone = [ItemKey(Kind.ENDPOINT, f"{number:051}") for number in range(500)]
     own = dict.fromkeys(gone, b""), {ItemKey(config.kind, config.id): config.body}
-    assignments = Mock(parcels=lambda *_: Post().parcels(own, {}, {}), is_drained=lambda _: False)
+    assignments = Mock(
+        parcels=lambda *_: DiffCache().parcels(own, {}, {}), is_drained=lambda _: False
+    )
     ours, theirs = (FrameStream(end, PEER, wire) for end in memory_stream_pair())
     await Session(NodeId("n1"), ours).tell(assignments, cluster=None, index=1)
     await ours.aclose()
@@ -45,9 +47,7 @@ def with_configs(count: int) -> World:
     draft = Draft(world.state)
     for name in map(str, range(count)):
         data = name.encode() * 400_000
-        payloads.create(
-            world.state, draft, Config, id_=name, name=name, data=data, labels={}, now=1
-        )
+        secrets.create(world.state, draft, Config, id_=name, name=name, data=data, labels={}, now=1)
     world.commit(draft.change())
     files = tuple(FileReference(id=id_, name=id_, target=id_) for id_ in map(str, range(count)))
     container = ContainerTemplate(image="busybox:1", configs=files)
@@ -130,7 +130,7 @@ async def heard(session: Session, assignments: Assignments) -> list[Assign]:
 async def test_what_nodes_share_is_packed_once_for_all(monkeypatch) -> None:
     world = on_one_network(20, 1200)
     assignments, packing = Assignments(world.view, {}), Mock(wraps=pack_columns)
-    monkeypatch.setattr(parcels, "pack_columns", packing)
+    monkeypatch.setattr(assignmentdiffs, "pack_columns", packing)
     for node in world.state.nodes:
         receiver, pieces = Receiver(Assignment()), await heard(Session(node, Mock()), assignments)
         assert all(len(piece.puts) <= RECORDS_MAX for piece in pieces)

@@ -11,8 +11,8 @@ import pytest
 from swarmlet.manager import orchestrator, scheduler
 from swarmlet.manager.allocator import Allocator
 from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.copies import find_keepers
 from swarmlet.manager.decisions import at_once, straight
+from swarmlet.manager.imagecopies import find_keepers
 from swarmlet.model import (
     Global,
     GlobalJob,

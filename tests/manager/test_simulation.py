@@ -13,7 +13,7 @@ import pytest
 
 from swarmlet.cluster.state import decode_snapshot_untrusted, encode_snapshot
 from swarmlet.manager import orchestrator
-from swarmlet.manager.resting import Resting
+from swarmlet.manager.orchestrator import SettledSlots
 from swarmlet.model import (
     Availability,
     Desired,
@@ -178,5 +178,5 @@ def test_a_place_that_is_passed_over_needed_nothing(
         world.tick(world.rng.randint(0, 3))
         quick = orchestrator.reconcile(world.view)
         with monkeypatch.context() as patch:
-            patch.setattr(Resting, "_keeps", lambda *_: False)
+            patch.setattr(SettledSlots, "_keeps", lambda *_: False)
             assert quick == orchestrator.reconcile(world.view)

@@ -5,7 +5,7 @@ import dataclasses
 import pytest
 
 from swarmlet.cluster.state import SCHEMA
-from swarmlet.model import Companion, Desired
+from swarmlet.model import Desired, Sidecar
 from tests.manager.world import World, service_spec, with_task
 
 
@@ -15,7 +15,7 @@ def test_a_successor_waits_for_as_long_as_the_old_task_may_take(is_companion):
     (node,) = world.state.nodes.values()
     world.edit_node(node.id, facts=dataclasses.replace(node.facts, schema=SCHEMA))
     slow = dataclasses.replace(quick.task.container, stop_grace=600)
-    beside = with_task(quick, companions=(Companion(name="side", container=slow),))
+    beside = with_task(quick, companions=(Sidecar(name="side", container=slow),))
     db = world.add_service(beside if is_companion else with_task(quick, container=slow))
     world.tick(8)
     world.update(db, quick)

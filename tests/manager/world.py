@@ -13,11 +13,11 @@ from swarmlet.cluster.session import HostView, Report
 from swarmlet.cluster.state import SCHEMA, Applied, Change, ClusterState, Draft, apply
 from swarmlet.manager import bindings, orchestrator, reaper, scheduler
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.census import Census
 from swarmlet.manager.changes import changes_of, delete_service, new_id, put_spec
 from swarmlet.manager.decisions import Decision, Decisions, at_once, straight
 from swarmlet.manager.observations import Observations
 from swarmlet.manager.subnets import choose_vni
+from swarmlet.manager.taskindex import TaskIndex
 from swarmlet.manager.view import View
 from swarmlet.model import (
     Availability,
@@ -49,7 +49,7 @@ from swarmlet.model import (
     UpdatePhase,
     UpdateStatus,
 )
-from swarmlet.model.replicas import Replica
+from swarmlet.model.localvolumes import Replica
 
 TERM = 1
 GIB = 1 << 30
@@ -80,7 +80,7 @@ class World:
         self.rng = random.Random(seed)
         self.state = ClusterState()
         self.now = 1_000_000.0
-        self.told, self.census = Observations(), Census()
+        self.told, self.task_index = Observations(), TaskIndex()
         self.explanations: dict[TaskId, str] = {}
         self.hosts: dict[NodeId, HostView] = {}  # what nodes have told of them
         self.replicas: dict[NodeId, tuple[Replica, ...]] = {}
@@ -207,7 +207,7 @@ class World:
 
         *looks_first*: its loops look once before any agent has.
         """
-        before, self.told, self.census = self.told, Observations(), Census()
+        before, self.told, self.task_index = self.told, Observations(), TaskIndex()
         self.led_from = self.state.index + 1
         if looks_first:
             self.unheard = self.state.nodes.keys() - self.silent
@@ -232,23 +232,23 @@ class World:
                 view = self.view
 
     def bind(self, view: View) -> Decisions:
-        return at_once(bindings.record(view, straight, self.census))
+        return at_once(bindings.record(view, straight, self.task_index))
 
     def reap(self, view: View) -> Decisions:
-        return at_once(reaper.reap_in_steps(view, straight, self.census))
+        return at_once(reaper.reap_in_steps(view, straight, self.task_index))
 
     def reconcile(self, view: View) -> Decisions:
-        return at_once(orchestrator.reconcile_in_steps(view, straight, self.census))
+        return at_once(orchestrator.reconcile_in_steps(view, straight, self.task_index))
 
     def schedule(self, view: View) -> scheduler.Placements:
-        return at_once(scheduler.schedule_in_steps(view, straight, self.census))
+        return at_once(scheduler.schedule_in_steps(view, straight, self.task_index))
 
     def _schedule(self, view: View) -> Sequence[Decision]:
         placements, self.explanations = self.schedule(view)
         return placements
 
     def _enact(self, decisions: Sequence[Decision]) -> None:
-        holdings = self.census.holdings_in(self.state)
+        holdings = self.task_index.holdings_in(self.state)
         for change, _ in changes_of(
             self.state, decisions, term=TERM, now=self.now, rng=self.rng, holdings=holdings
         ):

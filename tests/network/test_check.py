@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from overlay.resources import HOST, Passage, Ruleset
-from swarmlet.api.calls.exchange import ApiError
 from swarmlet.api.host import netcheck as api
+from swarmlet.api.http.exchange import ApiError
 from swarmlet.cluster.session import Kind
 from swarmlet.network import nattunnel
 from swarmlet.network.check import check, probes

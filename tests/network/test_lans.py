@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from overlay import topology as overlay
+from swarmlet.api.convert.localnetwork import read_local_network, warning_for
 from swarmlet.api.convert.network import read_network_spec
-from swarmlet.api.convert.standalone_network import read_local_network, warning_for
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import LanView, NetworkView
 from swarmlet.cluster.state import SCHEMA
@@ -20,7 +20,7 @@ from swarmlet.engine.networks import addressing, interfaces
 from swarmlet.engine.networks import table as nettable
 from swarmlet.engine.records import Attachment
 from swarmlet.fields.errors import SpecError
-from swarmlet.manager.rowviews import network_view
+from swarmlet.manager.assignmentitems import network_view
 from swarmlet.model import NetworkId
 from swarmlet.network.lans import Wires, needed_kinds, put_on_lans
 from tests.engine.test_networks import record

@@ -16,7 +16,7 @@ from overlay import netns
 from overlay.hostaddresses import PUBLIC_ROUTES_MAX, HostPrefix, read_surroundings
 from overlay.naming import Naming
 from swarmlet.daemon.config import GATEWAY_SUBNET, Settings
-from swarmlet.daemon.gateway import settle_gateway
+from swarmlet.daemon.gatewaysubnet import settle_gateway
 from swarmlet.network.host import HostObserver
 from swarmlet.network.interfaces import can_listen_at, is_own
 from tests.lab import eventually

@@ -29,8 +29,8 @@ from raft.messages import ServerId
 from raft.replica import Replica
 from raft.walframes import Keys
 from swarmlet.cluster.session import ManagerView
-from swarmlet.daemon import malloc
-from swarmlet.daemon.raftlink import RaftLink
+from swarmlet.daemon import memory
+from swarmlet.daemon.rafttransport import RaftLink
 from swarmlet.identity import ClusterClock, Credentials, Gate, KeyPair, KnownNode, TrustBundle
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.model import NodeId
@@ -221,7 +221,7 @@ class Node:
 
 
 def main() -> None:
-    malloc.keep_little()
+    memory.keep_little()
     folder = Path(sys.argv[1])
     logging.basicConfig(
         filename=folder / "log", level=logging.INFO, format="%(asctime)s.%(msecs)03d %(message)s"

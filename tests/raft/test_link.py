@@ -19,8 +19,8 @@ from raft.machine import Committed
 from raft.messages import ServerId
 from swarmlet.cluster import wire
 from swarmlet.cluster.session import ManagerView, RaftHello
-from swarmlet.daemon import raftlink
-from swarmlet.daemon.raftlink import SILENCE, RaftLink
+from swarmlet.daemon import rafttransport
+from swarmlet.daemon.rafttransport import SILENCE, RaftLink
 from swarmlet.model import NodeId
 from swarmlet.streams import tcpinfo
 from swarmlet.transport import FrameStream, Peer, Protocol
@@ -81,7 +81,7 @@ async def test_the_election_timeout_follows_the_line(
 ) -> None:
     """As it is when a stream is made, and as it becomes when queues fill."""
     monkeypatch.setattr(tcpinfo, "round_trip", lambda stream, lately=False: 2.0 if lately else 1.0)
-    monkeypatch.setattr(raftlink, "MEASURE_AFTER", 1 << 30)
+    monkeypatch.setattr(rafttransport, "MEASURE_AFTER", 1 << 30)
     nodes.make(tmp_path, HOSTS)
     servers = [node.Node(tmp_path / name) for name in ("n1", "n2")]
 
@@ -94,7 +94,7 @@ async def test_the_election_timeout_follows_the_line(
             nursery.start_soon(server.run)
         await eventually(lambda: all(server.replica.server for server in servers))
         await eventually(timeouts, until=lambda seconds: seconds == {4})
-        monkeypatch.setattr(raftlink, "MEASURE_AFTER", 1)
+        monkeypatch.setattr(rafttransport, "MEASURE_AFTER", 1)
         await eventually(timeouts, until=lambda seconds: seconds == {8})
         nursery.cancel_scope.cancel()
 

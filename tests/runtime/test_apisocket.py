@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from swarmlet.daemon.apisocket import lasting_listener
+from swarmlet.daemon.daemon import lasting_listener
 from swarmlet.runtime import client, table, zygote
 from tests.runtime.lab import Lab
 

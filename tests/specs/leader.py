@@ -16,15 +16,15 @@ from typing import Any, cast
 
 import trio
 
-from swarmlet.api.calls.exchange import Body, Peer, Query, Request, Response, Streamed, gathered
+from swarmlet.api.http.exchange import Body, Peer, Query, Request, Response, Streamed, gathered
 from swarmlet.cluster.session import Kind, Report, TaskAssignment
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.identity import CertificateAuthority
 from swarmlet.manager import orchestrator, reaper, scheduler
 from swarmlet.manager.assignments import Assignments
-from swarmlet.manager.attempts import Attempts
 from swarmlet.manager.control import Control
-from swarmlet.manager.pins import Pinned
+from swarmlet.manager.errorboundary import Attempts
+from swarmlet.manager.imagepins import Pinned
 from swarmlet.model import Cluster, ClusterId, NodeId, Observation, Role, TaskState
 from swarmlet.swim.settings import read_settings
 from swarmlet.util.codec import unpack_untrusted

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from swarmlet.api.convert.create import read_create
+from swarmlet.api.convert.localnetwork import read_local_network
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import read_node_spec
 from swarmlet.api.convert.service import read_service_spec
-from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.api.convert.swarm import read_cluster_spec, read_init, read_join
 from swarmlet.docker.placement import plain_constraint
 from swarmlet.model import ClusterSpec

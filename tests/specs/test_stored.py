@@ -22,8 +22,7 @@ from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cluster.state import Change, Guard, Put
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import Network, NetworkId, Node, NodeId, Service, ServiceId, Table
-from swarmlet.model.networkchecks import check_network_spec
-from swarmlet.model.validation import check_node, check_service
+from swarmlet.model.validation import check_network_spec, check_node, check_service
 from swarmlet.util.codec import pack
 from tests.seeds import IS_LONG, fresh
 from tests.specs import documents

@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from swarmlet.api.convert.create import read_create
+from swarmlet.api.convert.localnetwork import read_local_network
 from swarmlet.api.convert.network import read_network_spec
 from swarmlet.api.convert.node import read_node_spec
 from swarmlet.api.convert.service import read_service_spec
-from swarmlet.api.convert.standalone_network import read_local_network
 from swarmlet.api.convert.swarm import read_cluster_spec
 from swarmlet.fields.errors import SpecError
 from swarmlet.model import ClusterSpec

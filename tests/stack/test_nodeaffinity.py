@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmlet.manager.placement import first_unmet
+from swarmlet.manager.constraints import first_unmet
 from swarmlet.model import (
     Node,
     NodeId,

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from swarmlet.cli.exporting import FORMS
-from swarmlet.manager.payloads import NAME_CHARACTERS_MAX
+from swarmlet.manager.secrets import NAME_CHARACTERS_MAX
 from swarmlet.model.validation import check_name
 from tests.stack.reading import deployed
 from tests.stack.test_exports import applied, comes_back

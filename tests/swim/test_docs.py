@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
-from swarmlet.api.cluster.members import ROUTES
+from swarmlet.api.cluster.gossip import ROUTES
 from swarmlet.swim.config import PRESETS, Config
 from swarmlet.swim.settings import BOUNDS, write_knob
 

@@ -15,8 +15,8 @@ from swarmlet.transport.limits import (
     COMPLAINT_PERIOD,
     COMPLAINTS_MAX,
     Buckets,
-    Census,
     Complaints,
+    TaskIndex,
     TokenBucket,
     discharge,
     source_of,
@@ -73,7 +73,7 @@ def test_buckets_are_per_source_and_bounded() -> None:
 
 
 def test_census_has_a_bound_for_an_address_for_strangers_and_for_all() -> None:
-    census = Census()
+    census = TaskIndex()
     assert census.full("a") is None
     census.strangers["a"] = STRANGERS_PER_ADDRESS_MAX
     assert "from there" in str(census.full("a"))
@@ -89,7 +89,7 @@ def test_census_has_a_bound_for_an_address_for_strangers_and_for_all() -> None:
 
 
 def test_calls_of_the_api_keep_no_other_stream_out() -> None:
-    census = Census()
+    census = TaskIndex()
     census.calls["n"] = STREAMS_PER_NODE_MAX
     assert census.node_full("n", Role.WORKER, Protocol.API)
     assert not census.node_full("n", Role.MANAGER, Protocol.API)

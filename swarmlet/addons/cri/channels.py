@@ -9,8 +9,8 @@ from typing import Protocol, TypeAlias
 import trio
 
 from swarmlet.addons.cri.spdy import BadFrame, Data, Opened, Reset, Session
-from swarmlet.api.calls.exchange import RawStream
-from swarmlet.api.calls.websocket import WebSocketStream
+from swarmlet.api.http.exchange import RawStream
+from swarmlet.api.http.websocket import WebSocketStream
 from swarmlet.streams.outlet import Outlet
 
 #: Pieces of input that wait for the program.

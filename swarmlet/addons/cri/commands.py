@@ -10,9 +10,9 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import RawStream
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
+from swarmlet.api.http.exchange import RawStream
 from swarmlet.docker.multiplexing import STDOUT, FrameReader
 from swarmlet.util.records import dataclass
 

@@ -14,10 +14,10 @@ import trio
 
 from swarmlet.addons.cri.channels import GONE, WAITING_MAX, SpdyConnection
 from swarmlet.addons.cri.spdy import Data, Opened, Reset
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import RawStream
-from swarmlet.api.calls.websocket import WebSocketStream
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
+from swarmlet.api.http.exchange import RawStream
+from swarmlet.api.http.websocket import WebSocketStream
 
 Send = Callable[[bytes], Awaitable[None]]
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.pause import IMAGE
-from swarmlet.api.asking import Daemon
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused
 from swarmlet.docker.podlabels import KIND
 from swarmlet.grpc.connection import Code, Status

@@ -22,9 +22,9 @@ import trio
 
 from swarmlet.addons.cri.messages import Running
 from swarmlet.addons.cri.records import CONTAINER, is_whole, log_path, state_of
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.upstream import Broken
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
+from swarmlet.api.http.upstream import Broken
 from swarmlet.docker.multiplexing import STDERR, FrameReader, LogPlace
 from swarmlet.docker.podlabels import KIND
 

@@ -22,7 +22,7 @@ from swarmlet.addons.cri.messages import MESSAGES, Running
 from swarmlet.addons.cri.pause import CHANGES, IMAGE, rootfs
 from swarmlet.addons.cri.records import CONTAINER, SANDBOX
 from swarmlet.addons.cri.streaming import Streaming
-from swarmlet.api.asking import Daemon
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused
 from swarmlet.docker.podlabels import KIND, POD
 from swarmlet.fields.errors import SpecError

@@ -20,8 +20,9 @@ import trio
 from swarmlet.addons.cri.channels import Channels, SpdyChannels, WebSocketChannels
 from swarmlet.addons.cri.commands import Command, read_output, run_command
 from swarmlet.addons.cri.forwarding import SpdyForwarding, forward_by_websocket
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.asyncclient import Daemon
+from swarmlet.api.client import ClientError, Refused
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     RawStream,
@@ -29,8 +30,7 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     error_response,
 )
-from swarmlet.api.calls.websocket import accept
-from swarmlet.api.client import ClientError, Refused
+from swarmlet.api.http.websocket import accept
 from swarmlet.docker.multiplexing import STDERR
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import leaf_of

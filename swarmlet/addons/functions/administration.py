@@ -24,8 +24,8 @@ from swarmlet.addons.functions.spec import (
     secrets_for_functions,
     write_function,
 )
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.asyncclient import Daemon
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     Request,

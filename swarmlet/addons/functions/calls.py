@@ -21,11 +21,10 @@ import trio
 from swarmlet.addons.functions.errors import CallFailed, why_failed
 from swarmlet.addons.functions.scaling import USED, Scaling, Used
 from swarmlet.addons.functions.spec import FUNCTION, replicas_of
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.pool import Pool
-from swarmlet.api.calls.upstream import Upstream
+from swarmlet.api.asyncclient import Connector, Daemon
 from swarmlet.api.client import ClientError, Refused
-from swarmlet.api.connector import Connector
+from swarmlet.api.http.reverseproxy import Pool
+from swarmlet.api.http.upstream import Upstream
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.records import dataclass
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarmlet.api.calls.upstream import Broken
 from swarmlet.api.client import ClientError
+from swarmlet.api.http.upstream import Broken
 
 
 class CallFailed(Exception):

@@ -25,9 +25,11 @@ from swarmlet.addons.functions.calls import Calls
 from swarmlet.addons.functions.errors import CallFailed, why_failed
 from swarmlet.addons.functions.queue import BODY_BYTES_MAX, Queue, Waiting
 from swarmlet.addons.functions.spec import NAMESPACE
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.clients import CLIENTS_PER_USER_MAX
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.asyncclient import Daemon
+from swarmlet.api.client import ClientError, Refused
+from swarmlet.api.http.basicauth import has_login
+from swarmlet.api.http.connections import CLIENTS_PER_USER_MAX
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     Begin,
@@ -38,12 +40,9 @@ from swarmlet.api.calls.exchange import (
     Send,
     json_response,
 )
-from swarmlet.api.calls.listening import serve_http
-from swarmlet.api.calls.passwords import has_login
-from swarmlet.api.calls.relaying import relay
-from swarmlet.api.calls.room import Room
-from swarmlet.api.calls.upstream import Broken, end_to_end
-from swarmlet.api.client import ClientError, Refused
+from swarmlet.api.http.listeners import serve_http
+from swarmlet.api.http.reverseproxy import Room, relay
+from swarmlet.api.http.upstream import Broken, end_to_end
 from swarmlet.docker.localauth import NONCE, PROOF, gateway_proof
 from swarmlet.fields.errors import SpecError
 

@@ -32,10 +32,10 @@ from swarmlet.addons.functions.calls import Calls
 from swarmlet.addons.functions.errors import CallFailed, why_failed
 from swarmlet.addons.functions.retrying import Retrying
 from swarmlet.addons.functions.spec import annotations_of
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import Body, Headers, values_of
-from swarmlet.api.calls.upstream import Broken, end_to_end
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError, Refused
+from swarmlet.api.http.exchange import Body, Headers, values_of
+from swarmlet.api.http.upstream import Broken, end_to_end
 from swarmlet.fields.errors import SpecError
 from swarmlet.files.keys import default_context
 from swarmlet.images.errors import ImageError

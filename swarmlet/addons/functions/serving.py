@@ -12,7 +12,7 @@ from collections.abc import Collection
 import trio
 
 from swarmlet.addons.functions.gateway import Gateway
-from swarmlet.api.asking import Daemon
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
 from swarmlet.docker.localauth import GATEWAY_PASSWORD, beside_socket
 from swarmlet.util.waiting import leaf_of, run_program

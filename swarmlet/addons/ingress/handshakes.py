@@ -15,7 +15,7 @@ from typing import NamedTuple
 import trio
 
 from swarmlet.addons.ingress.certificates import fits, read_hosts_and_end
-from swarmlet.api.asking import Daemon
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
 from swarmlet.files.keys import load_text
 from swarmlet.files.textfiles import certificates

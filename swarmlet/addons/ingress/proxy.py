@@ -17,8 +17,9 @@ import trio
 from swarmlet.addons.ingress.handshakes import Handshakes
 from swarmlet.addons.ingress.routes import Asked, Route, choose
 from swarmlet.addons.ingress.table import Place, Table
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.asyncclient import Connector, Daemon
+from swarmlet.api.client import ClientError
+from swarmlet.api.http.exchange import (
     ApiError,
     Begin,
     Headers,
@@ -28,13 +29,9 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     values_of,
 )
-from swarmlet.api.calls.listening import serve_http
-from swarmlet.api.calls.pool import IDLE_SECONDS, Pool
-from swarmlet.api.calls.relaying import relay
-from swarmlet.api.calls.room import Room
-from swarmlet.api.calls.upstream import Broken, Unanswered, Upstream, end_to_end
-from swarmlet.api.client import ClientError
-from swarmlet.api.connector import Connector
+from swarmlet.api.http.listeners import serve_http
+from swarmlet.api.http.reverseproxy import IDLE_SECONDS, Pool, Room, relay
+from swarmlet.api.http.upstream import Broken, Unanswered, Upstream, end_to_end
 from swarmlet.files.keys import load_pair
 from swarmlet.streams.splicing import splice
 from swarmlet.util.waiting import run_program

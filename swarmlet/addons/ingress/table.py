@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import trio
 
 from swarmlet.addons.ingress.routes import LABEL, Route, read_routes
-from swarmlet.api.asking import Daemon
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.numerals import is_number

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import time
 
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
-from swarmlet.api.calls.once import Once
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.sharing import write_nodes
+from swarmlet.api.backend import write_nodes
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, json_response
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
 from swarmlet.fields.reader import Fields
 from swarmlet.images.manifest import BLOB_BYTES_MAX
 from swarmlet.images.reference import parse_digest, parse_reference

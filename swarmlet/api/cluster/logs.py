@@ -19,13 +19,9 @@ from operator import itemgetter
 
 import trio
 
-from swarmlet.api.calls.call import Call, OnAnyManager, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Query, Send, Streamed
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.upstream import Broken
-from swarmlet.api.cluster.lastwords import LastWords
+from swarmlet.api.cluster.logmerge import Merge, Source
+from swarmlet.api.cluster.logtail import LogTails
 from swarmlet.api.cluster.lookup import find_row, find_service
-from swarmlet.api.cluster.merging import Merge, Source
 from swarmlet.api.cluster.nodelogs import NodeLogs
 from swarmlet.api.containers.logagents import chunks_for
 from swarmlet.api.containers.logbundle import Kind, end_by
@@ -39,6 +35,10 @@ from swarmlet.api.containers.logoptions import (
 )
 from swarmlet.api.containers.queries import read_task
 from swarmlet.api.convert.node import node_name
+from swarmlet.api.http.call import Call, OnAnyManager, Route
+from swarmlet.api.http.exchange import Answer, ApiError, Query, Send, Streamed
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.upstream import Broken
 from swarmlet.cluster.state import ClusterState
 from swarmlet.docker.loglines import (
     CONTAINER,
@@ -167,7 +167,7 @@ class ServiceLogs:
         self._merge = Merge(patience=ORDER_SECONDS if options.follow else float("inf"))
         self._asked: set[TaskId] = set()
         self._crowds: Counter[NodeId] = Counter()  # of the tasks that are asked for at once
-        self._last_words = LastWords(call.node)
+        self._last_words = LogTails(call.node)
         self._terminal = False
         self._began = time.time()
         self._places = _parse_places(call.request.query)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from swarmlet.api.cluster.history import Row, ids_beginning, in_places_of, rows_of
+from swarmlet.api.cluster.taskhistory import Row, ids_beginning, in_places_of, rows_of
 from swarmlet.api.convert.task import task_name
 from swarmlet.cluster.state import ClusterState
 from swarmlet.manager.errors import Ambiguous, NotFound
-from swarmlet.manager.payloads import listed
+from swarmlet.manager.secrets import listed
 from swarmlet.manager.view import View
 from swarmlet.model import Config, JoinToken, Network, Node, Object, Secret, Service
 

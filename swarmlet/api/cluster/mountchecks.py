@@ -13,15 +13,15 @@ from urllib.parse import quote
 
 import trio
 
-from swarmlet.api.calls.call import Call
-from swarmlet.api.calls.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.api.convert.node import node_name
 from swarmlet.api.host.mountsources import PATH, look_for_sources
+from swarmlet.api.http.call import Call
+from swarmlet.api.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
 from swarmlet.docker.sockets import is_docker_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
+from swarmlet.manager.constraints import may_keep
 from swarmlet.manager.errors import BadRequest, ControlError
-from swarmlet.manager.placement import may_keep
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     NAMESPACE,

@@ -8,22 +8,6 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from swarmlet.api.calls.call import Call
-from swarmlet.api.calls.exchange import (
-    Answer,
-    ApiError,
-    Query,
-    json_list_response,
-    json_response,
-)
-from swarmlet.api.calls.filters import (
-    Filters,
-    matches_exactly,
-    matches_labels,
-    parse_filters,
-    wants_true,
-)
-from swarmlet.api.calls.once import Once
 from swarmlet.api.cluster.lookup import error_of, find_network
 from swarmlet.api.convert.network import (
     read_network_spec,
@@ -36,9 +20,25 @@ from swarmlet.api.convert.network import (
 )
 from swarmlet.api.host.networks import FILTERS
 from swarmlet.api.host.prunefilters import PRUNE_FILTERS, may_prune
+from swarmlet.api.http.call import Call
+from swarmlet.api.http.exchange import (
+    Answer,
+    ApiError,
+    Query,
+    json_list_response,
+    json_response,
+)
+from swarmlet.api.http.filters import (
+    Filters,
+    matches_exactly,
+    matches_labels,
+    parse_filters,
+    wants_true,
+)
+from swarmlet.api.http.idempotency import Once
 from swarmlet.manager.allocator import Allocator
-from swarmlet.manager.containerendpoints import on_network
-from swarmlet.manager.hosts import AllUsed, address_faults
+from swarmlet.manager.attachments import on_network
+from swarmlet.manager.hostconflicts import AllUsed, address_faults
 from swarmlet.manager.networks import default_ingress
 from swarmlet.manager.view import View
 from swarmlet.model import Network, NetworkId, Table, Task, TaskState

@@ -5,15 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmlet.api.backend import NO_NODE
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.cluster.lookup import find_node
+from swarmlet.api.convert.node import read_node_spec, write_node
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     json_list_response,
     json_response,
     with_warning,
 )
-from swarmlet.api.calls.filters import (
+from swarmlet.api.http.filters import (
     Filters,
     check_values,
     in_lower_case,
@@ -22,10 +24,8 @@ from swarmlet.api.calls.filters import (
     matches_swarm_labels,
     parse_filters,
 )
-from swarmlet.api.calls.once import Once
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.cluster.lookup import find_node
-from swarmlet.api.convert.node import read_node_spec, write_node
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.model import Node, NodeId
 

@@ -2,37 +2,36 @@
 
 from __future__ import annotations
 
-from swarmlet.api.calls.call import Route
 from swarmlet.api.cluster import (
-    backup,
-    bindings,
-    dryruns,
-    endpoints,
+    attachments,
+    containerlookup,
+    dryrun,
     imagetags,
     logs,
     nodes,
-    payloads,
     recovery,
+    secrets,
     services,
     swarm,
     tasks,
-    whereabouts,
+    volumes,
 )
 from swarmlet.api.host import mountsources
+from swarmlet.api.http.call import Route
 
 ROUTES: tuple[Route, ...] = (
     *swarm.ROUTES,
     *recovery.ROUTES,
-    *backup.ROUTES,
+    *recovery.BACKUP_ROUTES,
     *nodes.ROUTES,
     *services.ROUTES,
-    *bindings.ROUTES,
-    *dryruns.ROUTES,
+    *volumes.BINDING_ROUTES,
+    *dryrun.ROUTES,
     *mountsources.ROUTES,  # only a swarm's leader asks for these
     *tasks.ROUTES,
-    *payloads.ROUTES,
-    *endpoints.ROUTES,
+    *secrets.ROUTES,
+    *attachments.ROUTES,
     *imagetags.ROUTES,
     *logs.ROUTES,
-    *whereabouts.ROUTES,
+    *containerlookup.ROUTES,
 )

@@ -13,45 +13,43 @@ import trio
 from swarmlet.agent.taskconfig import high_id_notices
 from swarmlet.agent.templates import has_templates
 from swarmlet.agent.validation import check_asked
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
-from swarmlet.api.calls.filters import (
+from swarmlet.api.cluster.lookup import error_of, find_service
+from swarmlet.api.cluster.mountchecks import check_mounts
+from swarmlet.api.cluster.redaction import mask_service
+from swarmlet.api.cluster.volumes import write_bindings
+from swarmlet.api.convert import firstrelease
+from swarmlet.api.convert.service import (
+    discarded_of_service,
+    read_service_spec,
+    with_swap_of,
+    write_service,
+)
+from swarmlet.api.convert.specspelling import with_wording, write_as_written
+from swarmlet.api.convert.task import state_of
+from swarmlet.api.convert.vms import discarded_in_machines
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.api.http.filters import (
     Filters,
     matches_exactly,
     matches_prefix,
     matches_swarm_labels,
     parse_filters,
 )
-from swarmlet.api.calls.once import Once
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.cluster.bindings import write_bindings
-from swarmlet.api.cluster.lookup import error_of, find_service
-from swarmlet.api.cluster.masking import mask_service
-from swarmlet.api.cluster.mountchecks import check_mounts
-from swarmlet.api.cluster.scheduled import (
-    began_no_run,
-    completed_update,
-    last_execution,
-    waits_for_schedule,
-)
-from swarmlet.api.convert import firstrelease
-from swarmlet.api.convert.machines import discarded_in_machines
-from swarmlet.api.convert.resources import discarded_of_service, with_swap_of
-from swarmlet.api.convert.service import read_service_spec, write_service
-from swarmlet.api.convert.task import state_of
-from swarmlet.api.convert.wording import with_wording, write_as_written
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import by_service
 from swarmlet.docker.placement import spread_faults
+from swarmlet.docker.times import timestamp
 from swarmlet.engine.names import generate
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.bindings import Bindings
+from swarmlet.manager.constraints import may_start
 from swarmlet.manager.errors import NoPreviousSpec, SpecError
-from swarmlet.manager.homes import has_home
-from swarmlet.manager.hosts import name_of, port_faults
-from swarmlet.manager.logins import login_of
-from swarmlet.manager.pins import Pinned, images_in, pin, with_images
-from swarmlet.manager.placement import may_start
-from swarmlet.manager.places import tried_again_at
+from swarmlet.manager.hostconflicts import name_of, port_faults
+from swarmlet.manager.imagepins import Pinned, images_in, login_of, pin, with_images
+from swarmlet.manager.slots import tried_again_at
+from swarmlet.manager.stickynodes import has_home
 from swarmlet.manager.view import View, is_wanted
 from swarmlet.model import (
     Desired,
@@ -64,8 +62,44 @@ from swarmlet.model import (
     ServiceSpec,
     Task,
     TaskState,
+    UpdatePhase,
 )
 from swarmlet.model.localvolumes import is_replaced_when_lost
+
+# A job that waits for its schedule. Docker has no such state.
+
+
+def waits_for_schedule(service: Service) -> bool:
+    return service.spec.schedule is not None and service.run_version != service.spec_version
+
+
+def began_no_run(service: Service) -> bool:
+    """Whether it is a scheduled job whose latest update gave a client nothing to wait for."""
+    is_run_older = service.spec_version_at < service.updated_at
+    return waits_for_schedule(service) or (service.spec.schedule is not None and is_run_older)
+
+
+def last_execution(service: Service, tasks: Iterable[Task]) -> str:
+    """When its latest run began, by its own *tasks*.
+
+    `due_at` misses a forced run, and moves with the schedule.
+    """
+    if not service.run_version:
+        return timestamp(0.0)
+    made = (task.created_at for task in tasks if task.spec_version == service.run_version)
+    return timestamp(min(made, default=service.due_at))
+
+
+def completed_update(service: Service) -> dict[str, Any]:
+    """The UpdateStatus at which Docker's client stops waiting for tasks."""
+    at = timestamp(service.updated_at)
+    return {
+        "State": str(UpdatePhase.COMPLETED),
+        "Message": "the job waits for its schedule",
+        "StartedAt": at,
+        "CompletedAt": at,
+    }
+
 
 FILTERS = ("id", "label", "mode", "name", "runtime")
 MODES: Mapping[type, str] = {

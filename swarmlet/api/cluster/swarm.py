@@ -1,4 +1,4 @@
-"""/swarm: settings and join tokens; and ours beside it under /swarmlet.
+"""/swarm and /swarmlet/tokens: the swarm's settings and its join tokens.
 
 GET  /swarmlet/cluster  what every node may know of the swarm: its record and its counts
 """
@@ -8,18 +8,78 @@ from __future__ import annotations
 from typing import Any
 
 from swarmlet.agent.validation import check_defaults
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
-from swarmlet.api.calls.once import Once
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.cluster import members, tokens, volumes
-from swarmlet.api.cluster.masking import mask_cluster
-from swarmlet.api.convert.cluster import write_cluster
-from swarmlet.api.convert.swarm import read_cluster_spec
+from swarmlet.api.cluster import gossip, volumes
+from swarmlet.api.cluster.lookup import find_token
+from swarmlet.api.cluster.redaction import mask_cluster
+from swarmlet.api.convert.swarm import read_cluster_spec, write_cluster
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, json_response
+from swarmlet.api.http.idempotency import Once
+from swarmlet.api.http.rights import Right
+from swarmlet.docker.times import timestamp
+from swarmlet.fields.reader import Fields
 from swarmlet.manager.autolock import shown_key
-from swarmlet.manager.errors import Unavailable
+from swarmlet.manager.errors import SpecError, Unavailable
 from swarmlet.manager.view import View
 from swarmlet.model import Cluster, Role
+
+# /swarmlet/tokens: the join tokens that were issued with an end.
+#
+# GET    /swarmlet/tokens        those that still let nodes in POST   /swarmlet/tokens
+# {"Role": "worker", "TTL": nanoseconds, "Uses": 1, "Labels": {}} DELETE /swarmlet/tokens/{id}
+# take one back
+
+
+SECONDS_DEFAULT = 3600.0
+SECONDS_MAX = 365 * 86400.0
+USES_MAX = 10_000
+
+
+async def list_tokens(call: Call) -> Answer:
+    view = call.view
+    rows = [
+        {
+            "ID": token.id,
+            "Role": str(token.role),
+            "CreatedAt": timestamp(token.created_at),
+            "ExpiresAt": timestamp(token.expires_at),
+            "UsesLeft": token.uses_left,
+            "Labels": dict(token.labels),
+        }
+        for token in sorted(view.state.join_tokens.values(), key=lambda token: token.expires_at)
+        if token.is_open(view.now)
+    ]
+    return json_response(rows)
+
+
+async def create_token(call: Call) -> None:
+    fields = Fields(await call.request.body.json())
+    role = fields.choice("Role", Role, Role.WORKER)
+    ttl = fields.seconds("TTL", SECONDS_DEFAULT)
+    uses = fields.integer("Uses", 1)
+    labels = fields.text_map("Labels")
+    fields.done()
+    if not 0 < ttl <= SECONDS_MAX:
+        raise SpecError("TTL", f"{ttl:g} s is not above 0 and at most {SECONDS_MAX:g} s")
+    if not 1 <= uses <= USES_MAX:
+        raise SpecError("Uses", f"{uses} is not 1 to {USES_MAX}")
+    await call.control.create_token(role, ttl=ttl, uses=uses, labels=labels)
+
+
+async def remove_token(call: Call) -> None:
+    await call.control.remove_token(find_token(call.view.state, call.params["id"]).id)
+
+
+TOKEN_ROUTES = (
+    Route("GET", "/swarmlet/tokens", list_tokens, Right.MANAGE),
+    Route(
+        "POST",
+        "/swarmlet/tokens",
+        Once(create_token, 201, lambda token: {"Token": token}),
+        Right.MANAGE,
+    ),
+    Route("DELETE", "/swarmlet/tokens/{id}", Once(remove_token, 204), Right.MANAGE),
+)
 
 
 async def inspect_swarm(call: Call) -> Answer:
@@ -90,7 +150,7 @@ ROUTES = (
     Route("GET", "/swarm/unlockkey", unlock_key, Right.MANAGE),
     Route("POST", "/swarm/update", Once(update_swarm), Right.MANAGE),
     Route("GET", "/swarmlet/cluster", inspect_cluster, Right.READ),
-    *tokens.ROUTES,
-    *members.ROUTES,
+    *TOKEN_ROUTES,
+    *gossip.ROUTES,
     *volumes.ROUTES,
 )

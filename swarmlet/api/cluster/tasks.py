@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from itertools import compress
 from typing import Any
 
 import trio
 
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_list_response, json_response
-from swarmlet.api.calls.filters import (
+from swarmlet.api.cluster.lookup import find_node, find_row, find_service
+from swarmlet.api.cluster.redaction import mask_template
+from swarmlet.api.cluster.taskhistory import Row, in_places_of, recent, rows_of
+from swarmlet.api.convert import firstrelease
+from swarmlet.api.convert.network import write_network_brief
+from swarmlet.api.convert.service import write_task_template
+from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
+from swarmlet.api.host.batches import in_turns
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, json_list_response, json_response
+from swarmlet.api.http.filters import (
     Filters,
     in_lower_case,
     matches_exactly,
@@ -19,23 +28,67 @@ from swarmlet.api.calls.filters import (
     parse_filters,
     wants_true,
 )
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.cluster.convergence import as_awaited
-from swarmlet.api.cluster.history import Row, in_places_of, recent, rows_of
-from swarmlet.api.cluster.lookup import find_node, find_row, find_service
-from swarmlet.api.cluster.masking import mask_template
-from swarmlet.api.convert import firstrelease
-from swarmlet.api.convert.network import write_network_brief
-from swarmlet.api.convert.service import write_task_template
-from swarmlet.api.convert.task import desired_of, in_brief, state_name, task_name, write_task
-from swarmlet.api.host.turns import in_turns
+from swarmlet.api.http.rights import Right
 from swarmlet.cluster.state import ClusterState, by_service
 from swarmlet.engine.taskids import task_of
+from swarmlet.manager.constraints import may_start
 from swarmlet.manager.errors import NotFound
-from swarmlet.manager.fitting import version_id
-from swarmlet.manager.hosts import faults_by_task, holders_in
-from swarmlet.manager.view import View
-from swarmlet.model import Network, NetworkId, Replicated, Task, TaskId, TaskState
+from swarmlet.manager.filters import version_id
+from swarmlet.manager.hostconflicts import faults_by_task, holders_in
+from swarmlet.manager.updater import UNDER_WAY
+from swarmlet.manager.view import View, is_wanted
+from swarmlet.model import (
+    Global,
+    Network,
+    NetworkId,
+    Observation,
+    Replicated,
+    Service,
+    Task,
+    TaskId,
+    TaskState,
+)
+
+# The tasks by which Docker's client sees that a global service has converged.
+#
+# It counts the nodes that have an up-to-date task, and waits until each of them runs one. So it
+# must be shown exactly the nodes that are to run one. With too few it reports success while an
+# update still watches its first node, and with one that is down or drained it waits for ever.
+
+
+_COMING = Observation(state=TaskState.NEW, message="waits for its turn in the update")
+
+
+def as_awaited(view: View, rows: Iterable[Row]) -> Iterator[Row]:
+    """Yield *rows*, which are of all versions, as that client needs them."""
+    of_global: dict[str, list[Row]] = {}
+    for row in rows:
+        service = view.state.services.get(row.task.service)
+        if service is not None and isinstance(service.spec.mode, Global):
+            of_global.setdefault(service.id, []).append(row)
+        else:
+            yield row
+    for mine in of_global.values():
+        shown = list(_of_service(view, view.state.services[mine[0].task.service], mine))
+        yield from shown or mine  # with no node left, it would take 0 out of 0 for success
+
+
+def _of_service(view: View, service: Service, rows: Sequence[Row]) -> Iterator[Row]:
+    version = service.spec_version
+    is_updating = service.update is not None and service.update.phase in UNDER_WAY
+    reached = {
+        r.task.only_node for r in rows if is_wanted(r.task) and r.task.spec_version == version
+    }
+    for row in rows:
+        task, node = row.task, view.state.nodes.get(row.task.only_node)
+        if node is None:
+            if not task.only_node:  # it stands for tasks that cannot be made, and says why
+                yield row
+        elif view.is_up(node.id) and (node.id in reached or may_start(service.spec.task, node)):
+            yield row
+            if is_updating and node.id not in reached and is_wanted(task):
+                yield Row(replace(task, spec_version=version), _COMING, task.id)
+
 
 FILTERS = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
 #: As with Docker, also those that are wanted of no task.

@@ -9,14 +9,14 @@ from functools import partial
 
 import trio
 
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, RawStream, Upgraded
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.websocket import WebSocketStream, accept
 from swarmlet.api.containers.logoptions import LogOptions, write_entries
 from swarmlet.api.containers.lookup import Found, find_container, tell
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.containers.streams import Wanted, carry, read_keys
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, RawStream, Upgraded
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.websocket import WebSocketStream, accept
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.container import Attacher
 from swarmlet.engine.errors import NoSuch

@@ -20,8 +20,13 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.calls.call import Call, Handler, Route
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.containers.exectable import Exec
+from swarmlet.api.containers.lookup import find_container, tell
+from swarmlet.api.containers.remote import on_any_node
+from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
+from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
+from swarmlet.api.http.call import Call, Handler, Route
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     RawStream,
@@ -29,13 +34,8 @@ from swarmlet.api.calls.exchange import (
     Upgraded,
     json_response,
 )
-from swarmlet.api.calls.proxy import forward
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.exectable import Exec
-from swarmlet.api.containers.lookup import find_container, tell
-from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.containers.streams import CHUNK_BYTES, ClientLeft, Wanted, carry, read_keys
-from swarmlet.api.convert.create import CONSOLE_SIDE_MAX, read_console
+from swarmlet.api.http.forwarding import forward
+from swarmlet.api.http.rights import Right
 from swarmlet.docker.multiplexing import STDOUT, content_type, encode_frame
 from swarmlet.engine.errors import (
     EXEC_FAILED,

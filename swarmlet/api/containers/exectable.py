@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.api.calls.exchange import ApiError
+from swarmlet.api.http.exchange import ApiError
 from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId
 

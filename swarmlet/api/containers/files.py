@@ -15,8 +15,12 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.containers.lookup import Found, find_container, tell
+from swarmlet.api.containers.remote import on_any_node
+from swarmlet.api.convert.commit import with_given
+from swarmlet.api.host.images import read_asked_name, tell_of_image
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     Body,
@@ -28,12 +32,8 @@ from swarmlet.api.calls.exchange import (
     json_list_response,
     json_response,
 )
-from swarmlet.api.calls.http import BODY_SECONDS
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.lookup import Found, find_container, tell
-from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.commit import with_given
-from swarmlet.api.host.images import read_asked_name, tell_of_image
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.serving import BODY_SECONDS
 from swarmlet.engine.container import Container
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.files.rootfs import Subject

@@ -17,25 +17,25 @@ import trio
 
 from swarmlet.agent import taskvolumes
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, Response, Send, Streamed, json_response
-from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.execs import terminal_size
 from swarmlet.api.containers.lookup import Found, all_containers, find_container, tell
 from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import write_host_config
 from swarmlet.api.convert.create import (
+    discarded_addresses,
     discarded_of_host,
     discarded_of_kernel,
     read_create,
     read_restart,
 )
-from swarmlet.api.convert.hostwording import with_empty_as_sent
+from swarmlet.api.convert.hostconfigspelling import with_empty_as_sent
 from swarmlet.api.convert.limits import discarded, merge_limits, read_limits
-from swarmlet.api.convert.machines import discarded_in_machine
-from swarmlet.api.convert.networkmodes import discarded_addresses
+from swarmlet.api.convert.vms import discarded_in_machine
 from swarmlet.api.host.images import read_asked_platform
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
+from swarmlet.api.http.rights import Right
 from swarmlet.engine.container import Container
 from swarmlet.engine.errors import NoSuch, name_in_use, not_running
 from swarmlet.engine.images import choose_image, platform_notices

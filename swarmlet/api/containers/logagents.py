@@ -12,8 +12,8 @@ from contextlib import aclosing
 from dataclasses import replace
 from io import BytesIO
 
-from swarmlet.api.calls.exchange import Request
 from swarmlet.api.containers.logoptions import LAST_MOMENT, LogOptions, write_details
+from swarmlet.api.http.exchange import Request
 from swarmlet.docker.multiplexing import split_frames
 from swarmlet.docker.times import parse_nanoseconds
 from swarmlet.fields.errors import SpecError

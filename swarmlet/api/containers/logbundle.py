@@ -17,10 +17,10 @@ from typing import TypeAlias
 
 import trio
 
-from swarmlet.api.calls.call import ENDED
-from swarmlet.api.calls.exchange import ApiError, Query, Request
-from swarmlet.api.calls.router import as_api_error
 from swarmlet.api.containers.logoptions import LogOptions, parse_log_options
+from swarmlet.api.http.call import ENDED
+from swarmlet.api.http.exchange import ApiError, Query, Request
+from swarmlet.api.http.router import as_api_error
 from swarmlet.util.waiting import Bell
 
 #: Kind, number of the log, and the length of what follows.

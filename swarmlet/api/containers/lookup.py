@@ -8,7 +8,7 @@ from dataclasses import field, replace
 
 from swarmlet.agent.taskconfig import TASK_ID, TASK_NAME, config_in
 from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
-from swarmlet.api.host.turns import in_turns
+from swarmlet.api.host.batches import in_turns
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.container import Container, Phase
 from swarmlet.engine.errors import NoSuch

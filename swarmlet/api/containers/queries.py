@@ -13,26 +13,6 @@ from typing import Any
 
 from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import (
-    Answer,
-    ApiError,
-    Send,
-    Streamed,
-    Upgraded,
-    json_list_response,
-    json_response,
-)
-from swarmlet.api.calls.filters import (
-    Filters,
-    check_values,
-    matches_exactly,
-    matches_labels,
-    parse_filters,
-    wants_true,
-    with_pattern,
-)
-from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.logagents import LineTimes, chunks_for
 from swarmlet.api.containers.logoptions import (
     LogOptions,
@@ -57,6 +37,26 @@ from swarmlet.api.convert.containers import (
     write_row,
 )
 from swarmlet.api.convert.images import write_used_manifest
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import (
+    Answer,
+    ApiError,
+    Send,
+    Streamed,
+    Upgraded,
+    json_list_response,
+    json_response,
+)
+from swarmlet.api.http.filters import (
+    Filters,
+    check_values,
+    matches_exactly,
+    matches_labels,
+    parse_filters,
+    wants_true,
+    with_pattern,
+)
+from swarmlet.api.http.rights import Right
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.networks.overlays import is_off_network

@@ -13,11 +13,11 @@ from dataclasses import replace
 from urllib.parse import quote
 
 from swarmlet.api.backend import LocalState
-from swarmlet.api.calls.call import Call, Handler
-from swarmlet.api.calls.exchange import Answer, ApiError, Response
-from swarmlet.api.calls.proxy import forward, look_at_leader
-from swarmlet.api.calls.upstream import FORWARDED
 from swarmlet.api.containers.lookup import find_container
+from swarmlet.api.http.call import Call, Handler
+from swarmlet.api.http.exchange import Answer, ApiError, Response
+from swarmlet.api.http.forwarding import forward, look_at_leader
+from swarmlet.api.http.upstream import FORWARDED
 from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId, Role
 from swarmlet.model.identifiers import is_row_of
@@ -86,7 +86,7 @@ async def _ask_where(call: Call, reference: str, rows: bool) -> tuple[NodeId, st
     if not (is_own and here.state is LocalState.ACTIVE and here.role is Role.MANAGER):
         return None
     if call.node.control is not None:
-        from swarmlet.api.cluster.whereabouts import look_for  # with a swarm
+        from swarmlet.api.cluster.containerlookup import look_for  # with a swarm
 
         document = await look_for(call, reference, rows=rows)
     else:

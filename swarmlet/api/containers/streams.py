@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import trio
 
-from swarmlet.api.calls.exchange import ApiError, RawStream
+from swarmlet.api.http.exchange import ApiError, RawStream
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 from swarmlet.docker.multiplexing import HEADER, STDERR, STDOUT
 from swarmlet.files.heap import give_back_gaps

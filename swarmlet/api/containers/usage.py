@@ -12,8 +12,12 @@ from typing import Any
 
 import trio
 
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.containers.lookup import Found, containers_in_turns, find_container, tell
+from swarmlet.api.containers.queries import listed_ids
+from swarmlet.api.containers.remote import on_any_node
+from swarmlet.api.convert.stats import Reading, write_stats
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     Send,
@@ -23,11 +27,7 @@ from swarmlet.api.calls.exchange import (
     json_object_response,
     json_response,
 )
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.containers.lookup import Found, containers_in_turns, find_container, tell
-from swarmlet.api.containers.queries import listed_ids
-from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.stats import Reading, write_stats
+from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch, not_running
 from swarmlet.util.hostmemory import memory_bytes
 

@@ -6,12 +6,12 @@ What for
 
 One file for each thing that has a form in Docker's API
     service.py      a service's spec, whose containers are containerspec.py
-    wording.py      the same in the words of the client that wrote it
-    cluster.py node.py network.py swarm.py task.py     the rest of what managers agree on
-    create.py       the body of `docker run`, with limits.py, mounts.py and security.py
+    specspelling.py      the same in the words of the client that wrote it
+    swarm.py node.py network.py swarm.py task.py     the rest of what managers agree on
+    create.py       the body of `docker run`, with limits.py, mounts.py and containerspec.py
     containers.py   every container of this node, as `docker ps` and `docker inspect` show it
     stats.py        what a container uses
-    standalone_network.py  networks of this host
+    localnetwork.py  networks of this host
     firstrelease.py        what the command line of 0.1.0 needs in place of null
 
 What always holds

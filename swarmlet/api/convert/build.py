@@ -12,10 +12,10 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.api.calls.exchange import ApiError, Query
 from swarmlet.api.convert.create import check_ulimits, read_extra_hosts, read_group
 from swarmlet.api.convert.limits import read_first_limits
 from swarmlet.api.convert.options import ULIMITS
+from swarmlet.api.http.exchange import ApiError, Query
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.build.request import BuildRequest, CachePlace, read_cache_place
 from swarmlet.fields.errors import SpecError

@@ -12,8 +12,8 @@ from typing import Any
 from swarmlet.agent.taskconfig import TASK_NAME
 from swarmlet.api.containers.lookup import Found
 from swarmlet.api.convert.devices import write_devices
-from swarmlet.api.convert.hostwording import DISABLED, as_of_task, write_bindings
-from swarmlet.api.convert.layers import write_graph_driver
+from swarmlet.api.convert.hostconfigspelling import DISABLED, as_of_task, write_bindings
+from swarmlet.api.convert.images import write_graph_driver
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
 from swarmlet.docker.ages import human_age
@@ -34,7 +34,7 @@ from swarmlet.engine.records import (
 )
 from swarmlet.engine.taskids import companion_of
 from swarmlet.fields.reader import without_empty
-from swarmlet.model.lans import IPVLAN
+from swarmlet.model.networkoptions import IPVLAN
 from swarmlet.model.subnets import length_of
 from swarmlet.network.local import mac_of
 from swarmlet.runtime.defaults import MASKED_PATHS, READONLY_PATHS, SHM_BYTES

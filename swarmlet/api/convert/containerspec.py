@@ -1,4 +1,4 @@
-"""ContainerSpec: Docker's JSON to a ContainerTemplate and back.
+"""ContainerSpec and SecurityOpt: Docker's JSON to a ContainerTemplate and back.
 
 Pure. What reads and what writes stand side by side, field by field in the same order.
 """
@@ -6,14 +6,16 @@ Pure. What reads and what writes stand side by side, field by field in the same 
 from __future__ import annotations
 
 import base64
+import json
+from dataclasses import replace
 from typing import Any
 
 from swarmlet.agent.taskconfig import point_of
 from swarmlet.api.convert.mounts import read_point, write_mount
 from swarmlet.api.convert.options import read_options, write_options
-from swarmlet.api.convert.security import read_seccomp
+from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import nanoseconds
-from swarmlet.engine.records import MountKind
+from swarmlet.engine.records import ContainerConfig, MountKind
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model import (
@@ -23,14 +25,93 @@ from swarmlet.model import (
     Mount,
     MountType,
 )
+from swarmlet.model.validation import check_landlock
+from swarmlet.runtime.defaults import APPARMOR_PROFILE
+from swarmlet.runtime.seccompprofile import read_profile
 from swarmlet.runtime.validation import ID_MAX
 from swarmlet.util.numerals import is_number
+
+# HostConfig.SecurityOpt: how a container is confined beyond what all are.
+
+
+UNCONFINED = "unconfined"
+#: Docker's name for its own, and ours.
+DEFAULT_PROFILES = ("", "docker-default", APPARMOR_PROFILE)
+#: What a label of SELinux may begin with.
+LABELS = ("disable", "nested", "user", "role", "type", "level", "filetype")
+
+
+def read_security(config: ContainerConfig, host: Fields) -> ContainerConfig:
+    if texts := host.texts("SecurityOpt"):
+        config = replace(config, as_written={**config.as_written, "SecurityOpt": json.dumps(texts)})
+    for index, text in enumerate(texts):
+        path = f"{host.at('SecurityOpt')}[{index}]"
+        name, separator, value = text.partition("=")
+        if not separator:
+            name, _, value = text.partition(":")
+        match name, value:
+            case "no-new-privileges", _ if value in ("", *YES, *NO):
+                config = replace(config, no_new_privileges=value not in NO)
+            case "writable-cgroups", _ if value in ("", *YES, *NO):
+                config = replace(config, writable_cgroups=value not in NO)
+            case "seccomp", _:
+                config = replace(config, seccomp=_seccomp(value, path, config.privileged))
+            case "apparmor", _:
+                config = replace(config, apparmor=_apparmor(value, config.privileged))
+            case "landlock", _:
+                config = replace(config, landlock=_landlock(value, path))
+            case "label", _ if value.partition(":")[0] in LABELS:
+                pass  # as with a dockerd that was started without --selinux-enabled
+            case "disable", "":
+                pass  # short for label=disable
+            case "systempaths", "unconfined":
+                config = replace(config, masked_paths=(), readonly_paths=())
+            case _:
+                raise SpecError(
+                    path,
+                    f"{text[:60]!r} is not supported; there are no-new-privileges, "
+                    "seccomp=PROFILE, apparmor=PROFILE, landlock=RULES, writable-cgroups and "
+                    "systempaths=unconfined",
+                )
+    return config
+
+
+def _apparmor(value: str, privileged: bool) -> str:
+    """The usual profile is noted only for a privileged container, which else has none."""
+    if value in DEFAULT_PROFILES:
+        return APPARMOR_PROFILE if value and privileged else ""
+    return value
+
+
+def _seccomp(value: str, path: str, privileged: bool) -> str:
+    """As _apparmor()."""
+    if value in ("", "builtin", "default"):
+        return "default" if value and privileged else ""
+    return value if value == UNCONFINED else read_seccomp(value, path)
+
+
+def read_seccomp(profile: str, path: str) -> str:
+    """Return *profile* if the runtime can make a filter of it. Raises SpecError."""
+    try:
+        read_profile(profile, path)
+    except SpecError as refused:
+        where, _, reason = str(refused).partition(": ")
+        raise SpecError(where, reason) from None
+    return profile
+
+
+def _landlock(value: str, path: str) -> tuple[str, ...]:
+    """`ro:/usr,ro:/etc,rw:/tmp`: nothing else can be opened."""
+    rules = tuple(value.split(","))
+    for rule in rules:
+        check_landlock(rule, path)
+    return rules
+
 
 #: Docker's default for StopGracePeriod, which its client leaves out.
 STOP_GRACE_DEFAULT = 10.0
 #: Docker's least for each duration of a health check.
 HEALTH_SECONDS_MIN = 0.001
-UNCONFINED = "unconfined"
 PULL_POLICIES = ("", "always", "missing", "never")
 
 

@@ -14,15 +14,14 @@ from dataclasses import replace
 from typing import Any
 
 from swarmlet.agent.validation import check_command
-from swarmlet.api.convert.containerspec import read_healthcheck
+from swarmlet.api.convert.containerspec import read_healthcheck, read_security
 from swarmlet.api.convert.devices import read_devices
-from swarmlet.api.convert.hostwording import DISABLED, host_wording
+from swarmlet.api.convert.hostconfigspelling import DISABLED, host_wording
 from swarmlet.api.convert.limits import read_first_limits, read_storage
+from swarmlet.api.convert.localnetwork import name_of_built_in
 from swarmlet.api.convert.mounts import read_bind, read_mount, read_tmpfs
 from swarmlet.api.convert.network import read_driver_options
 from swarmlet.api.convert.options import read_options
-from swarmlet.api.convert.security import read_security
-from swarmlet.api.convert.standalone_network import name_of_built_in
 from swarmlet.engine.networks.addressing import (
     has_own_network,
 )
@@ -592,3 +591,25 @@ def _check(config: ContainerConfig) -> None:
     for attachment in config.attachments:
         if attachment.asked_mac and int(attachment.asked_mac[:2], 16) & 1:
             raise SpecError("MacAddress", f"{attachment.asked_mac} is a group's address")
+
+
+# Addresses that are asked for a container that has no interface of its own.
+#
+# The *body* is that of `POST /containers/create`, which read_create() has taken.
+
+
+def discarded_addresses(body: Any, mode: str) -> list[str]:
+    """Return a warning for each kind of address that has no effect with the network *mode*."""
+    if has_own_network(mode):
+        return []
+    fields = Fields(body)
+    endpoints = fields.within("NetworkingConfig").field("EndpointsConfig").members()
+    asked = [
+        read_endpoint(name, Fields(one.value, one.path)) for name, one in endpoints.items() if name
+    ]
+    kinds = {
+        "The MAC address is": fields.text("MacAddress") or any(a.asked_mac for a in asked),
+        "IP addresses are": any(a.asked_address or a.asked_ipv6 or a.link_local for a in asked),
+    }
+    where = f"when using {mode.partition(':')[0]} network mode"
+    return [f"{what} discarded {where}" for what, is_asked in kinds.items() if is_asked]

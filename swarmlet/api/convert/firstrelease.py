@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.api.calls.exchange import Request
-from swarmlet.api.convert.hostwording import USUALLY_EMPTY
+from swarmlet.api.convert.hostconfigspelling import USUALLY_EMPTY
+from swarmlet.api.http.exchange import Request
 from swarmlet.docker.absent import BELOW
 
 Fillings = Mapping[str, Any]

@@ -1,4 +1,4 @@
-"""Images in Docker's documents. Pure."""
+"""Images and their layers in Docker's JSON. Pure."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.api.convert.layers import write_graph_driver
 from swarmlet.docker.times import timestamp
 from swarmlet.fields.reader import without_empty
 from swarmlet.images.catalog import ImageRecord
@@ -14,6 +13,16 @@ from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Descriptor, describe
 from swarmlet.images.reference import Digest
 from swarmlet.images.summaries import ImageSummary
+
+# Where the layers of a container or an image are on the disk, as Docker's GraphDriver.
+
+
+def write_graph_driver(layers: Sequence[str], work: str = "") -> dict[str, Any]:
+    """*layers* has the topmost first. There is no MergedDir: nothing is mounted on the host."""
+    upper, *lower = layers or ("",)
+    data = without_empty({"LowerDir": ":".join(lower), "UpperDir": upper, "WorkDir": work})
+    return {"Name": "overlayfs", "Data": data or None}
+
 
 #: Before API 1.50 an image's Config was a container's, with these fields that mean nothing in it.
 CONTAINER_FIELDS = {

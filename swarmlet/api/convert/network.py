@@ -27,8 +27,7 @@ from swarmlet.model import (
     Task,
     VirtualAddress,
 )
-from swarmlet.model.attachments import SYSCTLS_OPTION, endpoint_settings
-from swarmlet.model.lans import LAN_MODES
+from swarmlet.model.networkoptions import LAN_MODES, SYSCTLS_OPTION, endpoint_settings
 from swarmlet.model.specs import Subnet
 from swarmlet.model.subnets import ends_of, ipv6_beside, length_of, size_in
 from swarmlet.model.validation import MTU_OPTION, SWARM_DRIVERS, VXLAN_OPTION, read_mtu

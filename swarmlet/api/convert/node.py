@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from swarmlet.api.convert.cluster import write_tls_info
 from swarmlet.api.convert.plugins import PLUGINS
+from swarmlet.api.convert.swarm import write_tls_info
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.cluster.assignment import ADVICE_FOR_AHEAD
 from swarmlet.docker.ages import human_age
@@ -17,7 +17,7 @@ from swarmlet.docker.times import timestamp
 from swarmlet.engine.host import advice_for
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.manager.hosts import disk_fault, is_ahead, lacks_address, shuts_down
+from swarmlet.manager.hostconflicts import disk_fault, is_ahead, lacks_address, shuts_down
 from swarmlet.manager.rootrotation import roots_of_node
 from swarmlet.manager.view import View
 from swarmlet.model import (

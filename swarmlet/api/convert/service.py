@@ -12,7 +12,7 @@ Pure. What Docker's vocabulary has no word for travels in one more object, Spec.
                  "AppArmor": a profile, "Landlock": ["ro:/usr", "rw:/tmp"],
                  "Ports": [{"Target", "Published", "Protocol", "IP", "Interface"}],
                  "InnerPorts": [{"Port", "Target", "Protocol"}],
-                 the companions of companions.py, and the options that options.py has there}
+                 the companions of sidecars.py, and the options that options.py has there}
 
 The stock docker client updates a service by sending back the spec it was shown, less what it
 does not know. So in an update a spec without that object keeps what the service had.
@@ -26,33 +26,29 @@ from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_interface
 from typing import Any
 
-from swarmlet.api.convert.companions import (
-    keep_more,
-    read_companions,
-    read_more,
-    write_companions,
-    write_more,
-)
 from swarmlet.api.convert.containerspec import (
     read_container,
     read_pull_policy,
     write_container,
     write_profile,
 )
-from swarmlet.api.convert.devices import read_generic, with_generic, written_generic
+from swarmlet.api.convert.devices import read_generic, with_generic, write_generic, written_generic
 from swarmlet.api.convert.limits import (
     read_bandwidth,
+    read_swappiness,
+    read_task_limit,
+    write_task_limit,
 )
+from swarmlet.api.convert.localnetwork import name_of_built_in
 from swarmlet.api.convert.network import addresses_on, read_driver_options
 from swarmlet.api.convert.options import keep_options, read_options, write_options
-from swarmlet.api.convert.replication import (
-    read_autoscale,
-    read_schedule,
-    write_autoscale,
-    write_schedule,
+from swarmlet.api.convert.sidecars import (
+    keep_more,
+    read_companions,
+    read_more,
+    write_companions,
+    write_more,
 )
-from swarmlet.api.convert.resources import read_resources, write_resources
-from swarmlet.api.convert.standalone_network import name_of_built_in
 from swarmlet.docker.placement import plain_constraint
 from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.engine.records import DEFAULT_NETWORK
@@ -61,6 +57,7 @@ from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields, without_empty
 from swarmlet.model import (
     ARCHITECTURES,
+    Autoscale,
     EndpointMode,
     EndpointSpec,
     FailureAction,
@@ -73,14 +70,17 @@ from swarmlet.model import (
     NetworkAttachment,
     NetworkId,
     OfflinePolicy,
+    Overlap,
     Placement,
     PortConfig,
     Protocol,
     PublishMode,
     Replicated,
     ReplicatedJob,
+    Resources,
     RestartCondition,
     RestartPolicy,
+    Schedule,
     Service,
     ServiceMode,
     ServiceSpec,
@@ -89,7 +89,108 @@ from swarmlet.model import (
     UpdateOrder,
     UpdateStatus,
 )
-from swarmlet.model.attachments import NAME_OPTION
+from swarmlet.model.networkoptions import NAME_OPTION
+
+# When a job runs, and how many tasks a service has by what they use: of Spec.Swarmlet.
+
+
+def read_schedule(fields: Fields | None) -> Schedule | None:
+    """An empty text of cron takes the schedule away."""
+    if fields is None:
+        return None
+    schedule = Schedule(
+        cron=fields.text("Cron"),
+        time_zone=fields.text("TimeZone"),
+        overlap=fields.choice("Overlap", Overlap, Overlap.ALLOW),
+        suspended=fields.flag("Suspended"),
+        deadline=fields.seconds("Deadline"),
+        history=fields.integer("History", least=0),
+    )
+    fields.done()
+    return schedule if schedule.cron else None
+
+
+def write_schedule(schedule: Schedule) -> dict[str, Any]:
+    shown = {
+        "TimeZone": schedule.time_zone,
+        "Overlap": "" if schedule.overlap is Overlap.ALLOW else str(schedule.overlap),
+        "Suspended": schedule.suspended,
+        "Deadline": nanoseconds(schedule.deadline),
+        "History": schedule.history,
+    }
+    return {"Cron": schedule.cron, **without_empty(shown)}
+
+
+def read_autoscale(fields: Fields | None) -> Autoscale | None:
+    """None or 0 as the most tasks takes it away."""
+    if fields is None:
+        return None
+    scale = Autoscale(
+        least=fields.integer("Min", 1),
+        most=fields.integer("Max"),
+        nano_cpus=fields.integer("NanoCPUs", least=0),
+        memory_bytes=fields.integer("MemoryBytes", least=0),
+    )
+    fields.done()
+    return scale if scale.most else None
+
+
+def write_autoscale(scale: Autoscale) -> dict[str, Any]:
+    amounts = {"NanoCPUs": scale.nano_cpus, "MemoryBytes": scale.memory_bytes}
+    return {"Min": scale.least, "Max": scale.most, **without_empty(amounts)}
+
+
+# `TaskTemplate.Resources` of a service: what its tasks may use, and what they reserve.
+
+
+def read_resources(fields: Fields | None) -> tuple[Resources, Resources, tuple[str, ...]]:
+    """Limits and reservations, and the devices among the latter."""
+    if fields is None:
+        return Resources(), Resources(), ()
+    limits, reservations = fields.child("Limits"), fields.child("Reservations")
+    is_said = fields.has("SwapBytes")
+    swap = fields.integer("SwapBytes", least=-1)
+    limit = read_task_limit(limits)
+    # Cgroup v2 has no swappiness, but no swap at all is what 0 asks for.
+    is_said |= read_swappiness(fields) == 0 and limit.memory_bytes > 0
+    return (
+        dataclasses.replace(limit, swap_bytes=swap if is_said else None),
+        read_task_limit(reservations),
+        read_generic(reservations),
+    )
+
+
+def with_swap_of(current: ServiceSpec, spec: ServiceSpec) -> ServiceSpec:
+    """Return *spec* with the limit of swap of *current*, if it has none and can have one."""
+    limits = spec.task.limits
+    if limits.swap_bytes is not None or not limits.memory_bytes:
+        return spec
+    limits = dataclasses.replace(limits, swap_bytes=current.task.limits.swap_bytes)
+    return dataclasses.replace(spec, task=dataclasses.replace(spec.task, limits=limits))
+
+
+def discarded_of_service(body: Any) -> list[str]:
+    """Warn of what the service that *body* writes is made without."""
+    template = Fields(body).child("TaskTemplate")
+    resources = template.child("Resources") if template else None
+    if resources is None or (swappiness := read_swappiness(resources)) is None:
+        return []
+    if swappiness:
+        return ["MemorySwappiness discarded: limit with --memory-swap"]
+    if not read_task_limit(resources.child("Limits")).memory_bytes:
+        return ["MemorySwappiness: 0 has no effect without a limit; add --limit-memory"]
+    return []
+
+
+def write_resources(task: TaskTemplate) -> dict[str, Any]:
+    resources: dict[str, Any] = {
+        "Limits": write_task_limit(task.limits),
+        "Reservations": write_task_limit(task.reservations) | write_generic(task.container.devices),
+    }
+    if task.limits.swap_bytes is not None:
+        resources["SwapBytes"] = task.limits.swap_bytes
+    return resources
+
 
 # Reading.
 

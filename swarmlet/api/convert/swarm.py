@@ -1,19 +1,21 @@
-"""The swarm itself: init and join requests, and its settings.
+"""The swarm in Docker's JSON: init and join requests, settings, and the trusted certificates.
 
-Pure. A host alone loads it to come into a swarm; what needs certificates is in cluster.py.
+Pure. A host alone loads it to come into a swarm; what needs certificates is in swarm.py.
 """
 
 from __future__ import annotations
 
+import base64
 import dataclasses
 import re
 from typing import Any
 
 from swarmlet.api.backend import DEFAULT_SPEC, InitRequest, JoinRequest
-from swarmlet.docker.times import nanoseconds
+from swarmlet.docker.times import nanoseconds, timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
-from swarmlet.model import Availability, ClusterSpec, LogDriver
+from swarmlet.manager.rootrotation import RootInfo, is_rotating, newest_root
+from swarmlet.model import Availability, Cluster, ClusterSpec, LogDriver
 
 #: What the docker client sends when no address was given: the daemon's own choice holds.
 LISTEN_DEFAULTS = ("", "0.0.0.0:2377", "0.0.0.0")
@@ -164,3 +166,31 @@ def _port(fields: Fields, name: str) -> int:
     if port > 65_535:
         raise SpecError(fields.at(name), f"{port} is not a port")
     return port
+
+
+# The swarm's record as JSON, and the certificates that nodes trust.
+
+
+def write_cluster(cluster: Cluster) -> dict[str, Any]:
+    """What all may see: no key, no token."""
+    root = newest_root(cluster)
+    return {
+        "ID": cluster.id,
+        "Version": {"Index": cluster.version},
+        "CreatedAt": timestamp(cluster.created_at),
+        "UpdatedAt": timestamp(cluster.updated_at),
+        "Spec": write_cluster_spec(cluster.spec),
+        "TLSInfo": write_tls_info(root, root),
+        "RootRotationInProgress": is_rotating(cluster),
+        "DefaultAddrPool": list(cluster.spec.pools),
+        "SubnetSize": cluster.spec.subnet_bits,
+        "DataPathPort": cluster.data_path_port,
+    }
+
+
+def write_tls_info(trusted: RootInfo, issuer: RootInfo) -> dict[str, str]:
+    return {
+        "TrustRoot": trusted.pem,
+        "CertIssuerSubject": base64.b64encode(issuer.subject).decode(),
+        "CertIssuerPublicKey": base64.b64encode(issuer.public_key).decode(),
+    }

@@ -2,13 +2,13 @@
 
 `docker push localhost:5000/shop:2` on one node, and every node of the swarm can run that.
 
-    access.py         who is served
-    serving.py        from a request to its answer, in the protocol's words
+    server.py         who is served
+    server.py        from a request to its answer, in the protocol's words
     repositories.py   what it asks of the daemon: what tags mean, and who has the blobs
 
 What is pushed stays on the node that it was pushed to, on its store's shelf (images/shelf.py); what
-its tag means is in the cluster's state. Another node fetches a copy (manager/copies.py). A node
-that has not got a blob reads it from one that has, and passes it on while it comes.
+its tag means is in the cluster's state. Another node fetches a copy (manager/imagecopies.py). A
+node that has not got a blob reads it from one that has, and passes it on while it comes.
 
 Where we differ from Docker's registry
     - One store for all repositories: a blob that is there is there for each of them.

@@ -10,20 +10,20 @@ from pathlib import Path
 from typing import Any
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_object_response, json_response
-from swarmlet.api.calls.filters import Filters, wants_true
-from swarmlet.api.calls.rights import Right
 from swarmlet.api.containers.lookup import containers_in_turns, users_of_images
 from swarmlet.api.containers.queries import around_of, listed_ids, sizes_of
 from swarmlet.api.convert.containers import write_row
 from swarmlet.api.convert.disk import Usage, write_lists, write_sums
 from swarmlet.api.convert.images import write_image_row
-from swarmlet.api.host.departing import wait_departed
+from swarmlet.api.host.batches import in_turns
 from swarmlet.api.host.images import write_removal
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
-from swarmlet.api.host.turns import in_turns
+from swarmlet.api.host.removedtasks import wait_departed
 from swarmlet.api.host.volumes import measured_volumes
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, json_object_response, json_response
+from swarmlet.api.http.filters import Filters, wants_true
+from swarmlet.api.http.rights import Right
 from swarmlet.docker.podlabels import KIND
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.errors import LocalError, NoSuch

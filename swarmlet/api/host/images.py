@@ -1,30 +1,19 @@
-"""/images: the images of this node."""
+"""/images: list, inspect, tag and remove the images of this node."""
 
 from __future__ import annotations
 
+import string
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 import trio
 
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import (
-    Answer,
-    ApiError,
-    Response,
-    Send,
-    Streamed,
-    json_list_response,
-    json_response,
-    with_warning,
-)
-from swarmlet.api.calls.filters import parse_filters
-from swarmlet.api.calls.rights import Right
+from swarmlet.api.backend import LocalNode, write_shared
 from swarmlet.api.containers.lookup import Found, users_of_images
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.images import (
@@ -36,15 +25,26 @@ from swarmlet.api.convert.images import (
     write_image_row,
     write_manifests,
 )
-from swarmlet.api.host.departing import wait_departed
-from swarmlet.api.host.imagefilters import IMAGE_FILTERS, chooser, newest_first
-from swarmlet.api.host.imageusers import in_words, users_in_the_way
+from swarmlet.api.host.batches import in_turns
 from swarmlet.api.host.progress import Say, progress
-from swarmlet.api.host.turns import in_turns
-from swarmlet.api.sharing import write_shared
+from swarmlet.api.host.prunefilters import parse_until
+from swarmlet.api.host.removedtasks import wait_departed
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import (
+    Answer,
+    ApiError,
+    Response,
+    Send,
+    Streamed,
+    json_list_response,
+    json_response,
+    with_warning,
+)
+from swarmlet.api.http.filters import Filters, matches_labels, parse_filters, wants_true
+from swarmlet.api.http.rights import Right
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
-from swarmlet.images.catalog import ANY_USER, ImageRecord
+from swarmlet.images.catalog import ANY_USER, ImageRecord, is_pinned
 from swarmlet.images.config import moment_of
 from swarmlet.images.errors import (
     BlobNotFound,
@@ -66,6 +66,165 @@ from swarmlet.images.summaries import ImageSummary, Removal
 from swarmlet.images.table import ENTRIES_MAX
 from swarmlet.images.tags import REGISTRY_PATIENCE
 from swarmlet.images.whole import complete_image
+from swarmlet.util.numerals import SHORT_ID
+
+# The filters of `docker images`: which images are listed, and by which of their names.
+
+
+Pattern: TypeAlias = Sequence[frozenset[str] | None]
+
+#: The characters of a name that `?` matches.
+NO_SLASH = frozenset(string.printable) - {"/"}
+NOTHING: frozenset[str] = frozenset()
+IMAGE_FILTERS = ("before", "dangling", "label", "reference", "since", "until")
+
+
+def chooser(
+    filters: Filters, created_at: Callable[[str], float], now: float
+) -> Callable[[ImageSummary], ImageSummary | None]:
+    """Return what gives an image with the names that *filters* mean, or None if they leave it out.
+
+    *created_at* tells when the image of a name or id was made, and raises for one that is not here.
+    """
+    before = min(
+        [created_at(text) for text in filters.get("before", ())]
+        + [parse_until(text, now) for text in filters.get("until", ())],
+        default=None,
+    )
+    since = max((created_at(text) for text in filters.get("since", ())), default=None)
+    references = set(filters.get("reference", ()))
+    patterns = [_read_pattern(text) for text in references if not set(text).isdisjoint("*?[\\")]
+    dangling = wants_true(filters, "dangling") if "dangling" in filters else None
+
+    def choose(image: ImageSummary) -> ImageSummary | None:
+        if before is not None and image.created_at >= before:
+            return None
+        if since is not None and image.created_at <= since:
+            return None
+        if not matches_labels(filters, "label", image.labels):
+            return None
+        if references:
+            # Only these names: a user who pipes the list to `rmi` loses no other.
+            image = replace(
+                image,
+                references=tuple(n for n in image.references if _is_meant(n, patterns, references)),
+                repositories=tuple(
+                    name
+                    for name in image.repositories
+                    if _is_meant(name, patterns, references) or image.name_in(name) in references
+                ),
+            )
+            if not (image.references or image.repositories):
+                return None
+        if dangling is not None and dangling is bool(image.references):
+            return None
+        return image
+
+    return choose
+
+
+def newest_first(chosen: Iterable[ImageSummary | None]) -> list[ImageSummary]:
+    # A build that adds no layer keeps the time of its base: of those the last to come is first.
+    return sorted(filter(None, chosen), key=lambda image: image.created_at)[::-1]
+
+
+def _is_meant(name: str, patterns: Iterable[Pattern], plain: Container[str] = ()) -> bool:
+    """Whether *name* is in *plain* or matches a pattern, with its tag or without, as in Docker."""
+    head, colon, tag = name.rpartition(":")
+    names = (name, head) if colon and "/" not in tag else (name,)
+    return any(text in plain or any(_fits(one, text) for one in patterns) for text in names)
+
+
+# Go's path.Match, in time that no pattern can stretch.
+
+
+def _read_pattern(text: str) -> Pattern:
+    """Return the characters that may stand at each place; None for `*`. Raises ApiError."""
+    rest = list(reversed(text))
+    pattern: list[frozenset[str] | None] = []
+    try:
+        while rest:
+            char = rest.pop()
+            if char == "*":
+                pattern.append(None)
+            elif char == "?":
+                pattern.append(NO_SLASH)
+            elif char == "[":
+                pattern.append(_read_group(rest))
+            else:
+                pattern.append(frozenset(rest.pop() if char == "\\" else char))
+    except IndexError:  # it ends in the middle
+        raise ApiError(400, f"filters.reference: {text!r}: syntax error in pattern") from None
+    return pattern
+
+
+def _read_group(rest: list[str]) -> frozenset[str]:
+    """`a-z]` or `^0-9]`; raises IndexError."""
+    if negated := rest[-1] == "^":
+        rest.pop()
+    members: set[str] = set()
+    while rest[-1] != "]" or not members:
+        first = last = _read_member(rest)
+        if rest[-1] == "-":
+            rest.pop()
+            last = _read_member(rest)
+        members |= {char for char in NO_SLASH if first <= char <= last}
+        members.add(first)
+    rest.pop()
+    return NO_SLASH - members if negated else frozenset(members)
+
+
+def _read_member(rest: list[str]) -> str:
+    char = rest.pop()
+    if char in "-]":
+        raise IndexError(char)
+    return rest.pop() if char == "\\" else char
+
+
+def _fits(pattern: Pattern, text: str) -> bool:
+    at = place = 0
+    star, tried = -1, 0  # the last `*`, and where the text behind what it stands for begins
+    while at < len(text):
+        wanted = pattern[place] if place < len(pattern) else NOTHING
+        if wanted is None:
+            star, tried = place, at
+            place += 1
+        elif text[at] in wanted:
+            at, place = at + 1, place + 1
+        elif star >= 0 and text[tried] != "/":
+            tried += 1
+            at, place = tried, star + 1
+        else:
+            return False
+    return all(wanted is None for wanted in pattern[place:])
+
+
+# The containers that keep an image from being removed.
+
+
+async def users_in_the_way(
+    node: LocalNode, name: str, platforms: Sequence[Platform]
+) -> dict[Digest, list[Found]]:
+    """users_of_images(), or none if no container can matter to the removal of *name*.
+
+    A clean-up removes hundreds of spare tags and unused images, with a call for each.
+    Raises ImageNotFound.
+    """
+    image = node.images.resolve(name)
+    if not platforms and 0 < len(image.names_meant(name)) < len(image.names):
+        return {}
+    meant = [image] if platforms else node.images.catalog.to_remove(image, name, force=True)
+    needed = node.needed_images()
+    return await users_of_images(node) if any(is_pinned(one, needed) for one in meant) else {}
+
+
+def in_words(users: Sequence[Found]) -> str:
+    """Name one of the containers of an image as Docker does, a running one if there is any."""
+    one = max(users, key=lambda found: found.runs)
+    more = f", and {len(users) - 1} more" if len(users) > 1 else ""
+    state = "running" if one.runs else "stopped"
+    return f"{state} container {one.id[:SHORT_ID]} ({one.name}{more})"
+
 
 TAR_STREAM = (("Content-Type", "application/x-tar"),)
 #: As many as a node has at most, and as `load` takes.
@@ -387,7 +546,7 @@ async def inspect_distribution(call: Call) -> Answer:
     """The digest that a tag means at its registry now; docker's client pins services to that.
 
     Where the registry does not say it, that is the answer: the client warns, and leaves the choice
-    to the manager (daemon/pinning.py).
+    to the manager (daemon/imagepinning.py).
     """
     images, reference = call.node.images, parse_reference(call.params["name"])
     if reference.digest is not None:

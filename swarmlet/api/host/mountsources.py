@@ -11,9 +11,9 @@ from typing import Any
 import trio
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
-from swarmlet.api.calls.rights import Right
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, ApiError, json_response
+from swarmlet.api.http.rights import Right
 from swarmlet.engine.volumes.fileservers import touch, wait_for_servers
 from swarmlet.engine.volumes.mounts import missing_disk
 from swarmlet.engine.volumes.store import Volumes

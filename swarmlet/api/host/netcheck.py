@@ -17,10 +17,10 @@ from ipaddress import IPv6Address
 from urllib.parse import urlencode
 
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Call, Handler, Route
-from swarmlet.api.calls.exchange import Answer, ApiError, json_response
-from swarmlet.api.calls.proxy import forward
-from swarmlet.api.calls.rights import Right
+from swarmlet.api.http.call import Call, Handler, Route
+from swarmlet.api.http.exchange import Answer, ApiError, json_response
+from swarmlet.api.http.forwarding import forward
+from swarmlet.api.http.rights import Right
 from swarmlet.model import NodeId
 from swarmlet.network.interfaces import advice_for_lost
 from swarmlet.util.waiting import Stopped, run_unless

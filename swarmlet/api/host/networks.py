@@ -16,42 +16,12 @@ from typing import Any
 
 from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode, LocalState
-from swarmlet.api.calls.call import Call, Handler, Route
-from swarmlet.api.calls.exchange import (
-    Answer,
-    ApiError,
-    Body,
-    Response,
-    Upgraded,
-    error_response,
-    gathered,
-    json_list_response,
-    json_response,
-    with_warning,
-)
-from swarmlet.api.calls.filters import (
-    Filters,
-    check_values,
-    matches_exactly,
-    matches_labels,
-    parse_filters,
-    wants_true,
-    with_pattern,
-)
-from swarmlet.api.calls.proxy import look_at_leader
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import answer_as
 from swarmlet.api.containers.lookup import Found, connected_containers, find_container
 from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import mac_on_bridge
 from swarmlet.api.convert.create import read_endpoint
-from swarmlet.api.convert.network import (
-    with_warnings,
-    write_assigned,
-    write_status,
-)
-from swarmlet.api.convert.standalone_network import (
+from swarmlet.api.convert.localnetwork import (
     config_source,
     is_config_only,
     name_of_built_in,
@@ -63,7 +33,37 @@ from swarmlet.api.convert.standalone_network import (
     write_config,
     write_local_network,
 )
+from swarmlet.api.convert.network import (
+    with_warnings,
+    write_assigned,
+    write_status,
+)
 from swarmlet.api.host.prunefilters import may_prune, read_prune_filters, tell_prune
+from swarmlet.api.http.call import Call, Handler, Route
+from swarmlet.api.http.exchange import (
+    Answer,
+    ApiError,
+    Body,
+    Response,
+    Upgraded,
+    error_response,
+    gathered,
+    json_list_response,
+    json_response,
+    with_warning,
+)
+from swarmlet.api.http.filters import (
+    Filters,
+    check_values,
+    matches_exactly,
+    matches_labels,
+    parse_filters,
+    wants_true,
+    with_pattern,
+)
+from swarmlet.api.http.forwarding import look_at_leader
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.router import answer_as
 from swarmlet.cluster.session import Kind, NetworkView
 from swarmlet.engine.errors import Forbidden, NoSuch, not_connected
 from swarmlet.engine.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK

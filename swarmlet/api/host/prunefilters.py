@@ -6,9 +6,9 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 
-from swarmlet.api.calls.call import Call
-from swarmlet.api.calls.exchange import ApiError, Query
-from swarmlet.api.calls.filters import Filters, matches_labels, parse_filters
+from swarmlet.api.http.call import Call
+from swarmlet.api.http.exchange import ApiError, Query
+from swarmlet.api.http.filters import Filters, matches_labels, parse_filters
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.numerals import parse_duration

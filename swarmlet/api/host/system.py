@@ -14,8 +14,10 @@ import trio
 
 from swarmlet.agent.taskconfig import LABEL_PREFIX, TASK_ID
 from swarmlet.api.backend import Event, LocalNode, LocalState
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.containers.queries import container_counts
+from swarmlet.api.convert.plugins import PLUGINS
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     Response,
@@ -24,18 +26,16 @@ from swarmlet.api.calls.exchange import (
     as_json,
     json_response,
 )
-from swarmlet.api.calls.filters import (
+from swarmlet.api.http.filters import (
     Filters,
     matches_exactly,
     matches_labels,
     matches_prefix,
     parse_filters,
 )
-from swarmlet.api.calls.proxy import look_at_leader
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.calls.router import API_VERSION, API_VERSION_MIN, DOCKER_VERSION
-from swarmlet.api.containers.queries import container_counts
-from swarmlet.api.convert.plugins import PLUGINS
+from swarmlet.api.http.forwarding import look_at_leader
+from swarmlet.api.http.rights import Right
+from swarmlet.api.http.router import API_VERSION, API_VERSION_MIN, DOCKER_VERSION
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.cdifiles import FOLDERS as CDI_FOLDERS
 from swarmlet.engine.cdifiles import read_registry

@@ -12,8 +12,11 @@ import trio
 
 from swarmlet.agent.replicavolumes import belongs_to
 from swarmlet.api.backend import LocalNode
-from swarmlet.api.calls.call import Call, Route
-from swarmlet.api.calls.exchange import (
+from swarmlet.api.host.batches import in_turns
+from swarmlet.api.host.prunefilters import may_prune, tell_prune
+from swarmlet.api.host.removedtasks import wait_departed
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import (
     Answer,
     ApiError,
     Response,
@@ -23,7 +26,7 @@ from swarmlet.api.calls.exchange import (
     json_response,
     with_warning,
 )
-from swarmlet.api.calls.filters import (
+from swarmlet.api.http.filters import (
     Filters,
     matches_exactly,
     matches_labels,
@@ -31,10 +34,7 @@ from swarmlet.api.calls.filters import (
     wants_true,
     with_pattern,
 )
-from swarmlet.api.calls.rights import Right
-from swarmlet.api.host.departing import wait_departed
-from swarmlet.api.host.prunefilters import may_prune, tell_prune
-from swarmlet.api.host.turns import in_turns
+from swarmlet.api.http.rights import Right
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.errors import Conflict, Invalid, NoSuch
 from swarmlet.engine.records import VolumeRecord
@@ -177,7 +177,7 @@ async def _refuse_stale_copy(node: LocalNode, name: str) -> None:
     by_hand = (user for user in engine.volume_users.of(name) if user in engine.containers)
     if not node.status.in_swarm or any(by_hand):  # for those it is the real one
         return
-    from swarmlet.api.calls.proxy import look_at_leader  # with a swarm
+    from swarmlet.api.http.forwarding import look_at_leader  # with a swarm
 
     status, bindings = await look_at_leader(
         node, "/swarmlet/bindings", seconds=BINDINGS_SECONDS, bytes_max=NEEDED_BYTES_MAX
@@ -245,7 +245,7 @@ async def _needed_by_services(node: LocalNode, volumes: Mapping[str, VolumeRecor
     """Return those of *volumes* that a service refers to. Raises ApiError if that is not known."""
     if not volumes or not node.status.in_swarm:
         return set()
-    from swarmlet.api.calls.proxy import look_at_leader  # with a swarm
+    from swarmlet.api.http.forwarding import look_at_leader  # with a swarm
 
     status, document = await look_at_leader(
         node, "/swarmlet/volumes", seconds=LEADER_SECONDS, bytes_max=NEEDED_BYTES_MAX

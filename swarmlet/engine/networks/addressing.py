@@ -49,8 +49,13 @@ from swarmlet.engine.records import (
     LocalNetwork,
     Pool,
 )
-from swarmlet.model.attachments import NAME_OPTION, endpoint_settings, needs_ipv6, takes_ipv6
-from swarmlet.model.lans import flag_of
+from swarmlet.model.networkoptions import (
+    NAME_OPTION,
+    endpoint_settings,
+    flag_of,
+    needs_ipv6,
+    takes_ipv6,
+)
 from swarmlet.model.subnets import ends_of, free_subnet
 from swarmlet.network.local import LocalSandbox, LocalTopology, is_router, mac_of, manages_network
 from swarmlet.util.numerals import SHORT_ID

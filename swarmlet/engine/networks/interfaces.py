@@ -24,7 +24,7 @@ from swarmlet.docker.switches import NO, YES
 from swarmlet.engine.errors import Forbidden, Invalid
 from swarmlet.engine.networks.addressing import MASQUERADE_OPTION, gateway_of, has_named_link
 from swarmlet.engine.records import NETWORKS_FILE, LocalNetwork, LocalNetworks
-from swarmlet.model.lans import PARENT_OPTION, card_of
+from swarmlet.model.networkoptions import PARENT_OPTION, card_of
 from swarmlet.network.host import NAMING
 from swarmlet.network.interfaces import is_own
 from swarmlet.util.numerals import SHORT_ID

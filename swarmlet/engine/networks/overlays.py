@@ -1,7 +1,7 @@
 """This host's containers on networks of its swarm.
 
 The managers give a container its address there, and tell every node of it as of those of tasks
-(manager/containerendpoints.py). It has it from its start to its end, also while the host restarts:
+(manager/attachments.py). It has it from its start to its end, also while the host restarts:
 what this node was told is on its disk, so no manager need be in reach then.
 
 An address that nothing here needs any more is given back at once if a manager can be asked, and

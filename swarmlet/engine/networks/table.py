@@ -52,9 +52,8 @@ from swarmlet.engine.table import Store
 from swarmlet.fields.reader import shown
 from swarmlet.files.durable import is_disk_full
 from swarmlet.files.spares import Spares
-from swarmlet.model.lans import IPVLAN, LAN_MODES, PARENT_OPTION
-from swarmlet.model.overlaps import BySubnet
-from swarmlet.model.subnets import gateway_fault, hides, size_in, usual_gateway
+from swarmlet.model.networkoptions import IPVLAN, LAN_MODES, PARENT_OPTION
+from swarmlet.model.subnets import BySubnet, gateway_fault, hides, size_in, usual_gateway
 from swarmlet.network.controller import HostNetwork
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 

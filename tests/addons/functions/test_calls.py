@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from swarmlet.addons.functions.calls import Calls
-from swarmlet.api.asking import Daemon
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused
 
 SERVICE = {

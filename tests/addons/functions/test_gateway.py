@@ -20,10 +20,10 @@ from swarmlet.addons.functions.errors import CallFailed
 from swarmlet.addons.functions.gateway import Gateway as Served
 from swarmlet.addons.functions.queue import Queue, Waiting
 from swarmlet.addons.functions.scaling import USED, Used
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.clients import CLIENTS_PER_USER_MAX
-from swarmlet.api.calls.exchange import Body, Query, Relayed, Request, Response
+from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused, Unreachable
+from swarmlet.api.http.connections import CLIENTS_PER_USER_MAX
+from swarmlet.api.http.exchange import Body, Query, Relayed, Request, Response
 from swarmlet.cli.main import run
 from tests.addons.ingress.daemons import LOSS_SECONDS, Pretended
 

@@ -13,11 +13,10 @@ from swarmlet.addons.ingress import proxy
 from swarmlet.addons.ingress.handshakes import Handshakes
 from swarmlet.addons.ingress.proxy import Ingress
 from swarmlet.addons.ingress.table import FRESH_SECONDS, PATIENCE_SECONDS, Table
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls.exchange import Body, Headers, Query, Relayed, Request, Send
-from swarmlet.api.calls.upstream import Broken
+from swarmlet.api.asyncclient import AVOID_SECONDS, Connector, Daemon
 from swarmlet.api.client import Refused
-from swarmlet.api.connector import AVOID_SECONDS, Connector
+from swarmlet.api.http.exchange import Body, Headers, Query, Relayed, Request, Send
+from swarmlet.api.http.upstream import Broken
 from tests.addons.ingress.daemons import LOSS_SECONDS, Pretended
 
 

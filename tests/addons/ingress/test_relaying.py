@@ -19,10 +19,10 @@ from swarmlet.addons.functions.gateway import Gateway
 from swarmlet.addons.ingress import proxy
 from swarmlet.addons.ingress.handshakes import Handshakes
 from swarmlet.addons.ingress.proxy import Ingress
-from swarmlet.api.asking import Daemon
-from swarmlet.api.calls import pool
-from swarmlet.api.calls.exchange import RawStream
-from swarmlet.api.calls.listening import serve_http
+from swarmlet.api.asyncclient import Daemon
+from swarmlet.api.http import reverseproxy
+from swarmlet.api.http.exchange import RawStream
+from swarmlet.api.http.listeners import serve_http
 from swarmlet.util.httpstream import FAULTS, ClientStream
 from tests.lab.connections import reset
 from tests.lab.waiting import eventually
@@ -279,7 +279,7 @@ async def keeping(stream: trio.SocketStream) -> None:
 
 @both
 async def test_requests_share_a_connection(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool, "IDLE_SECONDS", PATIENCE)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", PATIENCE)
     async with serving(kind, keeping) as swarm:
         for _ in range(5):
             assert (await swarm.exchange(request())).endswith(b"ok")
@@ -298,8 +298,8 @@ def one_at_a_time() -> Server:
 
 
 async def test_a_kept_connection_does_not_hold_up_a_post(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
-    monkeypatch.setattr(pool, "LATE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(reverseproxy, "LATE_SECONDS", 2 * PATIENCE)
     async with serving("ingress", one_at_a_time()) as swarm:
         for method in (b"GET", b"POST", b"POST", b"GET"):
             assert (await swarm.exchange(request(method=method))).endswith(b"ok")
@@ -307,14 +307,14 @@ async def test_a_kept_connection_does_not_hold_up_a_post(monkeypatch: pytest.Mon
 
 @both
 @pytest.mark.parametrize(
-    ("clients", "late"), [(6, pool.LATE_SECONDS), (2, 0.5)], ids=["in use", "idle already"]
+    ("clients", "late"), [(6, reverseproxy.LATE_SECONDS), (2, 0.5)], ids=["in use", "idle already"]
 )
 async def test_kept_connections_make_way_for_those_that_wait(
     kind: str, clients: int, late: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A browser asks for several files at once."""
-    monkeypatch.setattr(pool, "IDLE_SECONDS", 2 * PATIENCE)
-    monkeypatch.setattr(pool, "LATE_SECONDS", late)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", 2 * PATIENCE)
+    monkeypatch.setattr(reverseproxy, "LATE_SECONDS", late)
     serve = one_at_a_time()
 
     async def when_all_are_there(stream: trio.SocketStream) -> None:
@@ -328,7 +328,7 @@ async def test_kept_connections_make_way_for_those_that_wait(
         async with trio.open_nursery() as nursery:
             for _ in range(clients):
                 nursery.start_soon(ask)
-        monkeypatch.setattr(pool, "LATE_SECONDS", PATIENCE)
+        monkeypatch.setattr(reverseproxy, "LATE_SECONDS", PATIENCE)
         for _ in range(3):
             await ask()
         assert len(swarm.made) <= clients + 1, "with nobody waiting they are kept again"
@@ -356,7 +356,7 @@ async def test_no_client_gets_what_a_server_said_after_another_answer(kind: str)
 async def test_a_server_may_close_a_kept_connection_at_any_time(
     method: bytes, times: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool, "IDLE_SECONDS", PATIENCE)
+    monkeypatch.setattr(reverseproxy, "IDLE_SECONDS", PATIENCE)
     heard: list[bytes] = []
 
     async def once(stream: trio.SocketStream) -> None:

@@ -1,0 +1,202 @@
+"""An asynchronous client of this host's daemon, for add-ons such as the ingress.
+
+The gateway of functions and the runtime interface of Kubernetes are such programs. Each call has a
+connection of its own, which ends with it. Raises what client.py raises: its texts are for users.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from typing import Any
+
+import trio
+
+from swarmlet.api.client import (
+    ANSWER_SECONDS,
+    Refused,
+    Unreachable,
+    message_of,
+    socket_path,
+    target_of,
+    unreachable,
+)
+from swarmlet.api.http.exchange import Body, Headers, RawStream
+from swarmlet.api.http.upstream import Broken, Head, Upstream
+
+JSON = (("Content-Type", "application/json"),)
+
+
+class Daemon:
+    """Calls the API at *host*, `unix:///path`. Queries are as the Client's."""
+
+    def __init__(self, host: str) -> None:
+        self._host = host
+        self._path = socket_path(host)
+
+    async def ask(
+        self,
+        method: str,
+        path: str,
+        document: Any = None,
+        *,
+        headers: Headers = (),
+        seconds: float = ANSWER_SECONDS,
+        **query: Any,
+    ) -> Any:
+        """Return the answer's JSON, or None if it has no body. Raises ClientError."""
+        with trio.move_on_after(seconds):
+            async with self.stream(method, path, document, headers=headers, **query) as upstream:
+                text = await _read(upstream)
+            return json.loads(text) if text.strip() else None
+        raise Unreachable(f"the daemon at {self._host} did not answer within {seconds:g} seconds")
+
+    @asynccontextmanager
+    async def stream(
+        self,
+        method: str,
+        path: str,
+        document: Any = None,
+        *,
+        headers: Headers = (),
+        **query: Any,
+    ) -> AsyncIterator[Upstream]:
+        """Within the block the answer's body can be received. Raises ClientError."""
+        upstream, head = await self._begin(method, path, document, headers, query, upgrade=False)
+        try:
+            await _check(upstream, head)
+            yield upstream
+        finally:
+            await upstream.aclose()
+
+    async def send(self, path: str, data: bytes, **query: Any) -> None:
+        """POST *data* as it is, and read the answer to its end. Raises ClientError."""
+        async with self.stream("POST", path, data, **query) as upstream:
+            await _read(upstream)
+
+    async def lines(
+        self, path: str, method: str = "GET", headers: Headers = (), **query: Any
+    ) -> AsyncGenerator[Any]:
+        """Yield the JSON of each line that comes. Raises ClientError."""
+        async with self.stream(method, path, headers=headers, **query) as upstream:
+            rest = b""
+            while piece := await _receive(upstream):
+                *lines, rest = (rest + piece).split(b"\n")
+                for line in filter(None, lines):
+                    yield json.loads(line)
+
+    async def upgrade(self, path: str, document: Any = None, **query: Any) -> RawStream:
+        """POST, and return the connection, which is a bare stream then. Raises ClientError."""
+        upstream, head = await self._begin("POST", path, document, (), query, upgrade=True)
+        try:
+            await _check(upstream, head)
+            if not head.is_upgraded:
+                raise Unreachable(f"{self._host} does not answer as a swarmlet daemon does")
+        except BaseException:
+            await upstream.aclose()
+            raise
+        return upstream.raw()
+
+    async def _begin(
+        self,
+        method: str,
+        path: str,
+        document: Any,
+        headers: Headers,
+        query: Mapping[str, Any],
+        *,
+        upgrade: bool,
+    ) -> tuple[Upstream, Head]:
+        try:
+            stream = await trio.open_unix_socket(self._path)
+        except OSError as exc:
+            raise Unreachable(unreachable(self._host, exc)) from None
+        upstream = Upstream(stream)
+        sent = document if isinstance(document, bytes) else json.dumps(document).encode()
+        try:
+            head = await upstream.request(
+                method,
+                target_of(path, query),
+                headers=(*JSON, *headers),
+                body=None if document is None else Body.of(sent),
+                upgrade=upgrade,
+            )
+        except BaseException as exc:
+            await upstream.aclose()
+            if isinstance(exc, Broken):
+                text = f"the daemon at {self._host} closed the connection ({exc})"
+                raise Unreachable(f"{text}; see its log, and try again") from None
+            raise
+        return upstream, head
+
+
+async def _receive(upstream: Upstream) -> bytes:
+    try:
+        return await upstream.receive()
+    except Broken as exc:
+        raise Unreachable(f"the daemon's answer broke off ({exc}); try again") from None
+
+
+async def _read(upstream: Upstream) -> bytes:
+    text = b""
+    while piece := await _receive(upstream):
+        text += piece
+    return text
+
+
+async def _check(upstream: Upstream, head: Head) -> None:
+    """Raises Refused."""
+    if head.status < 400:
+        return
+    text = await _read(upstream)
+    raise Refused(head.status, message_of(text, head.status))
+
+
+# Connections to tasks' ports by way of the daemon: for ingress and gateway.
+#
+# The task's node is named, so no leader is needed. The tasks of a node that is lost are listed as
+# running for a while, with `--offline pin` for good, and each try of one costs seconds.
+
+
+#: For a node to connect. The daemon alone would wait an hour for one that hangs.
+CONNECT_SECONDS = 10.0
+#: For so long the tasks of a node that was not reached are the last choice.
+AVOID_SECONDS = 10.0
+#: What the daemon says of a node that it does not reach, or that went away before it answered.
+NODE_LOST = (503, 504)
+
+
+class Connector:
+    """Connects through *daemon*, and remembers the nodes that did not answer."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        self._daemon = daemon
+        self._avoided: dict[str, float] = {}  # until when, by node
+
+    def avoids(self, node: str) -> bool:
+        return node in self._avoided and trio.current_time() < self._avoided[node]
+
+    async def connect(self, task: str, node: str, port: int, wait: int | None = None) -> RawStream:
+        """*wait*: seconds that the task may take to listen. Raises ClientError."""
+        if node in self._avoided:
+            self._avoid(node)  # one request finds out whether it is back, and not all at once
+        path = f"/swarmlet/containers/{task}/connect"
+        with trio.move_on_after(CONNECT_SECONDS):
+            try:
+                stream = await self._daemon.upgrade(
+                    path, node=node, port=port, wait=wait, outside=1
+                )
+            except Refused as exc:
+                if exc.status in NODE_LOST:
+                    self._avoid(node)
+                else:  # the node has answered, and its other tasks may be well
+                    self._avoided.pop(node, None)
+                raise
+            self._avoided.pop(node, None)
+            return stream
+        self._avoid(node)
+        raise Unreachable(f"node {node} did not answer within {CONNECT_SECONDS:g} seconds")
+
+    def _avoid(self, node: str) -> None:
+        self._avoided[node] = trio.current_time() + AVOID_SECONDS

@@ -1,0 +1,91 @@
+"""/swarmlet/check: what creating or updating an object would be refused for. Nothing is changed.
+
+A deployment asks this for all its objects before it changes the first. These calls have paths of
+their own because an older leader would ignore a parameter of the real call, and make the change.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from swarmlet.api.cluster.mountchecks import ask_nodes, check_mounts
+from swarmlet.api.cluster.secrets import read_new_payload
+from swarmlet.api.cluster.services import check_spec, preview_images
+from swarmlet.api.convert.network import read_network_spec
+from swarmlet.api.convert.node import node_name
+from swarmlet.api.convert.service import read_service_spec
+from swarmlet.api.http.call import Call, Route
+from swarmlet.api.http.exchange import Answer, json_response
+from swarmlet.api.http.rights import Right
+from swarmlet.cluster.state import ClusterState, Draft
+from swarmlet.fields.reader import Fields
+from swarmlet.manager import levels, secrets
+from swarmlet.manager.constraints import first_unmet
+from swarmlet.manager.ports import Ports
+from swarmlet.model import Config, Secret, Service, Table
+from swarmlet.model.validation import check_network_spec, check_service
+
+
+async def service(call: Call) -> Answer:
+    """Check `Spec`, whose secrets, configs and networks need not exist yet.
+
+    `Changing` names other services whose ports do not count. The images of `Unbuilt` are not looked
+    for. With `SameTasks`, the mounts are checked only if a tag has come to mean another image.
+    """
+    fields, state = Fields(await call.request.body.json()), call.view.state
+    spec = read_service_spec(fields.take("Spec"))
+    current = next((one for one in state.services.values() if one.spec.name == spec.name), None)
+    await check_spec(spec)
+    levels.check_service(state, spec)
+    changing = set(fields.texts("Changing")) - {spec.name}
+    staying: dict[str, Service] = {
+        id_: one for id_, one in state.services.items() if one.spec.name not in changing
+    }
+    Ports(ClusterState(state.index, {**state.tables, Table.SERVICE: staying})).choose(spec, current)
+    pinned = await preview_images(call, spec, current, skip=fields.texts("Unbuilt"))
+    running = {one.image for one in current.spec.task.containers} if current else set()
+    is_same = fields.flag("SameTasks") and all(one.image in running for one in pinned.values())
+    warnings = [] if is_same else await check_mounts(call, spec, current)
+    warnings += [one.warning for one in pinned.values() if one.warning]
+    images = {asked: one.image for asked, one in pinned.items()}
+    return json_response({"Images": images, "Warnings": warnings})
+
+
+async def network(call: Call) -> Answer:
+    check_network_spec(read_network_spec(await call.request.body.json()))
+    return json_response({})
+
+
+async def payload[P: (Secret, Config)](cls: type[P], call: Call) -> Answer:
+    name, data, labels, templating = await read_new_payload(call)
+    empty = ClusterState()  # another client may take the name meanwhile, so it is not checked
+    create = partial(secrets.create, empty, Draft(empty), cls, id_="", now=0.0)
+    create(name=name, data=data, labels=labels, templating=templating)
+    return json_response({})
+
+
+async def volumes(call: Call) -> Answer:
+    """Which nodes have the volumes `Names`, and which meet the constraints of each of `Specs`."""
+    fields, nodes = Fields(await call.request.body.json()), call.view.state.nodes
+    specs = fields.take("Specs")
+    eligible = {}
+    for spec in map(read_service_spec, specs if isinstance(specs, list) else ()):
+        check_service(spec)
+        placement = spec.task.placement
+        eligible[spec.name] = [id_ for id_, one in nodes.items() if not first_unmet(placement, one)]
+    answers = await ask_nodes(call, nodes, [], list(fields.texts("Names")))
+    labels = {
+        id_: {name: dict(volume.labels) for name, volume in one.volumes.items()}
+        for id_, one in answers.items()
+    }
+    names = {id_: node_name(node, id_) for id_, node in nodes.items()}
+    return json_response({"Nodes": names, "Eligible": eligible, "Volumes": labels})
+
+
+ROUTES = (
+    Route("POST", "/swarmlet/check/service", service, Right.MANAGE),
+    Route("POST", "/swarmlet/check/network", network, Right.MANAGE),
+    Route("POST", "/swarmlet/check/volumes", volumes, Right.MANAGE),
+    Route("POST", "/swarmlet/check/secret", partial(payload, Secret), Right.MANAGE),
+    Route("POST", "/swarmlet/check/config", partial(payload, Config), Right.MANAGE),
+)

@@ -1,0 +1,94 @@
+"""What a handler gets of a call, and the route that leads to it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import field
+from typing import TYPE_CHECKING, TypeAlias
+
+import trio
+
+from swarmlet.api.backend import Control, LocalNode
+from swarmlet.api.containers.exectable import ExecTable
+from swarmlet.api.containers.projects import Projects
+from swarmlet.api.http.exchange import REQUEST_HEADER, Answer, Request
+from swarmlet.api.http.rights import Right
+from swarmlet.manager.errors import Unavailable
+from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.util.records import dataclass
+
+if TYPE_CHECKING:
+    from swarmlet.manager.view import View
+
+logger = logging.getLogger(__name__)
+
+#: Ends of a connection, and of the task that serves it.
+ENDED = (trio.BrokenResourceError, trio.ClosedResourceError)
+ENDS = (*ENDED, trio.Cancelled)
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """What a handler gets: the request, the values of its path, and who it may ask."""
+
+    request: Request
+    node: LocalNode
+    params: Mapping[str, str]
+    execs: ExecTable
+    masked: bool = False
+    projects: Projects = field(default_factory=Projects)
+    known: View | None = None  # without a leader: what this manager knew
+
+    def start_soon(self, act: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        """Have *act* go on in the background, whatever becomes of the call."""
+
+        async def guarded() -> None:
+            try:
+                await act(*arguments)
+            except* (*ENDED, RuntimeFailure, OSError) as failures:
+                logger.debug("background work ended reason=%s", failures.exceptions[0])
+
+        self.node.start_soon(guarded)
+
+    @property
+    def control(self) -> Control:
+        """Raises Unavailable when the leadership has gone since the call was let in."""
+        control = self.node.control
+        if control is None and self.known is not None:  # a read that memory cannot answer
+            raise Unavailable(f"The swarm does not have a leader; {self.node.status.error}")
+        if control is None:
+            raise Unavailable("this node does not lead the swarm now; try again in a moment")
+        return control.asked_by(self.request.headers.get(REQUEST_HEADER, ""))
+
+    @property
+    def view(self) -> View:
+        """What the caller may know of the cluster."""
+        if self.known is not None:
+            return self.known
+        view, peer = self.control.view, self.request.peer
+        return view.for_node(peer.node) if self.masked and peer is not None else view
+
+
+Handler: TypeAlias = Callable[[Call], Awaitable[Answer]]
+
+
+class OnAnyManager:
+    """A handler that the asked manager runs itself, so that its stream outlives the leader.
+
+    The call goes to the leader only if this manager cannot catch up, or *handler* raises NotFound.
+    """
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+
+    async def __call__(self, call: Call) -> Answer:
+        return await self._handler(call)
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    method: str
+    pattern: str
+    handler: Handler
+    right: Right

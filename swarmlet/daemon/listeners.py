@@ -1,0 +1,107 @@
+"""Listens on the node's one port, for TCP and UDP: both are open, or neither is."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import math
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+
+import trio
+
+from swarmlet.streams.addresses import is_loopback
+from swarmlet.transport import open_listeners
+from swarmlet.util.records import dataclass
+
+logger = logging.getLogger(__name__)
+
+EVERY_ADDRESS = "0.0.0.0"
+#: Seconds between two tries to listen, and between two looks at the address on the detour.
+LISTEN_RETRY = 1.0
+#: A node is told its address on the detour before the host has it: by so many seconds at most.
+DETOUR_SECONDS = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class NodeListeners:
+    listeners: list[trio.SocketListener]
+    datagrams: trio.socket.SocketType
+
+    def close(self) -> None:
+        self.datagrams.close()
+        for listener in self.listeners:
+            listener.socket.close()
+
+
+async def open_doors(host: str, port: int, *, ipv6: bool = False) -> NodeListeners:
+    """Open them at *host*, 0.0.0.0 for every address. With *ipv6* other nodes use that.
+
+    Raises OSError, with what to do if another program has the port.
+    """
+    listeners = await open_listeners("" if host == EVERY_ADDRESS else host, port)
+    if ipv6 and host == EVERY_ADDRESS:
+        host = "::"
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    doors = NodeListeners(listeners, trio.socket.socket(family, socket.SOCK_DGRAM))
+    try:
+        await _bind(doors.datagrams, host, port)
+    except OSError:
+        doors.close()
+        raise
+    return doors
+
+
+async def open_when_possible(
+    host: str, port: int, *, ipv6: bool = False, quiet_seconds: float = 0.0
+) -> NodeListeners:
+    """As open_doors(), but wait for the address to come and the port to be free."""
+    complains_at = trio.current_time() + quiet_seconds
+    while True:
+        try:
+            doors = await open_doors(host, port, ipv6=ipv6)
+        except OSError as exc:
+            if trio.current_time() >= complains_at:
+                logger.warning("not listening, tried again every second reason=%s", exc)
+                complains_at = math.inf
+            await trio.sleep(LISTEN_RETRY)
+        else:
+            logger.info("listening address=%s port=%d", host, port)
+            return doors
+
+
+async def follow_detour(
+    host: str,
+    port: int,
+    address: Callable[[], str],
+    serve: Callable[[NodeListeners], Awaitable[None]],
+) -> None:
+    """Have a node that listens at *host* also *serve* its *address* on the detour, if it has one.
+
+    Behind a router, others reach it only there. One that listens at loopback wants no callers.
+    """
+
+    async def serve_at(own: str) -> None:
+        with closing(await open_when_possible(own, port, quiet_seconds=DETOUR_SECONDS)) as doors:
+            await serve(doors)
+
+    if host == EVERY_ADDRESS or is_loopback(host):
+        return
+    while True:
+        async with trio.open_nursery() as nursery:
+            if own := address():
+                nursery.start_soon(serve_at, own)
+            while address() == own:  # noqa: ASYNC110 (as the host's own address is followed)
+                await trio.sleep(LISTEN_RETRY)
+            nursery.cancel_scope.cancel()
+
+
+async def _bind(datagrams: trio.socket.SocketType, host: str, port: int) -> None:
+    try:
+        await datagrams.bind((host, port))
+    except OSError as exc:
+        if exc.errno == errno.EADDRINUSE:
+            text = f"UDP port {port} is in use by another program: stop it, or listen elsewhere"
+            raise OSError(exc.errno, f"{text} (--listen)") from exc
+        raise
