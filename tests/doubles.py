@@ -28,7 +28,7 @@ from swarmlet.runtime.failures import NoSuchContainer
 from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.spec import ContainerSpec, Process, Resources
 from swarmlet.runtime.state import ContainerState, ExitStatus, Status
-from swarmlet.util.waiting import FairTurns
+from swarmlet.util.waiting import FairSemaphore
 
 
 class Stream(trio.abc.ReceiveStream):
@@ -163,7 +163,7 @@ class Network:
 
     def __init__(self) -> None:
         self.attached: set[str] = set()
-        self.turns = FairTurns(1)
+        self.turns = FairSemaphore(1)
 
     async def attach(self, sandbox: str, namespace: int | None = None) -> str:
         await trio.lowlevel.checkpoint()

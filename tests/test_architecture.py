@@ -192,7 +192,7 @@ NOT_IN_EVERY_PYTHON = re.compile(
 
 def test_the_source_runs_on_the_pythons_of_uv_and_conda() -> None:
     users = [name for name, text in OURS.items() if NOT_IN_EVERY_PYTHON.search(text)]
-    assert users == ["swarmlet/files/memory.py"]  # which looks first
+    assert users == ["swarmlet/files/memfd.py"]  # which looks first
 
 
 def test_pytest_passes_over_no_folder_of_tests(pytestconfig: pytest.Config) -> None:

@@ -23,7 +23,7 @@ from swarmlet.model.localvolumes import MARKS_MAX, RAN_AFTER, REPLICAS_MAX, Repl
 from swarmlet.util.codec import BadMessage, unpack_untrusted
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -69,7 +69,7 @@ class Replicas:
         self._kept = {kept.replica.key: kept for kept in found.kept}  # the latest last
         self._running: dict[TaskId, _Trial | None] = {}
         self._data: dict[TaskId, Set[str]] = {}
-        self._bell = Bell()
+        self._bell = Notifier()
 
     @property
     def told(self) -> tuple[Replica, ...]:

@@ -41,7 +41,7 @@ from swarmlet.runtime.rootfs import upper_of
 from swarmlet.runtime.state import ContainerState, KeptFiles, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -97,7 +97,7 @@ def _free_at(folder: Path) -> Room:
 class Keeper:
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
-        self._added = Bell()
+        self._added = Notifier()
 
     async def keep(self, state: ContainerState) -> None:
         """Clear an ended container away but for its log and, if there is room, its files."""

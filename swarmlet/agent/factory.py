@@ -35,7 +35,7 @@ from swarmlet.network.host import check_protocols
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.unusable import UnusableTemplate
-from swarmlet.util.waiting import FairTurns
+from swarmlet.util.waiting import FairSemaphore
 
 logger = logging.getLogger(__name__)
 
@@ -63,8 +63,8 @@ class ContainerFactory:
         self._choosing = trio.Lock()
         self._renaming = trio.Lock()
         # One thread: with many, the loop would wait for Python's lock behind each of them.
-        self._templating = FairTurns(1)
-        self._turns = FairTurns(MAKING_AT_ONCE)
+        self._templating = FairSemaphore(1)
+        self._turns = FairSemaphore(MAKING_AT_ONCE)
         self._chosen: dict[str, tuple[str, ...]] = {}  # devices, by containers in the making
 
     async def fill_in(self, task: TaskAssignment) -> TaskAssignment:

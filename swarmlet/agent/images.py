@@ -29,6 +29,7 @@ from swarmlet.images.errors import (
     NoPlatform,
     advice_for_services,
 )
+from swarmlet.images.peers import fetch_named
 from swarmlet.images.reference import Digest, parse_reference
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import (
@@ -38,12 +39,11 @@ from swarmlet.images.transfer import (
     Take,
     wait_for_file,
 )
-from swarmlet.images.whole import fetch_named
 from swarmlet.model import NodeId
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell, Turns
+from swarmlet.util.waiting import Notifier, Turns
 
 if TYPE_CHECKING:
     from swarmlet.transport import FrameStream
@@ -267,7 +267,7 @@ class Images:
         self._tried: dict[str, set[NodeId]] = {}
         #: by the digests that a registry is being asked for
         self._asking: dict[str, trio.CancelScope] = {}
-        self._assigned = Bell()
+        self._assigned = Notifier()
 
     def assign(self, assignment: Assignment) -> None:
         """Other nodes may have images now: a node that has one is better than its registry."""

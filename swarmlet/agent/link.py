@@ -49,7 +49,7 @@ from swarmlet.model.localvolumes import Replica, ReplicaNews
 from swarmlet.transport import EndOfStream, FrameStream, Peer
 from swarmlet.util.boundary import UNMARKED, Boundary
 from swarmlet.util.codec import BadMessage, pack
-from swarmlet.util.waiting import Bell, leaf_of, wait_any
+from swarmlet.util.waiting import Notifier, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -205,11 +205,11 @@ class Link:
         self._boundary = boundary
         self._life = secrets.randbits(63)
         self._pending: dict[TaskId, Observation] = {}
-        self._news = Bell()
-        self._dial_now = Bell()
-        self._moved = Bell()
+        self._news = Notifier()
+        self._dial_now = Notifier()
+        self._moved = Notifier()
         self._silent: Collection[NodeId] = ()
-        self._fell_silent = Bell()
+        self._fell_silent = Notifier()
         self._found: Opened | None = None  # a session that is open, and not yet taken up
         self._stream: FrameStream | None = None
         self._hint: ManagerView | None = None
@@ -223,7 +223,7 @@ class Link:
         self._has_parted = False
         self.last_error = ""
         self._refusals: dict[str, str] = {}  # by managers that answer, and know no leader
-        self._changed = Bell()
+        self._changed = Notifier()
 
     async def wait_connected(self) -> None:
         """Return once a session is open."""

@@ -37,7 +37,7 @@ from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.unusable import UnusableTemplate
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class Sidecars:
         self._boundary = boundary
         self._why = why
         self._tell = tell
-        self._probed = Bell()  # the gate of some companion has changed
+        self._probed = Notifier()  # the gate of some companion has changed
 
     async def begin(
         self, entry: LocalTask, task: TaskAssignment, tell: Callable[[str], None]

@@ -18,7 +18,7 @@ from swarmlet.engine.records import ContainerConfig
 from swarmlet.model import Desired, End, Observation, TaskId, TaskState
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import ContainerState
-from swarmlet.util.waiting import Bell, wait_in_crowd
+from swarmlet.util.waiting import Notifier, wait_in_crowd
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class LocalTask:
     task: TaskAssignment | None
     progress: Progress = field(default_factory=Progress)
     reached: TaskState = TaskState.ACCEPTED
-    bell: Bell = field(default_factory=Bell)
+    bell: Notifier = field(default_factory=Notifier)
     interrupt: trio.CancelScope | None = None
     image: UnpackedImage | None = None
     refused: Resources | None = None  # limits that the kernel would not change to

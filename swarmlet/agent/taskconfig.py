@@ -31,8 +31,7 @@ from swarmlet.engine.records import (
     MountPoint,
 )
 from swarmlet.engine.volumes.options import check_driver, read_options
-from swarmlet.fields.paths import plain_path
-from swarmlet.fields.users import split_user
+from swarmlet.fields.values import plain_path, split_user
 from swarmlet.images.config import ImageConfig
 from swarmlet.model import (
     HOST_NETWORK,

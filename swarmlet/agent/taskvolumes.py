@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.agent.replicavolumes import name_of
 from swarmlet.cluster.session import TaskAssignment
-from swarmlet.docker.sockets import is_docker_socket
+from swarmlet.docker.wellknown import is_docker_socket
 from swarmlet.engine.errors import LocalError
 from swarmlet.engine.files.rootfs import PATH_DIRECTORY, Stored, look, open_in, real_path
 from swarmlet.engine.records import MountKind, MountPoint

@@ -15,9 +15,8 @@ from itertools import chain
 from typing import Any
 
 from swarmlet.cluster.session import PayloadView, TaskAssignment
-from swarmlet.docker.template import Budget, Template, TemplateError
-from swarmlet.docker.templatefunctions import FUNCTIONS, join
-from swarmlet.docker.templatetree import Functions
+from swarmlet.docker.template import FUNCTIONS, Budget, Template, TemplateError, join
+from swarmlet.docker.templateparser import Functions
 from swarmlet.model import TEMPLATED, ContainerTemplate, Mount, TaskTemplate
 from swarmlet.model.secretenv import PLACEHOLDER
 from swarmlet.model.validation import path_of

@@ -79,7 +79,7 @@ from swarmlet.runtime.supervisor import HANGS_AFTER, Supervisor
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
-from swarmlet.util.waiting import Bell, FairTurns, leaf_of, wait_any
+from swarmlet.util.waiting import FairSemaphore, Notifier, leaf_of, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -266,8 +266,8 @@ class StopQueue:
     def __init__(self, network: HostNetwork) -> None:
         self._network = network
         # Apart, so that ends are reported close together: each report costs a new assignment.
-        self._stopping, self._tidying = FairTurns(ENDING_AT_ONCE), FairTurns(ENDING_AT_ONCE)
-        self._parting = FairTurns(PARTING_AT_ONCE)
+        self._stopping, self._tidying = FairSemaphore(ENDING_AT_ONCE), FairSemaphore(ENDING_AT_ONCE)
+        self._parting = FairSemaphore(PARTING_AT_ONCE)
 
     async def stop(self, service: str, work: Work) -> None:
         await self._stopping.begin(service, work, STOPPING_TURN)
@@ -549,9 +549,9 @@ class Worker:
             reach=self._reach,
         )
         self._entries: dict[TaskId, LocalTask] = {}
-        self._cleared = Bell()
-        self._assigned = Bell()
-        self._ended = Bell()
+        self._cleared = Notifier()
+        self._assigned = Notifier()
+        self._ended = Notifier()
         self._endings = StopQueue(network)
         self._stopping = TaskStopper(
             supervisor=supervisor,

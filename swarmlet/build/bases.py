@@ -1,4 +1,4 @@
-"""The images and folders that a Dockerfile names and does not make: FROM, COPY --from, mounts.
+"""Resolves the images and named contexts that a Dockerfile refers to: FROM, COPY --from, mounts.
 
 Trio. A name is an image of this node or of a registry, for the platform of its stage, or what the
 user has given with `--build-context NAME=…`: another image, an OCI layout, or a folder.
@@ -6,25 +6,29 @@ user has given with `--build-context NAME=…`: another image, an OCI layout, or
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, Sequence
 from contextlib import suppress
+from difflib import get_close_matches
+from functools import partial
 from pathlib import Path
 
 import trio
 
-from swarmlet.build import work
+from swarmlet.build import fileops
 from swarmlet.build.copying import Transfer
+from swarmlet.build.environment import BuildEnvironment
 from swarmlet.build.errors import BuildError
-from swarmlet.build.plan import SCRATCH
-from swarmlet.build.site import Site
+from swarmlet.build.instructions import origins_of
+from swarmlet.build.parser import Instruction
+from swarmlet.build.plan import SCRATCH, Plan, Stage
 from swarmlet.engine.files.rootfs import Folder, Stored
 from swarmlet.engine.host import is_emulated
 from swarmlet.images.builds import draft_of
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BadReference, BlobNotFound, ImageError, ImageNotFound, NoPlatform
 from swarmlet.images.manifest import Platform, rank
+from swarmlet.images.peers import complete_image, find_image
 from swarmlet.images.reference import NO_REGISTRY, is_digest, parse_reference
-from swarmlet.images.whole import complete_image, find_image
 
 IMAGE, LAYOUT, LOCAL = "docker-image://", "oci-layout://", "local:"
 
@@ -32,7 +36,7 @@ IMAGE, LAYOUT, LOCAL = "docker-image://", "oci-layout://", "local:"
 class Bases:
     """One a build, for all of its platforms. What it finds is held until the build's end."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: BuildEnvironment) -> None:
         self._site = site
         self._images = site.images
         self._request = site.request
@@ -155,14 +159,14 @@ class Bases:
         place.chmod(0o755)
         if not link.startswith(LOCAL):
             whole = await self._request.with_token(link)
-            if await self._site.hands.call(work.fetch_context, whole, str(place)) is not None:
+            if await self._site.hands.call(fileops.fetch_context, whole, str(place)) is not None:
                 raise BuildError(f"--build-context {name}={link}: it is neither a tar nor in Git")
         elif self._request.ask_folder is None:
-            await self._site.hands.call(work.copy_context, link.removeprefix(LOCAL), str(place))
+            await self._site.hands.call(fileops.copy_context, link.removeprefix(LOCAL), str(place))
         else:
             archive = place.with_suffix(".tar")
             await _write(archive, self._request.ask_folder(link.removeprefix(LOCAL)))
-            await self._site.hands.call(work.open_archive, str(archive), str(place))
+            await self._site.hands.call(fileops.open_archive, str(archive), str(place))
         return place
 
     async def _pack(self, folder: Path, platform: Platform) -> ImageRecord:
@@ -174,7 +178,7 @@ class Bases:
             path.mkdir(exist_ok=True)
         disk = Stored(layers=(str(empty),), place=str(place), upper=f"{place}.upper")
         all_of_it = Transfer(origin=Folder(str(folder)), sources=(".",), target="/")
-        packed = await self._site.hands.call(work.copy, (all_of_it,), disk, file, None)
+        packed = await self._site.hands.call(fileops.copy, (all_of_it,), disk, file, None)
         if packed is None:
             return draft_of((), (), platform.architecture)
         self._site.hold(packed.layer.digest)
@@ -206,3 +210,49 @@ def can_run(host: Platform, platform: Platform) -> bool:
     if rank(host, platform) is not None:
         return True
     return platform.os == host.os and is_emulated(platform.architecture)
+
+
+# Finding the images that stages name, and saying at which line one is missing. Trio.
+
+
+async def resolve_bases(bases: Bases, plan: Plan, stages: Sequence[Stage]) -> None:
+    wanted: dict[tuple[str, Platform, bool], tuple[Stage, Instruction]] = {}
+    for stage in stages:
+        if stage.image and stage.image != SCRATCH:
+            key = (stage.image, stage.platform, True)
+            wanted.setdefault(key, (stage, stage.source.source))
+        for instruction in stage.instructions:
+            for origin in origins_of(instruction):
+                if origin != SCRATCH and plan.find(origin, stage.number) is None:
+                    key = (origin, plan.platform, False)
+                    wanted.setdefault(key, (stage, instruction))
+    async with trio.open_nursery() as nursery:
+        for (name, platform, is_base), (stage, asking) in wanted.items():
+            if is_base or (name, platform, True) not in wanted:
+                find = partial(resolve_base, bases, plan, name, stage, asking, is_base=is_base)
+                nursery.start_soon(find)
+
+
+async def resolve_base(
+    bases: Bases,
+    plan: Plan,
+    name: str,
+    stage: Stage,
+    asking: Instruction | None = None,
+    *,
+    is_base: bool = False,
+) -> None:
+    """*asking*: the instruction that names it, if that is not the one of *stage*."""
+    # As in Docker, `--from=IMAGE` is for the result, also in a stage for another platform.
+    platform = stage.platform if is_base else plan.platform
+    try:
+        await bases.find(name, platform, is_base=is_base)
+    except ImageError as error:
+        source = asking or stage.source.source
+        text = str(error) if name in str(error) else f"{name}: {error}"
+        stages = [one.name for one in plan.stages[: stage.number] if one.name]
+        if name.lower() in (one.name for one in plan.stages[stage.number + 1 :]):
+            text += f"; if you mean the stage {name}, move it above this one"
+        elif near := get_close_matches(name.lower(), stages, n=1):
+            text += f"; or did you mean the stage {near[0]}?"
+        raise source.fail(text, source.place_of(name)) from error

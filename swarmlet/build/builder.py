@@ -25,21 +25,20 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from swarmlet.build import work
+from swarmlet.build import fileops as work
 from swarmlet.build.bases import Bases
 from swarmlet.build.contexts import Contexts
+from swarmlet.build.environment import BuildEnvironment
 from swarmlet.build.errors import DockerfileError, excerpt
-from swarmlet.build.events import Event, Noted, Tell
-from swarmlet.build.hands import Hands, Lender, StartSoon
-from swarmlet.build.hints import check
-from swarmlet.build.mounting import Caches
+from swarmlet.build.lint import check
+from swarmlet.build.mounts import Caches
+from swarmlet.build.parser import read_dockerfile
 from swarmlet.build.plan import KEEP_GIT, make_plan
-from swarmlet.build.pruning import CACHES, CONTEXTS, STEPS, Pruning
-from swarmlet.build.reading import read_dockerfile
+from swarmlet.build.progress import Event, Noted, Tell
 from swarmlet.build.request import BuildRequest
-from swarmlet.build.site import Site
 from swarmlet.build.solver import Solver
-from swarmlet.build.usage import FOLDER, Usage, folder_of, measure
+from swarmlet.build.usage import CACHES, CONTEXTS, FOLDER, STEPS, Pruning, Usage, folder_of, measure
+from swarmlet.build.worker import FileWorker, StartSoon, WorkerPool
 from swarmlet.engine.engine import Engine
 from swarmlet.files.trees import remove_tree, size_of
 from swarmlet.images.builds import AGE_MAX
@@ -49,7 +48,7 @@ from swarmlet.images.store import ImageStore
 from swarmlet.util.waiting import Turns, leaf_of, run_long
 
 if TYPE_CHECKING:
-    from swarmlet.build.kit.control import Control
+    from swarmlet.build.buildkit.control import Control
 
 logger = logging.getLogger(__name__)
 
@@ -75,7 +74,7 @@ class Builder:
         self._sweeping = threading.Lock()
         self._cleaning = trio.Lock()
         self._start_soon = start_soon
-        self._lender = Lender(start_soon)
+        self._lender = WorkerPool(start_soon)
 
     @property
     def host_gateway(self) -> str:
@@ -85,7 +84,7 @@ class Builder:
     @cached_property
     def kit(self) -> Control:
         """BuildKit's protocol. Raises ImportError without the packages of the extra `build`."""
-        from swarmlet.build.kit.control import Control
+        from swarmlet.build.buildkit.control import Control
 
         return Control(self, self._images)
 
@@ -240,7 +239,7 @@ class Builder:
         request: BuildRequest,
         data: bytes,
         tell: Tell,
-        hands: Hands,
+        hands: FileWorker,
         folder: Path,
         begun: list[Path],
     ) -> ImageRecord:
@@ -251,7 +250,7 @@ class Builder:
         async with AsyncExitStack() as stack:
             hold = stack.enter_context(self._images.holding())
             stack.enter_context(self._images.builds.sparing())
-            site = Site(
+            site = BuildEnvironment(
                 images=self._images,
                 hands=hands,
                 hold=hold,
@@ -274,13 +273,13 @@ class Builder:
                 for platform in platforms
             ]
             if request.question:
-                from swarmlet.build.questions import Answered, answer
+                from swarmlet.build.subrequests import Answered, answer
 
                 raise Answered(answer(request.question, dockerfile, plans[0]))
             check(dockerfile)
             offers = None
             if request.cache_from or request.cache_to:
-                from swarmlet.build.caching import open_caches, write_caches
+                from swarmlet.build.remotecache import open_caches, write_caches
 
                 offers = await stack.enter_async_context(open_caches(site))
             made, recipes, first = [], [], 1

@@ -6,7 +6,7 @@ a change, and is told which of them to send.
     build/contexts/KEY/files      the context of a folder's last build
     build/contexts/KEY/listing    what the client said of it: path, NUL, attributes, NUL, …
     build/contexts/KEY/seal       a digest of the listing and of the boot that wrote it
-    build/contexts/KEY/digests    what its files hold, so that they are read once (work.py)
+    build/contexts/KEY/digests    what its files hold, so that they are read once (fileops.py)
     build/contexts/new-TOKEN/     the same while a build has it, or is about to
 
 KEY is a digest of the folder's name, its bytes and the token of its last build. Builds of one
@@ -29,7 +29,7 @@ from pathlib import Path
 
 from swarmlet.build.errors import BuildError
 from swarmlet.engine.files.rootfs import PATH_DIRECTORY, parent_of
-from swarmlet.files.boots import boot_id
+from swarmlet.files.bootid import boot_id
 from swarmlet.files.trees import remove_tree, size_of
 
 #: Contexts that are kept, those built last, and their bytes together.

@@ -38,7 +38,7 @@ from swarmlet.engine.files.rootfs import (
 from swarmlet.engine.files.tarin import extract_for_build
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
-from swarmlet.images.placing import keeps_xattr
+from swarmlet.images.extract import keeps_xattr
 from swarmlet.images.tarstream import BLOCK, DEPTH_MAX, Blocks, parse_header
 from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass

@@ -13,12 +13,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import field, replace
 
 from swarmlet.build.instructions import Copy, Run, read_copy, read_run
+from swarmlet.build.parser import Instruction, read_instructions
 from swarmlet.build.plan import EPOCH, PROXIES, Plan, Stage, read_arguments
-from swarmlet.build.reading import Instruction, read_instructions
 from swarmlet.images.changes import SHELL, apply_change, said_by, variables_of
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import BadChange
-from swarmlet.images.words import Budget, Words
+from swarmlet.images.shellwords import Budget, Words
 from swarmlet.util.records import dataclass
 
 #: Words that a chain of ONBUILD could go on with for ever.

@@ -13,11 +13,11 @@ from dataclasses import replace
 
 from swarmlet.build.errors import DockerfileError
 from swarmlet.build.modes import is_mode
-from swarmlet.build.reading import Flag, Heredoc, Instruction
-from swarmlet.docker.sizes import parse_size
+from swarmlet.build.parser import Flag, Heredoc, Instruction
+from swarmlet.docker.units import parse_size
 from swarmlet.images.changes import json_list
 from swarmlet.images.errors import BadChange
-from swarmlet.images.words import Words
+from swarmlet.images.shellwords import Words
 from swarmlet.model.devices import ALL, REQUEST
 from swarmlet.util.records import dataclass
 

@@ -10,10 +10,10 @@ from dataclasses import replace
 
 from swarmlet.build.errors import BuildError, DockerfileError
 from swarmlet.build.instructions import From, origins_of, read_from
-from swarmlet.build.reading import Dockerfile, Instruction
+from swarmlet.build.parser import Dockerfile, Instruction
 from swarmlet.images.errors import BadChange
 from swarmlet.images.manifest import Platform, plain_platform, read_platform
-from swarmlet.images.words import Words
+from swarmlet.images.shellwords import Words
 from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 

@@ -1,4 +1,4 @@
-"""The build's own process: does what hands.py asks for, each call in a thread.
+"""The build's own process: does what worker.py asks for, each call in a thread.
 
 Sync; without Trio, so that it is there soon. Work on files holds Python's lock, and the daemon has
 containers and a cluster to look after meanwhile. It ends with a build that fails, when no next
@@ -16,7 +16,7 @@ from contextlib import suppress
 from typing import IO, Any
 
 from swarmlet import VERSION
-from swarmlet.build import work
+from swarmlet.build import fileops
 from swarmlet.build.errors import BuildError
 from swarmlet.files.durable import is_disk_full
 from swarmlet.images.errors import ImageError, NoSpace
@@ -48,7 +48,7 @@ def _answer(target: IO[bytes], writing: threading.Lock, serial: int, data: bytes
     failure: Exception | None = None
     try:
         name, arguments = pickle.loads(data)
-        result = getattr(work, name)(*arguments)
+        result = getattr(fileops, name)(*arguments)
     except (BuildError, ImageError) as error:
         failure = error
     except OSError as error:

@@ -13,7 +13,7 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from swarmlet.files.fetching import Dial
-from swarmlet.files.keys import default_context
+from swarmlet.files.tlskeys import default_context
 from swarmlet.images import socks
 from swarmlet.images.proxies import Proxy, find_proxy
 

@@ -13,9 +13,9 @@ from urllib.parse import quote
 from swarmlet.build.downloads import GIT_SECRETS, is_repository
 from swarmlet.build.errors import DOCKERFILE, BuildError
 from swarmlet.engine.records import Limits
+from swarmlet.images.builds import Claim, no_claim
 from swarmlet.images.manifest import Descriptor, Platform
 from swarmlet.images.reference import Digest, Reference
-from swarmlet.images.results import Claim, no_claim
 from swarmlet.images.transfer import BlobSource
 from swarmlet.model import Ulimit
 from swarmlet.util.records import dataclass
@@ -49,7 +49,7 @@ class Store(BlobSource, Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CachePlace:
-    """Where a cache is read from, or written to (caching.py).
+    """Where a cache is read from, or written to (remotecache.py).
 
     Attributes:
         name: The image that it is, or is in. "" with no *folder* either: the image that is built.
@@ -120,7 +120,7 @@ class BuildRequest:
         platforms: For which the image is; without one for this host's.
         contexts: By the names that a Dockerfile has for them, see bases.py.
         annotations, index_annotations: Of each manifest, and of the index for several platforms.
-        question: What to answer about the Dockerfile, and build nothing (questions.py).
+        question: What to answer about the Dockerfile, and build nothing (subrequests.py).
         no_cache_of: Stages whose steps are all done again; with *no_cache* those of every stage.
         network: Of commands that do not choose one.
         hosts: "name:address" for commands.
@@ -206,6 +206,6 @@ class BuildRequest:
         """Return the OCI layout *folder*, of an image or of a cache that need not be there yet."""
         if self.ask_store is not None:
             return self.ask_store(f"oci:{folder}" if is_image else f"local:{folder}")
-        from swarmlet.build.layouts import FolderStore
+        from swarmlet.build.ocilayout import FolderStore
 
         return FolderStore(folder)

@@ -1,7 +1,7 @@
 """Doing what a plan asks for: stages side by side, each step once.
 
-A Trio shell around plan.py and evaluation.py. Files are the hands' matter (hands.py), commands the
-engine's (running.py), and layers the image store's. A step's key is made of all that it depends on:
+A Trio shell around plan.py and evaluation.py. Files are the hands' matter (worker.py), commands the
+engine's (run.py), and layers the image store's. A step's key is made of all that it depends on:
 the layers and commands below it, its own words, and the content of the files that it takes. A step
 with a known key is not run again.
 """
@@ -20,40 +20,37 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from swarmlet.build import work
-from swarmlet.build.bases import Bases, can_run
-from swarmlet.build.cacheform import INLINE, write_inline
+from swarmlet.build import fileops
+from swarmlet.build.bases import Bases, can_run, resolve_base, resolve_bases
+from swarmlet.build.cacheconfig import INLINE, write_inline
+from swarmlet.build.cachekeys import Recipes
 from swarmlet.build.copying import Transfer
-from swarmlet.build.devices import with_devices
 from swarmlet.build.downloads import is_link
+from swarmlet.build.environment import BuildEnvironment
 from swarmlet.build.errors import BuildError
 from swarmlet.build.evaluation import Evaluated, Folder, Step, epoch_of, evaluate
-from swarmlet.build.events import Began, Ended, Planned, Said, Vertex
-from swarmlet.build.finding import find_image, find_images
-from swarmlet.build.hands import Hands
 from swarmlet.build.instructions import Copy, Run
-from swarmlet.build.mounting import Caches, Mounter
+from swarmlet.build.mounts import Caches, Mounter
 from swarmlet.build.plan import SCRATCH, Plan, Stage
-from swarmlet.build.recipes import Recipes
+from swarmlet.build.progress import Began, Ended, Planned, Said, Vertex
 from swarmlet.build.request import EMPTY_WARNING, HOST_NETWORK, HOST_WARNING, INSECURE, BuildRequest
-from swarmlet.build.running import USUAL_HOSTNAME, command, config_of, placed
-from swarmlet.build.site import Site
+from swarmlet.build.run import USUAL_HOSTNAME, command, config_of, placed, with_devices
 from swarmlet.build.snapshot import Snapshot, snapshot_of
+from swarmlet.build.worker import FileWorker
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.files.rootfs import Folder as FolderView
 from swarmlet.engine.files.rootfs import Stored
 from swarmlet.engine.spec import DEFAULT_PATH
-from swarmlet.images.builds import Done, chain_of
+from swarmlet.images.builds import Done, chain_of, no_claim
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import ImageConfig, encode_config
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import Descriptor, Platform, plain_platform
-from swarmlet.images.results import no_claim
-from swarmlet.images.words import Budget
+from swarmlet.images.shellwords import Budget
 from swarmlet.util.waiting import Turns
 
 if TYPE_CHECKING:
-    from swarmlet.build.caching import Offers
+    from swarmlet.build.remotecache import Offers
 
 #: Part of every key: raise it when steps come to mean something else.
 VERSION = 5
@@ -66,7 +63,7 @@ class Solver:
 
     def __init__(
         self,
-        site: Site,
+        site: BuildEnvironment,
         plan: Plan,
         *,
         engine: Engine,
@@ -109,7 +106,7 @@ class Solver:
         """Raises BuildError, ImageError."""
         # The trigger of a base may take from a stage that was not needed so far.
         while new := [one for one in self._plan.needed if one.number not in self._evaluated]:
-            await find_images(self._bases, self._plan, new)
+            await resolve_bases(self._bases, self._plan, new)
             for stage in new:
                 await self._evaluate(stage)
         await self._show_plan()
@@ -239,7 +236,7 @@ class Solver:
             await self._site.note(warning)
         await self._tell(Planned(tuple(vertices)))
 
-    # What is known (recipes.py).
+    # What is known (cachekeys.py).
 
     def start_of(self, stage: Stage) -> Snapshot:
         if stage.image == SCRATCH:
@@ -285,7 +282,7 @@ class Solver:
             return self.recipes.of_whole(found.number)
         if name == SCRATCH:
             return SCRATCH
-        await find_image(self._bases, self._plan, name, stage)
+        await resolve_base(self._bases, self._plan, name, stage)
         if (folder := self._bases.folder(name)) is not None:
             whole = Transfer(origin=FolderView(str(folder)), sources=(".",), target="/")
             return await self.digest((whole,))
@@ -368,7 +365,7 @@ class Solver:
             disk = await stack.enter_async_context(self.disk(snapshot))
             file = self._site.new_layer()
             words = (disk, path, step.config.user, str(file), self._latest)
-            packed = await self._hands.call(work.make_folder, *words)
+            packed = await self._hands.call(fileops.make_folder, *words)
             return await self._keep(key, snapshot, packed), False
 
     async def _copy(
@@ -384,7 +381,7 @@ class Solver:
                 return done, True
             disk = await stack.enter_async_context(self.disk(base))
             file = self._site.new_layer()
-            packed = await self._hands.call(work.copy, transfers, disk, str(file), self._latest)
+            packed = await self._hands.call(fileops.copy, transfers, disk, str(file), self._latest)
             if packed is not None and copy.link:
                 packed = replace(packed, tree="")  # where it is unpacked depends on what is below
             return await self._keep(key, base, packed), False
@@ -417,12 +414,12 @@ class Solver:
             texts = {doc.name: doc.content for doc in copy.heredocs}
             how = (copy.target, copy.checksum, copy.keep_git_dir)
             whole = [await self._request.with_token(link) for link in links]
-            names = await self._hands.call(work.bring, str(made), texts, whole, *how)
+            names = await self._hands.call(fileops.bring, str(made), texts, whole, *how)
             unpacks = copy.unpack is True and bool(links)
             inline = replace(plain, origin=FolderView(str(made)), sources=names, unpack=unpacks)
             found.append(replace(inline, is_one_of_many=many, names_owners=False))
         if copy.checksum and not links:  # else it is theirs, and was checked as they came
-            await self._hands.call(work.verify, found, copy.checksum)
+            await self._hands.call(fileops.verify, found, copy.checksum)
         return tuple(found)
 
     async def _run(
@@ -458,7 +455,7 @@ class Solver:
                 places = tuple(point.target for point in mounted.points)
                 places += tuple(one.path for one in mounted.files)
                 packed = await self._hands.call(
-                    work.pack_run, disk, places, str(file), self._latest
+                    fileops.pack_run, disk, places, str(file), self._latest
                 )
                 # What it wrote is moved to the layers, before the container is removed.
                 return await self._keep(key, snapshot, packed), False
@@ -489,7 +486,7 @@ class Solver:
     async def digest(self, transfers: tuple[Transfer, ...]) -> str:
         """Return a digest of all that *transfers* bring."""
         if transfers not in self._digests:
-            self._digests[transfers] = await self._hands.call(work.digest, transfers)
+            self._digests[transfers] = await self._hands.call(fileops.digest, transfers)
         return self._digests[transfers]
 
     async def _take_turn(self, stage: Stage, key: str, stack: AsyncExitStack) -> Done | None:
@@ -509,7 +506,7 @@ class Solver:
             return None  # it was removed a moment ago
         return done
 
-    async def _keep(self, key: str, base: Snapshot, packed: work.Packed | None) -> Done:
+    async def _keep(self, key: str, base: Snapshot, packed: fileops.Packed | None) -> Done:
         if packed is None:
             done = Done(None, None, base.chain, self._moment())
         else:
@@ -530,7 +527,7 @@ class Solver:
         return self._folder / "context"
 
     @property
-    def hands(self) -> Hands:
+    def hands(self) -> FileWorker:
         return self._hands
 
     @property
@@ -563,7 +560,7 @@ class Solver:
         elif name == SCRATCH:
             snapshot = Snapshot()
         else:
-            await find_image(self._bases, self._plan, name, stage)
+            await resolve_base(self._bases, self._plan, name, stage)
             if (folder := self._bases.folder(name)) is not None:
                 yield FolderView(str(folder))
                 return

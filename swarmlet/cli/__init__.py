@@ -6,14 +6,14 @@ The life of a command
     declare.py   commands, options and arguments as data, in click's words
     main.py      click's side, made of the same data: for lines that are not plain, and so for all
                  that is wrong with one
-    helping.py   the texts of --help, made of the same data
+    help.py   the texts of --help, made of the same data
     app.py       the App that holds the client, and the boundary that turns every error into one
                  line: exit 2 for usage, 1 for the rest
-    running.py   what run, create and exec do
+    run.py   what run, create and exec do
     parsing.py   what users write in flags, as JSON of the API                        (pure)
     output.py    tables, --format, -q; swarmlet/docker/template.py has Go's templates
-    progress.py  when a service has converged, and the lines that tell                  (pure)
-    watching.py  polls and draws, redrawn on a terminal, plain lines in a pipe
+    convergence.py  when a service has converged, and the lines that tell                  (pure)
+    watch.py  polls and draws, redrawn on a terminal, plain lines in a pipe
 
 What always holds
     - Nothing is decided here: the daemon validates, and its words are shown as they are.

@@ -16,19 +16,19 @@ from swarmlet.cli.deploying import (
     look_around,
     survey,
 )
-from swarmlet.cli.payloads import read_content
+from swarmlet.cli.secret import read_content
 from swarmlet.cli.stackplan import CREATE, Change, named
-from swarmlet.stack.manifests import read_manifests
-from swarmlet.stack.naming import FIRST_NAME
-from swarmlet.stack.partial import with_kept
-from swarmlet.stack.payloads import CONFIG_MAP, FILE
-from swarmlet.stack.tree import Finding, Findings, Unreadable
-from swarmlet.stack.yamltext import read_documents
+from swarmlet.stack.document import Finding, Findings, Unreadable
+from swarmlet.stack.kubernetes.configmaps import CONFIG_MAP, FILE
+from swarmlet.stack.kubernetes.manifests import read_manifests
+from swarmlet.stack.kubernetes.partial import with_kept
+from swarmlet.stack.labels import FIRST_NAME
+from swarmlet.stack.yamlfile import read_documents
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from swarmlet.stack.compose import Stack
+    from swarmlet.stack.compose.translate import Stack
 
 KINDS = (".yaml", ".yml", ".json")
 OBJECTS = {"config": "ConfigMap", "secret": "Secret"}

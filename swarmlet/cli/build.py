@@ -14,16 +14,16 @@ from typing import IO, TYPE_CHECKING, Any
 
 from swarmlet.build.patterns import Ignored, dockerfile_names, ignore_files
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
-from swarmlet.cli.base import listed
-from swarmlet.cli.buildcontext import (
+from swarmlet.cli.build_context import (
     describe_files,
     find_files,
     read_ignored,
     send_file,
     send_folder,
 )
-from swarmlet.cli.buildlines import Tree, tell_failure
-from swarmlet.cli.buildoutput import Output, is_for_store, parse_output, write_outputs
+from swarmlet.cli.build_output import Output, is_for_store, parse_output, write_outputs
+from swarmlet.cli.build_progress import Tree, tell_failure
+from swarmlet.cli.common import listed
 from swarmlet.cli.declare import (
     Choice,
     Parsed,
@@ -37,8 +37,7 @@ from swarmlet.cli.declare import (
 )
 from swarmlet.cli.parsing import parse_extra_host, parse_pairs, parse_ulimit
 from swarmlet.cli.terminal import can_redraw
-from swarmlet.docker.sizes import parse_size
-from swarmlet.docker.switches import NO
+from swarmlet.docker.units import NO, parse_size
 from swarmlet.util.numerals import SHORT_ID
 
 if TYPE_CHECKING:
@@ -241,7 +240,7 @@ def build(app: App, context: str, dockerfile: str, **given: Any) -> None:
             return
         write_results(app, built, outputs, given)
         if given["push"]:
-            from swarmlet.cli.pulling import push
+            from swarmlet.cli.pull import push
 
             for name in given["names"]:
                 push(app, name, source=built["digest"], quiet=given["quiet"], out=progress)

@@ -6,7 +6,7 @@ import sys
 import time
 
 from swarmlet.cli.app import App, Misuse
-from swarmlet.cli.base import (
+from swarmlet.cli.common import (
     filter_option,
     filters_query,
     format_option,
@@ -166,7 +166,7 @@ def logs(
     swarmlet logs --follow --tail 20 web
     """
     from swarmlet.api.client import Refused
-    from swarmlet.cli.following import print_log
+    from swarmlet.cli.logstream import print_log
     from swarmlet.cli.service_logs import show_logs
 
     asked: dict[str, Any] = {"follow": follow, "tail": tail, "timestamps": timestamps, "part": part}
@@ -174,7 +174,7 @@ def logs(
     try:
         config = app.client.get(f"/containers/{container}/json")["Config"]
     except Refused as exc:
-        from swarmlet.cli.places import service_named
+        from swarmlet.cli.tasks import service_named
 
         if exc.status != 404 or (service := service_named(app, container)) is None:
             raise

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, emit, progress
-from swarmlet.cli.base import for_each
+from swarmlet.cli.common import for_each
 from swarmlet.cli.declare import Choice, Option, add_options
 from swarmlet.cli.dryrun import ask_leader, changed_network, faults_beside_services, shared_ports
 from swarmlet.cli.stackplan import (
@@ -32,13 +32,13 @@ from swarmlet.cli.stackplan import (
     stack_of,
 )
 from swarmlet.cli.stackvolumes import with_existing_volumes
-from swarmlet.cli.watching import Watcher
-from swarmlet.docker.sockets import is_api_socket
+from swarmlet.cli.watch import Watcher
+from swarmlet.docker.wellknown import is_api_socket
 from swarmlet.fields.errors import SpecError
-from swarmlet.stack.companions import all_containers, mounts, references
-from swarmlet.stack.compose import Stack, in_order
-from swarmlet.stack.naming import first_name, is_same_image, latest, next_name, tagged
-from swarmlet.stack.payloads import Earlier, read_earlier
+from swarmlet.stack.compose.translate import Stack, in_order
+from swarmlet.stack.kubernetes.configmaps import Earlier, read_earlier
+from swarmlet.stack.labels import first_name, is_same_image, latest, next_name, tagged
+from swarmlet.stack.sidecars import all_containers, mounts, references
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
@@ -517,7 +517,7 @@ class Deployment:
         """
         headers = {}
         if self._options["with_registry_auth"]:
-            from swarmlet.cli.logins import auth_header
+            from swarmlet.cli.login import auth_header
 
             headers = auth_header(spec["TaskTemplate"]["ContainerSpec"]["Image"])
         resolve = self._options["resolve_image"]

@@ -11,7 +11,7 @@ from swarmlet.api.client import Refused
 from swarmlet.cli.app import App
 from swarmlet.cli.stackplan import CREATE, UPDATE, Change
 from swarmlet.model import CERTIFICATE
-from swarmlet.stack.compose import Stack
+from swarmlet.stack.compose.translate import Stack
 
 #: How a leader of the last release answers. The deployment then finds its faults as it goes.
 UNKNOWN_CALL = "page not found"

@@ -47,7 +47,7 @@ def run(words: list[str]) -> int:
     if rest in (["--version"], ["-v"]):
         return guard(lambda: emit(f"swarmlet {VERSION}"))
     if rest[0] == "__complete" and len(rest) > 1:
-        from swarmlet.cli.completing import propose
+        from swarmlet.cli.completion import propose
 
         return guard(lambda: propose(App(host), rest[1:]))
     name, place, taken = find(rest)
@@ -67,7 +67,7 @@ def _read_help(words: list[str]) -> str | None:
     name, place, taken = find(names)
     if taken != len(names) or (names and name not in GROUPS and not (is_asked and place)):
         return None
-    from swarmlet.cli import helping
+    from swarmlet.cli import help as helping
 
     if not names:
         return helping.root_help()

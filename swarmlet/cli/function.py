@@ -6,7 +6,7 @@ import os
 import sys
 
 from swarmlet.cli.app import App, Failure, emit
-from swarmlet.cli.base import for_each, format_option, quiet_option, read_password
+from swarmlet.cli.common import for_each, format_option, quiet_option, read_password
 from swarmlet.cli.declare import Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.parsing import parse_duration, parse_pair
@@ -79,7 +79,7 @@ def serve(
 
     swarmlet function serve --listen 10.0.0.5:8080 --password-file /etc/swarmlet/functions
     """
-    from swarmlet.addons.functions.serving import run
+    from swarmlet.addons.functions.gateway import run
 
     seconds = (parse_duration(timeout) if isinstance(timeout, str) else timeout) / 1e9
     password = _read_password(password_file)
@@ -112,7 +112,7 @@ def deploy(app: App, name: str, image: str, **options: Any) -> None:
     """
     target = "/system/functions"
     if image.endswith(".wasm"):
-        from swarmlet.cli.modules import image_of
+        from swarmlet.cli.wasm import image_of
 
         if (made := image_of(app, image)) != image:  # no registry knows it
             image, target = made, f"{target}?queryRegistry=false"
@@ -269,7 +269,7 @@ class _Gateway:
         from urllib.parse import urlsplit
 
         from swarmlet.files.fetching import FinalResponse
-        from swarmlet.files.keys import default_context
+        from swarmlet.files.tlskeys import default_context
 
         try:
             parts = urlsplit(self.url)

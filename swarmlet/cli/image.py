@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from swarmlet.cli.app import App, Misuse, emit, progress
-from swarmlet.cli.base import (
+from swarmlet.cli.common import (
     document_format_option,
     filter_option,
     filters_query,
@@ -109,7 +109,7 @@ def pull(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> Non
     swarmlet pull nginx:1.27
     swarmlet pull --platform linux/arm64 nginx:1.27
     """
-    from swarmlet.cli import pulling
+    from swarmlet.cli import pull as pulling
 
     if all_tags and ":" in name.rpartition("/")[2]:
         raise Misuse("tag can't be used with --all-tags/-a; name the repository alone")
@@ -130,7 +130,7 @@ def push(app: App, name: str, all_tags: bool, quiet: bool, platform: str) -> Non
 
     swarmlet push registry.local:5000/shop:1
     """
-    from swarmlet.cli import pulling
+    from swarmlet.cli import pull as pulling
 
     if "@" in name:
         raise Misuse("cannot push a digest reference; name a tag")
@@ -293,7 +293,7 @@ def inspect(app: App, images: tuple[str, ...], format_: str, remote: bool, platf
     swarmlet image inspect --format '{{.Architecture}}' nginx
     swarmlet image inspect --remote --format '{{.Size}}' nginx:1.27
     """
-    from swarmlet.cli.logins import auth_header
+    from swarmlet.cli.login import auth_header
 
     def look(name: str) -> Any:
         query = {"remote": "1" if remote else None, "platform": platform or None}

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from swarmlet.cli.app import Failure, emit
-from swarmlet.cli.base import ask
+from swarmlet.cli.common import ask
 from swarmlet.cli.declare import command, option
 
 TYPE_CHECKING = False

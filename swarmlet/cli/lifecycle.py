@@ -5,9 +5,8 @@ from __future__ import annotations
 import json
 
 from swarmlet.cli.app import App, Misuse, emit, progress
-from swarmlet.cli.base import for_each
-from swarmlet.cli.container_flags import HOST, LIMITS
-from swarmlet.cli.container_options import read_fields
+from swarmlet.cli.common import for_each
+from swarmlet.cli.container_options import HOST, LIMITS, read_fields
 from swarmlet.cli.declare import (
     Parsed,
     add_options,

@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarmlet import VERSION
-from swarmlet.cli import declare, helping
+from swarmlet.cli import declare
+from swarmlet.cli import help as helping
 from swarmlet.cli.app import App, Misuse, complain, emit, guard, misused, prepare_streams
 from swarmlet.cli.table import COMMANDS, GROUPS, SHORT, UPDATE, load, own_name
-from swarmlet.docker.switches import NO, YES
+from swarmlet.docker.units import NO, YES
 
 if TYPE_CHECKING:
     ParamType = click.ParamType[Any]  # not subscriptable when it runs before click 8.4

@@ -8,7 +8,8 @@ import sys
 import time
 
 from swarmlet.cli.app import App, Misuse, emit
-from swarmlet.cli.base import document_format_option, format_option, quiet_option
+from swarmlet.cli.common import document_format_option, format_option, quiet_option
+from swarmlet.cli.container_info import lines_of
 from swarmlet.cli.declare import argument, command, option, pass_app
 from swarmlet.cli.output import (
     ago,
@@ -20,7 +21,6 @@ from swarmlet.cli.output import (
     show,
     show_documents,
 )
-from swarmlet.cli.queries import lines_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

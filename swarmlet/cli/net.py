@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmlet.cli.app import App, Failure, progress
-from swarmlet.cli.base import format_option
+from swarmlet.cli.common import format_option
 from swarmlet.cli.declare import argument, command, pass_app
 from swarmlet.cli.output import show
 from swarmlet.cli.tasks import host_names

@@ -6,7 +6,7 @@ from contextlib import suppress
 from ipaddress import ip_network
 
 from swarmlet.cli.app import App, Misuse, emit, progress
-from swarmlet.cli.base import (
+from swarmlet.cli.common import (
     document_format_option,
     filter_option,
     filters_query,

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from swarmlet.cli.app import App, Misuse, emit, progress
-from swarmlet.cli.base import (
+from swarmlet.cli.common import (
+    change,
     document_format_option,
     filter_option,
     filters_query,
@@ -13,7 +14,6 @@ from swarmlet.cli.base import (
     quiet_option,
     tasks_options,
 )
-from swarmlet.cli.changing import change
 from swarmlet.cli.declare import Choice, Parsed, argument, command, option, pass_app
 from swarmlet.cli.output import facts, human_memory, inspect_each, show
 from swarmlet.cli.parsing import parse_pair
@@ -200,7 +200,7 @@ def update(
     _update(app, document, {k: v for k, v in changes.items() if v}, added, removed)
     print(name, flush=True)
     if availability == "drain" and not detach:
-        from swarmlet.cli.watching import watch_drain
+        from swarmlet.cli.watch import watch_drain
 
         watch_drain(app.client, document["ID"], name, quiet=quiet)
 

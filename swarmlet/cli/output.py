@@ -9,8 +9,8 @@ from __future__ import annotations
 import time
 
 from swarmlet.cli.app import Failure, Misuse, emit
-from swarmlet.cli.base import for_each
-from swarmlet.docker.ages import human_age
+from swarmlet.cli.common import for_each
+from swarmlet.docker.units import human_age
 from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.plainjson import dumps
 from swarmlet.util.texts import shortened

@@ -6,8 +6,7 @@ into a usage error with the name of the flag.
 
 from __future__ import annotations
 
-from swarmlet.docker.sizes import parse_size
-from swarmlet.docker.switches import NO, YES
+from swarmlet.docker.units import NO, YES, parse_size
 from swarmlet.util.numerals import is_number
 from swarmlet.util.numerals import parse_duration as parse_duration
 

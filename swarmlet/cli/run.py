@@ -1,11 +1,31 @@
-"""`swarmlet run | create | start | exec | attach`: their flags; running.py does what they ask."""
+"""`swarmlet run | create | start | exec | attach`: processes in containers, and their streams."""
 
 from __future__ import annotations
 
-from swarmlet.cli import running
-from swarmlet.cli.app import App, Failure, emit
-from swarmlet.cli.base import for_each, refused
-from swarmlet.cli.container_flags import CREATE, EXEC, REFUSED, REFUSED_SWITCHES, RUN
+import sys
+from contextlib import contextmanager, nullcontext
+
+from swarmlet.cli.app import App, Failure, Misuse, emit, progress
+from swarmlet.cli.attach import (
+    Detached,
+    Duplex,
+    check_terminal,
+    proxied_signals,
+    raw_terminal,
+    told_size,
+)
+from swarmlet.cli.common import for_each, refused
+from swarmlet.cli.container_options import (
+    CREATE,
+    EXEC,
+    REFUSED,
+    REFUSED_SWITCHES,
+    RUN,
+    cidfile,
+    console_size,
+    create_body,
+    read_env,
+)
 from swarmlet.cli.declare import (
     add_options,
     argument,
@@ -15,12 +35,292 @@ from swarmlet.cli.declare import (
     pass_app,
     refused_option,
 )
-from swarmlet.cli.duplex import check_terminal
+from swarmlet.docker.detachkeys import parse_keys
+from swarmlet.util.numerals import SHORT_ID
+from swarmlet.util.plainjson import loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator, Mapping
     from typing import Any
+
+# What `run`, `create` and `exec` do: processes in containers, and their streams.
+#
+# Click has no part in it: entry.py comes here without it. *options* are named as the flags of
+# container_options.py.
+
+
+#: What a shell says of a command that could not be run, and ours of all before it.
+NOT_FOUND, NOT_EXECUTABLE, FAILED = 127, 126, 125
+
+
+def run_container(
+    app: App,
+    image: str,
+    command: tuple[str, ...],
+    options: Mapping[str, Any],
+    *,
+    keys: str = "",
+    sig_proxy: bool = True,
+) -> int:
+    """Make a container, start it and be its terminal; return its exit code.
+
+    Raises Misuse before anything is asked of the daemon, Failure, ClientError.
+    """
+    check_keys(keys)
+    detach, terminal = options["detach"], options["tty"]
+    if not detach:
+        check_terminal(terminal, options["interactive"])
+    id_, body = _make(app, image, command, options)
+    if detach:
+        try:
+            start_container(app, id_)
+        finally:
+            emit(id_)  # one that does not start is there all the same, for a script to remove
+        return 0
+    follower = Follower(app, id_, terminal=terminal, keys=keys)
+    return follower.run(
+        stdin=options["interactive"],
+        outputs={name for name in ("stdout", "stderr") if body[f"Attach{name.title()}"]},
+        sig_proxy=sig_proxy,
+        condition="removed" if options["rm"] else "next-exit",
+        start=lambda: start_container(app, id_),
+    )
+
+
+def check_keys(text: str) -> None:
+    """Raises Misuse."""
+    try:
+        parse_keys(text)
+    except ValueError as exc:
+        raise Misuse(f"--detach-keys: {exc}") from None
+
+
+def _detach_keys(given: str, *, typed: bool) -> str:
+    """Those *given*, or where keys are *typed* at a terminal, those of Docker's config.json.
+
+    A fault in that file keeps nobody from a shell.
+    """
+    if given or not typed:
+        return given
+    from swarmlet.docker.logins import LoginError, Logins
+
+    try:
+        file = Logins()
+    except LoginError:
+        return ""  # it may name no keys at all; commands that need a login report it
+    try:
+        parse_keys(file.detach_keys())
+    except ValueError as exc:
+        progress(f"warning: ignoring detachKeys in {file.path}: {exc}")
+        return ""
+    return file.detach_keys()
+
+
+def _make(
+    app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]
+) -> tuple[str, dict[str, Any]]:
+    """Make a container, of an image that is pulled if it must be; return its id and its body."""
+    from swarmlet.api.client import ClientError
+
+    if image.endswith(".wasm"):
+        from swarmlet.cli.wasm import image_of
+
+        try:
+            image = image_of(app, image)
+        except (ClientError, Failure) as exc:
+            raise Failure(str(exc), FAILED) from None
+    body = create_body(options, image, command)
+    with cidfile(options["cidfile"]) as write:
+        try:
+            answer = _create(app, image, body, options)
+        except (ClientError, Failure) as exc:
+            raise Failure(str(exc), FAILED) from None
+        write(answer["Id"])
+    for warning in answer.get("Warnings") or ():
+        progress(f"WARNING: {warning}")
+    return str(answer["Id"]), body
+
+
+def create_container(
+    app: App, image: str, command: tuple[str, ...], options: Mapping[str, Any]
+) -> str:
+    """Make a container, and return its id."""
+    return _make(app, image, command, options)[0]
+
+
+def _create(app: App, image: str, body: dict[str, Any], options: Mapping[str, Any]) -> Any:
+    """Raises Failure, ClientError."""
+    from swarmlet.api.client import Refused
+
+    query = {"name": options["name"], "platform": options["platform"], "strict": "1"}
+    if options["pull"] == "always":
+        _pull(app, image, options)
+    try:
+        return app.client.call("POST", "/containers/create", body, query=query)
+    except Refused as exc:
+        if exc.status != 404 or options["pull"] == "never" or "No such image" not in str(exc):
+            raise
+    from swarmlet.cli.pull import with_tag
+
+    progress(f"Unable to find image {with_tag(image)!r} locally")
+    _pull(app, image, options)
+    return app.client.call("POST", "/containers/create", body, query=query)
+
+
+def start_container(app: App, id_: str) -> None:
+    """Raises Failure with a shell's exit code."""
+    from swarmlet.api.client import ClientError
+
+    try:
+        app.client.post(f"/containers/{id_}/start")
+    except ClientError as exc:
+        raise Failure(str(exc), start_code(str(exc))) from None
+
+
+def _pull(app: App, image: str, options: Mapping[str, Any]) -> None:
+    from swarmlet.cli.pull import pull  # most containers need none
+
+    pull(app, image, platform=options["platform"] or "", quiet=options["quiet"], out=progress)
+
+
+def start_code(text: str) -> int:
+    if "executable file not found" in text or "no such file or directory" in text:
+        return NOT_FOUND
+    return NOT_EXECUTABLE if "permission denied" in text else FAILED
+
+
+class Follower:
+    """This terminal as the container's, from before its start to its end."""
+
+    def __init__(self, app: App, id_: str, *, terminal: bool, keys: str) -> None:
+        self._app = app
+        self._id = id_
+        self._terminal = terminal
+        self._keys = keys
+
+    def run(
+        self,
+        *,
+        stdin: bool,
+        outputs: set[str],
+        sig_proxy: bool,
+        condition: str,
+        start: Callable[[], None],
+    ) -> int:
+        """Return the exit code; 0 when it was let go of."""
+        keys = _detach_keys(self._keys, typed=self._terminal and stdin)
+        query = {
+            "stream": True,
+            "stdin": stdin or None,
+            "stdout": "stdout" in outputs or None,
+            "stderr": "stderr" in outputs or None,
+            "detachKeys": keys or None,
+        }
+        connection, leftover = self._app.client.upgrade(
+            f"/containers/{self._id}/attach", query=query
+        )
+        # The head is here before the start, so no end is missed; the body comes at the end.
+        pieces = self._app.client.stream(
+            "POST", f"/containers/{self._id}/wait", query={"condition": condition}
+        )
+        try:
+            start()
+        except BaseException:
+            connection.close()
+            raise
+        duplex = Duplex(connection, leftover, framed=not self._terminal, stdin=stdin, keys=keys)
+        signals = proxied_signals(self._kill, self._id[:SHORT_ID]) if sig_proxy else nullcontext()
+        try:
+            with signals, _terminal(self._terminal, stdin, self._resize):
+                duplex.run()
+                return _exit_code(pieces)
+        except Detached:
+            progress("read escape sequence")
+            return 0
+
+    def _kill(self, signal: str) -> None:
+        self._app.client.post(f"/containers/{self._id}/kill", signal=signal)
+
+    def _resize(self, rows: int, columns: int) -> None:
+        self._app.client.post(f"/containers/{self._id}/resize", h=rows, w=columns)
+
+
+def _exit_code(pieces: Iterator[bytes]) -> int:
+    """What the answer to `wait` says at its end."""
+    from swarmlet.api.client import ClientError
+
+    try:
+        return int(loads(b"".join(pieces))["StatusCode"])
+    except (ClientError, ValueError, KeyError) as exc:
+        raise Failure(str(exc), FAILED) from None
+
+
+def execute(
+    app: App,
+    container: str,
+    command: tuple[str, ...],
+    options: Mapping[str, Any],
+    *,
+    keys: str = "",
+) -> int:
+    """Run a further command in a container; return its exit code."""
+    from swarmlet.cli.tasks import in_task_of
+
+    check_keys(keys)
+    detach, terminal, interactive = options["detach"], options["tty"], options["interactive"]
+    if not detach:
+        check_terminal(terminal, interactive)
+        keys = _detach_keys(keys, typed=terminal and interactive)
+    body = {
+        "AttachStdin": interactive and not detach,
+        "AttachStdout": not detach,
+        "AttachStderr": not detach,
+        "Cmd": list(command),
+        "ConsoleSize": console_size(),
+        "DetachKeys": keys,
+        "Env": read_env(options["env"], options["env_file"]),
+        "Privileged": options["privileged"],
+        "Tty": terminal,
+        "User": options["user"] or "",
+        "WorkingDir": options["workdir"] or "",
+    }
+    made = in_task_of(
+        app, container, lambda name: app.client.post(f"/containers/{name}/exec", body)
+    )
+    id_ = made["Id"]
+    if detach:
+        app.client.post(f"/exec/{id_}/start", {"Detach": True, "Tty": terminal})
+        return 0
+    asked = {"Detach": False, "Tty": terminal}
+    connection, leftover = app.client.upgrade(f"/exec/{id_}/start", asked)
+    duplex = Duplex(connection, leftover, framed=not terminal, stdin=interactive, keys=keys)
+
+    def resize(rows: int, columns: int) -> None:
+        app.client.post(f"/exec/{id_}/resize", h=rows, w=columns)
+
+    try:
+        with _terminal(terminal, interactive, resize):
+            duplex.run()
+    except Detached:
+        progress("read escape sequence")
+        return 0
+    code = app.client.get(f"/exec/{id_}/json")["ExitCode"]
+    if code is None:
+        raise Failure("the connection to the command broke; it may still be running", FAILED)
+    return int(code)
+
+
+@contextmanager
+def _terminal(wanted: bool, stdin: bool, resize: Callable[[int, int], None]) -> Iterator[None]:
+    """Be the container's terminal, if it has one: as large, and with *stdin* for every key.
+
+    Without *stdin* ctrl-c stays a signal, which is the only way for it to the container.
+    """
+    keys = raw_terminal() if wanted and stdin and sys.stdin.isatty() else nullcontext()
+    size = told_size(resize) if wanted and sys.stdout.isatty() else nullcontext()
+    with keys, size:
+        yield
 
 
 #: Options end at the image or the container: what follows is the command's own.
@@ -50,7 +350,7 @@ def create(app: App, image: str, command: tuple[str, ...], **options: Any) -> No
     swarmlet create --name job busybox echo hello
     """
     try:
-        emit(running.create(app, image, command, options))
+        emit(create_container(app, image, command, options))
     except Failure as exc:
         raise Failure(str(exc)) from None  # 125 is of `run`
 
@@ -80,7 +380,7 @@ def run(
     swarmlet run -it --rm debian bash
     swarmlet run -d --name web -p 8080:80 --restart always nginx
     """
-    return running.run(app, image, command, options, keys=detach_keys, sig_proxy=sig_proxy)
+    return run_container(app, image, command, options, keys=detach_keys, sig_proxy=sig_proxy)
 
 
 @command()
@@ -109,7 +409,7 @@ def start(
 
     swarmlet start web
     """
-    running.check_keys(detach_keys)
+    check_keys(detach_keys)
     if not (attach or interactive):
 
         def act(name: str) -> None:
@@ -123,13 +423,13 @@ def start(
     found = app.client.get(f"/containers/{containers[0]}/json")
     terminal = found["Config"]["Tty"]
     check_terminal(terminal, interactive)
-    follower = running.Follower(app, found["Id"], terminal=terminal, keys=detach_keys)
+    follower = Follower(app, found["Id"], terminal=terminal, keys=detach_keys)
     return follower.run(
         stdin=interactive and found["Config"]["OpenStdin"],
         outputs={"stdout", "stderr"},
         sig_proxy=sig_proxy and not terminal,
         condition="removed" if found["HostConfig"].get("AutoRemove") else "next-exit",
-        start=lambda: running.start(app, found["Id"]),
+        start=lambda: start_container(app, found["Id"]),
     )
 
 
@@ -144,7 +444,7 @@ def attach(app: App, container: str, detach_keys: str, no_stdin: bool, sig_proxy
 
     swarmlet attach web
     """
-    running.check_keys(detach_keys)
+    check_keys(detach_keys)
     found = app.client.get(f"/containers/{container}/json")
     state, config = found["State"], found["Config"]
     if not state["Running"]:
@@ -153,7 +453,7 @@ def attach(app: App, container: str, detach_keys: str, no_stdin: bool, sig_proxy
         raise Failure(f"cannot attach to a paused container, unpause it first: {container}")
     stdin = config["OpenStdin"] and not no_stdin
     check_terminal(config["Tty"], stdin)
-    follower = running.Follower(app, found["Id"], terminal=config["Tty"], keys=detach_keys)
+    follower = Follower(app, found["Id"], terminal=config["Tty"], keys=detach_keys)
     return follower.run(
         stdin=stdin,
         outputs={"stdout", "stderr"},
@@ -178,4 +478,4 @@ def exec_(
 
     swarmlet exec -it web sh
     """
-    return running.execute(app, container, command, options, keys=detach_keys)
+    return execute(app, container, command, options, keys=detach_keys)

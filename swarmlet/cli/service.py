@@ -6,8 +6,7 @@ from contextlib import suppress
 
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, Misuse, progress
-from swarmlet.cli.base import for_each, refused
-from swarmlet.cli.changing import change
+from swarmlet.cli.common import change, for_each, refused
 from swarmlet.cli.declare import Between, argument, command, option, pass_app
 from swarmlet.cli.flags import find, put
 from swarmlet.cli.service_options import (
@@ -115,7 +114,7 @@ def create(
 def _image_options(app: App, image: str | None) -> dict[str, Any]:
     """A module's file becomes an image, which no registry knows."""
     if image and image.endswith(".wasm"):
-        from swarmlet.cli.modules import image_of
+        from swarmlet.cli.wasm import image_of
 
         if (made := image_of(app, image)) != image:
             return {"image": made, "no_resolve_image": True}
@@ -152,7 +151,7 @@ def _ids_of_networks(app: App, references: tuple[str, ...]) -> tuple[str, ...]:
 def _auth_header(spec: dict[str, Any], options: dict[str, Any]) -> dict[str, str]:
     if not options["with_registry_auth"]:
         return {}
-    from swarmlet.cli.logins import auth_header
+    from swarmlet.cli.login import auth_header
 
     return auth_header(find(spec, f"{CONTAINER}.Image"))
 
@@ -412,7 +411,7 @@ def rm(app: App, services: tuple[str, ...], detach: bool, quiet: bool) -> None:
     swarmlet service rm web
     """
     from swarmlet.api.client import ClientError
-    from swarmlet.cli.watching import watch_removal
+    from swarmlet.cli.watch import watch_removal
 
     removed: dict[str, str] = {}
     failed: list[str] = []
@@ -447,7 +446,7 @@ def _watch(
     wants_rollback: bool = False,
 ) -> None:
     """*names* of services by their ids; "" for one that the daemon has chosen."""
-    from swarmlet.cli.watching import Watcher
+    from swarmlet.cli.watch import Watcher
 
     watcher = Watcher(app.client, quiet=quiet)
     for id_, given in names.items():

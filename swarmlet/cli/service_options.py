@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 
-from swarmlet.cli import entries
+from swarmlet.cli import flags as entries
 from swarmlet.cli.app import Misuse
 from swarmlet.cli.declare import Between, Choice, Parsed, option
 from swarmlet.cli.flags import COUNT, DURATION, SHARED, SIZE, before_equals, find, itself, put
@@ -31,7 +31,7 @@ from swarmlet.cli.parsing import (
     parse_spread,
     parse_swap,
 )
-from swarmlet.docker.switches import NO, YES
+from swarmlet.docker.units import NO, YES
 from swarmlet.files.textfiles import decode
 
 TYPE_CHECKING = False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from swarmlet.cli.app import App
-from swarmlet.cli.base import (
+from swarmlet.cli.common import (
     document_format_option,
     filter_option,
     filters_query,

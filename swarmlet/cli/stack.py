@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 from swarmlet.cli.app import App, Failure, Misuse, emit, progress
 from swarmlet.cli.declare import add_options, argument, command, option, pass_app
 from swarmlet.cli.deploying import IMAGE_OPTIONS, Deployment, deploy_options, survey
-from swarmlet.cli.payloads import read_content
-from swarmlet.stack.compose import Stack, write_stack
-from swarmlet.stack.loading import PROJECT_NAME, Project, Sources, load
-from swarmlet.stack.tree import Findings, Unreadable
-from swarmlet.stack.variables import escaped, unfilled
+from swarmlet.cli.secret import read_content
+from swarmlet.stack.compose.interpolation import escaped, unfilled
+from swarmlet.stack.compose.loader import PROJECT_NAME, Project, Sources, load
+from swarmlet.stack.compose.translate import Stack, write_stack
+from swarmlet.stack.document import Findings, Unreadable
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -108,7 +108,7 @@ def config(files: tuple[str, ...], profiles: tuple[str, ...], skip_interpolation
 
     swarmlet stack config -c compose.yaml -c production.yaml
     """
-    from swarmlet.stack.yamltext import write_documents
+    from swarmlet.stack.yamlfile import write_documents
 
     findings = Findings()
     project = _load(files, profiles, findings, fills=not skip_interpolation)

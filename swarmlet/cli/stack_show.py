@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from swarmlet.api.client import Refused
 from swarmlet.cli.app import App, Failure, emit, progress
-from swarmlet.cli.base import (
+from swarmlet.cli.common import (
     filter_option,
     filters_query,
     format_option,
@@ -25,7 +25,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-#: As in swarmlet/stack/naming.py, which is not loaded for a look.
+#: As in swarmlet/stack/labels.py, which is not loaded for a look.
 NAMESPACE = "com.docker.stack.namespace"
 COLUMNS = (("NAME", "Name"), ("SERVICES", "Services"))
 
@@ -171,7 +171,7 @@ def rm(app: App, stacks: tuple[str, ...], detach: bool) -> None:
 
 def _wait_for_end(app: App, services: list[str]) -> list[str]:
     """Return why the wait was given up, if it was."""
-    from swarmlet.cli.watching import watch_removal
+    from swarmlet.cli.watch import watch_removal
 
     try:
         with suppress(KeyboardInterrupt):  # all is removed, so ctrl-c ends only the wait

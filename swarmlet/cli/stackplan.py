@@ -20,10 +20,10 @@ from swarmlet.model import NAMESPACE, Replicated, ReplicatedJob
 from swarmlet.model.localvolumes import data_volumes, keeps_anonymous_volumes
 from swarmlet.model.secretenv import PLACEHOLDER
 from swarmlet.model.validation import check_service
-from swarmlet.stack.companions import all_containers, references
-from swarmlet.stack.compose import Stack
-from swarmlet.stack.naming import FIRST_NAME, is_same_image
-from swarmlet.stack.remainder import comparable
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.exportnote import comparable
+from swarmlet.stack.labels import FIRST_NAME, is_same_image
+from swarmlet.stack.sidecars import all_containers, references
 from swarmlet.util.records import dataclass
 
 Document = dict[str, Any]

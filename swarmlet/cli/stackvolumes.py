@@ -15,9 +15,9 @@ from swarmlet.cli.app import App, Failure, progress
 from swarmlet.cli.dryrun import ask_leader
 from swarmlet.cli.stackplan import Present, named, stack_of
 from swarmlet.model.validation import EITHER
-from swarmlet.stack.companions import mounts
-from swarmlet.stack.compose import Stack
-from swarmlet.stack.naming import project_name
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.labels import project_name
+from swarmlet.stack.sidecars import mounts
 
 Document = dict[str, Any]
 #: Compose's label on its volumes and containers.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmlet import VERSION
 from swarmlet.cli.app import App, emit
-from swarmlet.cli.base import document_format_option
+from swarmlet.cli.common import document_format_option
 from swarmlet.cli.declare import command, pass_app
 from swarmlet.cli.output import facts, human_memory, show_documents
 
@@ -64,7 +64,7 @@ def dial_stdio(app: App) -> None:
 
     docker -H ssh://root@10.0.0.5 ps
     """
-    from swarmlet.cli.duplex import Duplex
+    from swarmlet.cli.attach import Duplex
 
     # Without a terminal sshd sends no signal when its client has gone.
     Duplex(app.client.connect(), b"", framed=False, stdin=True, keys=None, ends_unheard=True).run()

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from swarmlet.cli.declare import Command
 
 _SWARM, _SYSTEM, _MEMBERS = "swarm", "system", "members"
-_RUN, _LIVES, _LOOK, _SHOW, _COPY = "run", "lifecycle", "queries", "container", "copying"
-_PRUNE, _TOKEN, _BACKUP = "pruning", "token", "backup"
+_RUN, _LIVES, _LOOK, _SHOW, _COPY = "run", "lifecycle", "container_info", "container", "cp"
+_PRUNE, _TOKEN, _BACKUP = "prune", "swarm", "backup"
 
 #: Docker's `update` changes containers, ours the swarm: names of containers tell.
 UPDATE = f"{_SWARM}:update|{_LIVES}:update"
@@ -87,7 +87,7 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         **_KEYS,
         "backup": (f"{_BACKUP}:backup", "Save the swarm to a file"),
         "restore": (f"{_BACKUP}:restore", "Restore a swarm from a backup"),
-        "recover": ("recover:recover", "Go on with this manager when most are lost"),
+        "recover": ("backup:recover", "Go on with this manager when most are lost"),
         "members": (f"{_MEMBERS}:members", "List the nodes as this node's gossip sees them"),
         "monitor": (f"{_MEMBERS}:monitor", "Follow the news of gossip: nodes that come and go"),
         "broadcast": (f"{_MEMBERS}:broadcast", "Send an event to every node's monitor"),
@@ -100,24 +100,24 @@ SECTIONS: Mapping[str, Mapping[str, tuple[str, str]]] = {
         "build": ("build:build", "Build an image from a Dockerfile"),
         "pull": _IMAGES["pull"],
         "push": _IMAGES["push"],
-        "search": ("searching:search", "Search a registry for images"),
+        "search": ("registry:search", "Search a registry for images"),
         "manifest": ("", "Show images at registries, and make lists for several platforms"),
         "images": _IMAGES["ls"],
         "image": ("", "Manage images"),
         "volume": ("", "Manage volumes"),
-        "login": ("logins:login", "Log in to a registry"),
-        "logout": ("logins:logout", "Log out from a registry"),
+        "login": ("login:login", "Log in to a registry"),
+        "logout": ("login:logout", "Log out from a registry"),
     },
     "This machine": {
         "doctor": ("doctor:doctor", "Check whether this machine has what swarmlet needs"),
         "install": ("install:install", "Install and start the daemon as a systemd service"),
         "uninstall": ("install:uninstall", "Remove the service, and with --purge all data"),
         "daemon": ("daemon:daemon", "Run the daemon in the foreground"),
-        "cri": ("cri:cri", "Serve Kubernetes' container runtime interface"),
+        "cri": ("servers:cri", "Serve Kubernetes' container runtime interface"),
         "audit": ("audit:audit", "Check how well containers are isolated on this machine"),
         "info": (f"{_SYSTEM}:info", "Show this node and its swarm"),
         "version": (f"{_SYSTEM}:version", "Show the versions of client and daemon"),
-        "completion": ("completing:completion", "Print the completion script of bash, zsh or fish"),
+        "completion": ("completion:completion", "Print the completion script of bash, zsh or fish"),
         "container": ("", "Manage containers: the commands above, and prune"),
         "system": ("", "Show disk usage and events, and clean up"),
     },
@@ -135,10 +135,10 @@ COMMANDS = {name: row for rows in SECTIONS.values() for name, row in rows.items(
 
 def _payloads(kind: str) -> dict[str, tuple[str, str]]:
     return {
-        "create": (f"payloads:create_{kind}", f"Create a {kind} from a file or standard input"),
-        "ls": (f"payloads:ls_{kind}", f"List {kind}s"),
-        "inspect": (f"payloads:inspect_{kind}", f"Show details of {kind}s"),
-        "rm": (f"payloads:rm_{kind}", f"Remove {kind}s"),
+        "create": (f"secret:create_{kind}", f"Create a {kind} from a file or standard input"),
+        "ls": (f"secret:ls_{kind}", f"List {kind}s"),
+        "inspect": (f"secret:inspect_{kind}", f"Show details of {kind}s"),
+        "rm": (f"secret:rm_{kind}", f"Remove {kind}s"),
     }
 
 
@@ -155,7 +155,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
     "system": (
         "Show disk usage and events of this node, and clean up.",
         {
-            "df": ("disk:df", "Show disk usage"),
+            "df": ("df:df", "Show disk usage"),
             "dial-stdio": (f"{_SYSTEM}:dial_stdio", "Carry the API, for `docker -H ssh://HOST`"),
             "events": (f"{_LOOK}:events", "Follow the events of this node"),
             "info": (f"{_SYSTEM}:info", "Show this node and its swarm"),
@@ -213,7 +213,7 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
     "ingress": (
         "Serve many services at one port, by host and path.",
         {
-            "serve": ("ingress:serve", "Hand requests to services by host and path"),
+            "serve": ("servers:serve", "Hand requests to services by host and path"),
         },
     ),
     "function": (
@@ -252,23 +252,23 @@ GROUPS: Mapping[str, tuple[str, Mapping[str, tuple[str, str]]]] = {
             "build": ("build:build", "Build an image from a Dockerfile"),
             **_IMAGES,
             "bundle": (
-                "bundling:bundle",
+                "bundle:bundle",
                 "Create or load a file with all images that a site needs",
             ),
-            "sbom": ("contents:sbom", "List the packages of an image (SPDX, CycloneDX)"),
-            "scan": ("contents:scan", "Look up known vulnerabilities of an image's packages"),
-            "diff": ("contents:diff", "Compare two images"),
+            "sbom": ("scan:sbom", "List the packages of an image (SPDX, CycloneDX)"),
+            "scan": ("scan:scan", "Look up known vulnerabilities of an image's packages"),
+            "diff": ("scan:diff", "Compare two images"),
             "prune": (f"{_PRUNE}:prune_images", "Remove unused images"),
         },
     ),
     "manifest": (
         "Show images as their registry has them, and make lists for several platforms.",
         {
-            "inspect": ("manifest:inspect", "Show the manifest of an image at its registry"),
-            "create": ("manifest:create", "Make a list of images for several platforms"),
-            "annotate": ("manifest:annotate", "Say what an image of a list is for"),
-            "push": ("manifest:push", "Upload a list"),
-            "rm": ("manifest:rm", "Remove lists that are not needed any more"),
+            "inspect": ("registry:inspect", "Show the manifest of an image at its registry"),
+            "create": ("registry:create", "Make a list of images for several platforms"),
+            "annotate": ("registry:annotate", "Say what an image of a list is for"),
+            "push": ("registry:push", "Upload a list"),
+            "rm": ("registry:rm", "Remove lists that are not needed any more"),
         },
     ),
     "builder": (

@@ -14,7 +14,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from posixpath import join
 
 from swarmlet.cli.app import Failure, progress
-from swarmlet.files.holes import split_at_holes
+from swarmlet.files.sparse import split_at_holes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

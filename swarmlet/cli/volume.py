@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmlet.cli.app import App, Misuse, emit
-from swarmlet.cli.base import (
+from swarmlet.cli.common import (
     document_format_option,
     filter_option,
     filters_query,

@@ -30,7 +30,7 @@ from swarmlet.network.interfaces import is_lost
 from swarmlet.swim.messages import Address
 from swarmlet.transport import EndOfStream, FrameStream
 from swarmlet.util.codec import BadMessage
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -77,7 +77,7 @@ class CloneDetector:
         *,
         epoch: Callable[[], int],
         suspects: Callable[[], Iterable[Address]],
-        suspected: Bell,
+        suspected: Notifier,
         dial: Callable[[Address], Awaitable[FrameStream]],
         withdraw: Callable[[str], None],
         has_peers: Callable[[], bool] = bool,

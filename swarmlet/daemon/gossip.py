@@ -37,7 +37,7 @@ from swarmlet.transport import ConnectFailed, FrameStream, PeerRefused, Protocol
 from swarmlet.util.boundary import UNMARKED, Boundary
 from swarmlet.util.codec import BadMessage, pack, unpack_untrusted
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -178,7 +178,7 @@ class NodeGossip:
         self._silent: set[NodeId] = set()
         self._returning: set[NodeId] = set()  # silent ones whose daemons are back
         self._looked_around_at = -math.inf
-        self.copied = Bell()  # rings when this node's own identity runs twice
+        self.copied = Notifier()  # rings when this node's own identity runs twice
 
     @property
     def members(self) -> Mapping[MemberId, MemberView]:

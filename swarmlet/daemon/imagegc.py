@@ -15,8 +15,8 @@ from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.daemon.registry import NodeRegistry
 from swarmlet.images.errors import ImageError
+from swarmlet.images.eviction import IsElsewhere, is_nearly_full, relieve
 from swarmlet.images.layers import folder_name
-from swarmlet.images.pressure import IsElsewhere, is_nearly_full, relieve
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.runtime.state import ContainerState

@@ -16,9 +16,9 @@ from swarmlet.cluster.session import NodeView
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import BadReference, ImageNotFound
 from swarmlet.images.manifest import Descriptor, architectures_for
+from swarmlet.images.peers import fetch_parts
 from swarmlet.images.reference import Digest, parse_reference
 from swarmlet.images.transfer import SOURCE_FAULTS
-from swarmlet.images.whole import fetch_parts
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import Table
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import trio
 
-from swarmlet.files.heap import give_back_at_once, give_back_gaps, set_option
+from swarmlet.files.malloc import give_back_at_once, give_back_gaps, set_option
 
 #: The generation with which all others are looked at.
 OLDEST = 2

@@ -13,7 +13,7 @@ import trio
 
 from overlay import modules
 from swarmlet.engine.volumes.mounts import advice_for_disk, missing_disk, wait_during_boot
-from swarmlet.files.boots import boot_id
+from swarmlet.files.bootid import boot_id
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.host import HostError, permitted_capabilities
 from swarmlet.runtime.pids import is_same_process

@@ -23,7 +23,7 @@ from swarmlet.cluster.session import ManagerView, RaftHello, SnapshotHeld, Snaps
 from swarmlet.model import NodeId
 from swarmlet.transport import ConnectFailed, EndOfStream, FrameStream, Protocol, Transport
 from swarmlet.util.codec import BadMessage
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -134,7 +134,7 @@ class _Peer:
 
     def __init__(self) -> None:
         self.queue: list[Message] = []
-        self.bell = Bell()
+        self.bell = Notifier()
         self.stream: FrameStream | None = None  # while there is one
         self.scope = trio.CancelScope()  # of that stream
         self.sent = 0  # messages on it

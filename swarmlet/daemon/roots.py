@@ -15,7 +15,7 @@ from swarmlet.cluster.session import TrustView
 from swarmlet.identity import Credentials, TrustBundle
 from swarmlet.identity.certificates import digest_of
 from swarmlet.identity.rotation import renewal_pause
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class RootFollower:
         self._nodes = nodes
         self._rng = rng
         self._signer = ""
-        self._moved = Bell()
+        self._moved = Notifier()
 
     def follow(self, view: TrustView) -> None:
         """Trust what *view* names from now on; if another root signs now, move to it soon."""

@@ -16,7 +16,7 @@ from swarmlet.engine.records import ContainerRecord, PublishedPort
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import File
 from swarmlet.runtime.state import ContainerState
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 #: Seconds that a stop waits for a start, before it ends that start.
 START_PATIENCE = 5.0
@@ -89,7 +89,7 @@ class Container:
     find_state: Callable[[str], ContainerState | None]  # the supervisor's, as it is now
     stage: Stage = Stage.RESTING
     lock: trio.Lock = field(default_factory=trio.Lock)
-    bell: Bell = field(default_factory=Bell)  # rung at each change
+    bell: Notifier = field(default_factory=Notifier)  # rung at each change
     streak: Streak = field(default_factory=Streak)
     kill_at: float = float("inf")  # when the grace of a stop runs out
     restart_at: float = 0.0  # while it waits; by Trio's clock, which is never set

@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from swarmlet.images.placing import FREE_BYTES_MIN
+from swarmlet.images.extract import FREE_BYTES_MIN
 from swarmlet.runtime.pids import seconds_since, start_ticks
 
 #: From the init's start. systemd waits 90 s for a device or the network, and as long for a mount.

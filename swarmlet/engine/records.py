@@ -17,7 +17,7 @@ from dataclasses import field, replace
 from hashlib import sha256
 from typing import cast
 
-from swarmlet.fields.paths import plain_path
+from swarmlet.fields.values import plain_path
 from swarmlet.model import HOST_NETWORK as HOST_NETWORK
 from swarmlet.model import NO_NETWORK as NO_NETWORK
 from swarmlet.model import Healthcheck, Ulimit

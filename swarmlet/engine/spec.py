@@ -13,7 +13,7 @@ from dataclasses import field, replace
 from typing import Literal
 
 from overlay.topology import is_name
-from swarmlet.docker.podlabels import POD_LABELS
+from swarmlet.docker.wellknown import POD_LABELS
 from swarmlet.engine.health.config import NANO, merge_healthcheck
 from swarmlet.engine.hostfiles import HostFiles, own_lines, resolv_conf
 from swarmlet.engine.logoptions import log_config, tag_words
@@ -28,7 +28,7 @@ from swarmlet.engine.records import (
     MountKind,
     MountPoint,
 )
-from swarmlet.fields.paths import plain_path
+from swarmlet.fields.values import plain_path
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
 from swarmlet.model.networkoptions import takes_ipv6

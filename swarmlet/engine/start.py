@@ -78,14 +78,14 @@ from swarmlet.engine.volumes.populate import (
     with_directory,
 )
 from swarmlet.engine.volumes.store import Volumes, check_name
-from swarmlet.fields.paths import plain_path
+from swarmlet.fields.values import plain_path
 from swarmlet.files.spares import Spares
 from swarmlet.files.trees import remove_all
 from swarmlet.images.errors import BlobNotFound, ImageError
-from swarmlet.images.placing import OPAQUE_XATTRS, is_whiteout
+from swarmlet.images.extract import OPAQUE_XATTRS, is_whiteout
+from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
-from swarmlet.images.whole import complete_image
 from swarmlet.runtime import quota
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.defaults import MACHINE_IMAGE

@@ -56,7 +56,7 @@ from swarmlet.runtime.rootfs import MOUNTS
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary
-from swarmlet.util.waiting import Bell, run_long
+from swarmlet.util.waiting import Notifier, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -88,7 +88,7 @@ class EngineState:
         self.boundary = boundary
         self.spares = Spares(state_dir / "local" / "spares")
         self.table = Table()
-        self.left = Bell()  # a user has left a volume
+        self.left = Notifier()  # a user has left a volume
         self.volumes = Volumes(state_dir / "volumes", self.left.ring)
         self.volume_users = VolumeUsers(self.table, supervisor, self.volumes)
         self.volumes.keepers = self.volume_users.keepers

@@ -19,7 +19,7 @@ from swarmlet.engine.volumes.store import Volumes
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.prefixes import ByPrefix
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -190,7 +190,7 @@ class Unstored:
         self._table = table
         self._write = write
         self._waiting: dict[str, Store] = {}
-        self._added = Bell()
+        self._added = Notifier()
 
     def add(self, id_: str, store: Store | None = None) -> None:
         """Note the container *id_*, or by that name something else, which *store* writes."""

@@ -9,9 +9,9 @@ folder is synced. A reader finds the old text or the new one, whole. A tree is r
 without following a link, however deep it is and whatever its modes are.
 
 fetching.py brings a file from a web server, whole or not at all; nestedtls.py is its way through an
-https:// proxy. heap.py and tarheads.py make it cheaper to move many bytes and many files. urls.py
-takes the passwords out of what is shown. holes.py finds the zeros that need not be written.
-spares.py keeps room for a full disk.
+https:// proxy. malloc.py and tarheaders.py make it cheaper to move many bytes and many files.
+urls.py takes the passwords out of what is shown. sparse.py finds the zeros that need not be
+written. spares.py keeps room for a full disk.
 
 All of it is synchronous and waits for the disk: call it in a worker thread. Standard library alone.
 """

@@ -23,8 +23,8 @@ from urllib.request import (
     build_opener,
 )
 
-from swarmlet.files.keys import default_context
 from swarmlet.files.nestedtls import NestedTls
+from swarmlet.files.tlskeys import default_context
 
 PIECE_BYTES = 1 << 16
 #: Answers before the final one, such as 103 Early Hints.

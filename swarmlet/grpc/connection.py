@@ -28,8 +28,8 @@ from h2.events import (
 from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
 
-from swarmlet.streams.outlet import Outlet
-from swarmlet.util.waiting import Bell, leaf_of
+from swarmlet.streams.writer import SharedWriter
+from swarmlet.util.waiting import Notifier, leaf_of
 
 logger = logging.getLogger(__name__)
 
@@ -91,7 +91,7 @@ class Call:
         self._pieces: deque[tuple[bytes, int]] = deque()
         self._buffer = b""
         self._has_ended = False
-        self._changed = Bell()
+        self._changed = Notifier()
         self.end: Metadata = {}  # what the other side said at its end
         self._scope = trio.CancelScope()  # of a server's handler
         self._sending = trio.Lock()  # a message goes in pieces
@@ -176,8 +176,8 @@ class Connection:
         self._is_client = is_client
         self._wire = H2Connection(H2Configuration(client_side=is_client, header_encoding="utf-8"))
         self._calls: dict[int, Call] = {}
-        self._outlet = Outlet(self._wire.data_to_send, stream.send_all)
-        self._moved = Bell()  # windows have grown, or all is over
+        self._outlet = SharedWriter(self._wire.data_to_send, stream.send_all)
+        self._moved = Notifier()  # windows have grown, or all is over
         self._is_over = False
         self._handler: Handler | None = None
         self._nursery: trio.Nursery | None = None

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import field
 
-from swarmlet.files.memory import memory_file
+from swarmlet.files.memfd import memory_file
 from swarmlet.identity.certificates import BadCertificate, NodeCertificate, Role
 from swarmlet.identity.keys import KeyPair
 from swarmlet.identity.trust import TrustBundle, pem_of

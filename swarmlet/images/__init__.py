@@ -10,12 +10,12 @@ services or the wire: a peer is a `BlobSource`, what must stay is a set of pinne
 The life of an image
 --------------------
 
-    intake.py    comes in: a root file system is imported, an archive loaded, a digest fetched
+    ingest.py    comes in: a root file system is imported, an archive loaded, a digest fetched
     blobs.py     each blob is summed while it is written, fsynced, and only then has its name
-    records.py   the manifest is read, the host's platform chosen, the configuration checked
+    catalogfile.py   the manifest is read, the host's platform chosen, the configuration checked
     catalog.py   the image gets into the catalog, with its names; index.json is written
     layers.py    the first container needs it: each layer is unpacked once, by chain id; while it
-                 comes, if a container waits for it (following.py)
+                 comes, if a container waits for it (blobs.py)
     store.py     peers read its blobs; pins keep it; without pin and tag it is collected, unless a
                  user brought it without one
 
@@ -29,11 +29,11 @@ Invariants
 1. A file in blobs/ matched its digest when it was stored, and is durable.
 2. An image in the catalog was whole when it came. When the disk loses a blob later, the image is
    incomplete (is_complete), never wrong, and fetching it again brings just that blob. The
-   same holds of one whose layers were unpacked straight from a peer and never stored (whole.py).
+   same holds of one whose layers were unpacked straight from a peer and never stored (peers.py).
 3. A layer that is half unpacked is never used: not after a crash (rename at the end), not after a
    power cut (the marker `settled`, see layers.py).
 4. Nothing is removed that a pin, a tag, or an open operation needs.
-5. No byte of a stranger's tar is followed outside of its layer (placing.py), and none costs more
+5. No byte of a stranger's tar is followed outside of its layer (extract.py), and none costs more
    than its bound: documents 4 MiB, headers 1 MiB, entries, bytes, depth, and a reserve of the disk.
 6. Memory does not grow with an image: about 2 MiB for each transfer or unpacking under way.
 
@@ -41,12 +41,12 @@ Files
 -----
 
 Pure: reference.py (names), document.py (strangers' JSON), manifest.py, config.py, changes.py
-(`--change`), words.py, catalog.py, variants.py, table.py (index.json), tarstream.py,
+(`--change`), shellwords.py, catalog.py, platforms.py, catalog.py (index.json), tarstream.py,
 compression.py.
-Sync, in worker threads: files.py, blobs.py, following.py, placing.py, unpack.py, layers.py,
-records.py, archive.py.
-Trio: transfer.py, intake.py, outlet.py, unpacking.py, ledger.py, results.py, store.py, whole.py;
-registry.py, endpoint.py, authorizing.py and http.py, imported when a registry is needed.
+Sync, in worker threads: files.py, blobs.py, blobs.py, extract.py, unpack.py, layers.py,
+catalogfile.py, archive.py.
+Trio: transfer.py, ingest.py, export.py, unpacker.py, catalogfile.py, builds.py, store.py, peers.py;
+registry.py, endpoint.py, auth.py and http.py, imported when a registry is needed.
 
 Where we differ
 ---------------

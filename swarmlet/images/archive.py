@@ -22,7 +22,14 @@ from dataclasses import replace
 from typing import BinaryIO
 
 from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter
-from swarmlet.images.catalog import ImageRecord
+from swarmlet.images.catalog import (
+    ENTRIES_MAX,
+    FULL_NAME,
+    LAYOUT,
+    SHORT_NAME,
+    ImageRecord,
+    encode_table,
+)
 from swarmlet.images.compression import (
     CHUNK_BYTES,
     MAGIC_BYTES,
@@ -35,6 +42,7 @@ from swarmlet.images.compression import (
 from swarmlet.images.config import decode_config_untrusted
 from swarmlet.images.document import DOCUMENT_BYTES_MAX, LIST_BYTES_MAX, read_json, read_object
 from swarmlet.images.errors import BadArchive, BadLayer, BadManifest, BadReference
+from swarmlet.images.extract import Limits
 from swarmlet.images.manifest import (
     CONFIGS,
     INDEXES,
@@ -49,9 +57,7 @@ from swarmlet.images.manifest import (
     is_attestation,
     read_descriptor,
 )
-from swarmlet.images.placing import Limits
 from swarmlet.images.reference import Digest, Reference, digest_of, is_digest, parse_reference
-from swarmlet.images.table import ENTRIES_MAX, FULL_NAME, LAYOUT, SHORT_NAME, encode_table
 from swarmlet.images.tarstream import BLOCK, Blocks, Entry, Kind, TarReader
 from swarmlet.images.unpack import LayerFacts, Readable, check_layer
 from swarmlet.util.records import dataclass

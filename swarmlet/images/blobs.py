@@ -1,4 +1,4 @@
-"""Blobs by digest: verified while they are written, there whole or not at all.
+"""Stores blobs by digest: they are verified while they are written, and appear atomically.
 
 Sync: call it in a worker thread, but for `size` and `hold`, which touch no disk. Safe to use from
 several threads.
@@ -28,9 +28,9 @@ from pathlib import Path
 from typing import BinaryIO
 
 from swarmlet.files.durable import is_damage, is_disk_full, sync_folder
-from swarmlet.files.holes import split_at_holes
+from swarmlet.files.sparse import split_at_holes
 from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, NoSpace
-from swarmlet.images.files import WRITE_BYTES, start_writing
+from swarmlet.images.files import WRITE_BYTES, open_pipe, start_writing
 from swarmlet.images.manifest import BLOB_BYTES_MAX
 from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest
 
@@ -456,3 +456,76 @@ def holding(blobs: Blobs, digests: Iterable[Digest] = ()) -> Iterator[Callable[[
         yield hold
     finally:
         blobs.release(held)
+
+
+# A blob that is read while it comes, so that its layer is unpacked when the last byte is here.
+#
+# Sync: call it in a worker thread.
+
+
+#: Seconds between two looks at whether more has come.
+LOOK_EVERY = 0.05
+
+
+class Following:
+    """The bytes of a blob that another thread writes. Nothing has verified them yet."""
+
+    def __init__(
+        self,
+        blobs: Blobs,
+        digest: Digest,
+        ended: Callable[[], bool],
+        pulse: Callable[[], None],
+    ) -> None:
+        """*ended* tells that nothing more comes. *pulse* is called while it waits, and may raise to
+        give up."""
+        self._blobs = blobs
+        self._digest = digest
+        self._ended = ended
+        self._pulse = pulse
+        self._file: BinaryIO | None = None
+
+    def __enter__(self) -> Following:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._file is not None:
+            self._file.close()
+
+    def read(self, count: int, /) -> bytes:
+        """Return up to *count* bytes, b"" at the end: too early if the blob came to nothing."""
+        while True:
+            is_last = self._blobs.size(self._digest) is not None or self._ended()
+            if self._file is None:
+                self._file = self._blobs.open_coming(self._digest)
+            data = self._file.read(count) if self._file is not None else b""
+            if data or is_last:
+                return data
+            self._pulse()
+            time.sleep(LOOK_EVERY)  # noqa: TID251 (in a worker thread)
+
+
+class Pipe:
+    """A blob of *size* bytes from the thread that receives it to one that reads it, past the disk.
+
+    Neither waits for ever: whoever ends closes its side, and so the other one ends too.
+    """
+
+    def __init__(self, size: int) -> None:
+        out, into = open_pipe(BLOCK_BYTES)
+        self.out = open(out, "rb", buffering=0)  # noqa: SIM115
+        self.into = open(into, "wb", buffering=0)  # noqa: SIM115
+        self._size = size
+        self.offset = 0
+
+    def write(self, data: bytes | memoryview) -> None:
+        self.offset += len(data)
+        if self.offset > self._size:
+            raise DigestMismatch(f"a blob is longer than {self._size} bytes")
+        view = memoryview(data)
+        while view:
+            view = view[self.into.write(view) :]
+
+    def close(self) -> None:
+        self.out.close()
+        self.into.close()

@@ -19,7 +19,7 @@ from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import ENTRIES_MAX
 from swarmlet.images.config import Healthcheck, ImageConfig
 from swarmlet.images.errors import BadChange
-from swarmlet.images.words import Budget, Words
+from swarmlet.images.shellwords import Budget, Words
 from swarmlet.util.numerals import parse_duration
 
 SHELL = ("/bin/sh", "-c")

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from urllib.parse import urlsplit
 
-from swarmlet.files.keys import default_context
+from swarmlet.files.tlskeys import default_context
 from swarmlet.images.errors import ImageNotFound, RegistryError, WithoutTls
 from swarmlet.images.http import HttpClient, split_url
 from swarmlet.images.proxies import login_in

@@ -1,19 +1,92 @@
-"""Where a registry is asked: with TLS, unless it is an insecure one that has none."""
+"""Connects to a registry: with TLS and the certificates of certs.d, or as an insecure registry."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+import ssl
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from pathlib import Path
 
 import trio
 
+from swarmlet.files.textfiles import certificates
+from swarmlet.files.tlskeys import default_context, load_pair
 from swarmlet.images.errors import RegistryError, RegistryUnavailable, WithoutTls
-from swarmlet.images.http import HttpClient, Response, Upload, split_url
-from swarmlet.images.policy import RegistryPolicy
+from swarmlet.images.http import HttpClient, Origin, Response, Upload, split_url
+from swarmlet.images.policy import RegistryPolicy, plain_host
 from swarmlet.images.proxies import find_proxy
-from swarmlet.images.trust import Trust
 from swarmlet.streams.addresses import is_loopback, without_port
+
+# Which certificates a registry's client trusts and presents: certs.d, insecure registries.
+#
+# Loaded with registry.py only: TLS costs megabytes.
+
+
+class Trust:
+    """The TLS settings for all servers that one registry leads to.
+
+    Its token service and its store of blobs often have other names, and certificates of the same
+    CA. So what is set for the registry holds for them too, as it does for Docker.
+    """
+
+    def __init__(self, policy: RegistryPolicy, host: str, *, checks: bool) -> None:
+        self._policy = policy
+        self._host = host
+        self._checks = checks
+        self._contexts: dict[str, ssl.SSLContext] = {}
+
+    def context(self, origin: Origin) -> ssl.SSLContext:
+        """Raises RegistryError if a file of certs.d cannot be used."""
+        name = origin.authority
+        if name not in self._contexts:
+            self._contexts[name] = self._make(name)
+        return self._contexts[name]
+
+    def _make(self, name: str) -> ssl.SSLContext:
+        context = default_context()
+        for folder in _folders(self._policy.certificates, {name, self._host}):
+            for file in sorted(folder.glob("*.crt")):
+                with _named(file):
+                    context.load_verify_locations(cadata=certificates(file.read_bytes()))
+        own = list(_folders(self._policy.certificates, {name}))
+        for folder in own or _folders(self._policy.certificates, {self._host}):
+            for file in sorted(folder.glob("*.cert")):
+                key = file.with_suffix(".key")
+                if not key.exists():
+                    raise RegistryError(
+                        f"{file} is a client's certificate, but {key.name}, its key, is missing;"
+                        " a CA's certificate has to end in .crt"
+                    )
+                with _named(file):
+                    load_pair(context, file, key)
+        if not self._checks:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        return context
+
+
+@contextmanager
+def _named(file: Path) -> Iterator[None]:
+    """Say which file is at fault."""
+    try:
+        yield
+    except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
+        reason = "it is not a certificate" if isinstance(error, ssl.SSLError) else str(error)
+        raise RegistryError(f"{file} cannot be used: {reason}") from error
+
+
+def _folders(certificates: Path, hosts: set[str]) -> Iterator[Path]:
+    """The folders of *hosts*, which may be written in capitals and with the usual port."""
+    wanted = {plain_host(host) for host in hosts}
+    try:
+        there = sorted(certificates.iterdir())
+    except FileNotFoundError:
+        return
+    except OSError as error:
+        raise RegistryError(f"{certificates} cannot be read: {error.strerror}") from None
+    yield from (folder for folder in there if plain_host(folder.name) in wanted)
+
 
 #: For an answer that the resolver has just had; without a line there is none.
 LOOK_UP_SECONDS = 1.0

@@ -28,12 +28,12 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any
 
-from swarmlet.files.boots import boot_id
+from swarmlet.files.bootid import boot_id
 from swarmlet.files.trees import remove_tree
 from swarmlet.images.document import read_document
 from swarmlet.images.errors import BadManifest, DigestMismatch
+from swarmlet.images.extract import Limits
 from swarmlet.images.files import sync_file_system
-from swarmlet.images.placing import Limits
 from swarmlet.images.reference import Digest, is_digest
 from swarmlet.images.unpack import Readable, unpack_layer
 from swarmlet.util.records import dataclass

@@ -1,4 +1,4 @@
-"""What an image at a registry is, without fetching its layers.
+"""Asks a registry about images without fetching layers: their manifests, and `docker search`.
 
 Trio. Like registry.py: import it when a registry is asked.
 """
@@ -7,10 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
+from urllib.parse import urlencode
 
+from swarmlet.fields.jsontext import parse_json
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import decode_config_untrusted
-from swarmlet.images.credentials import decode_credentials_untrusted
+from swarmlet.images.credentials import Credentials, decode_credentials_untrusted
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BadManifest, BlobNotFound, DigestMismatch, RegistryError
 from swarmlet.images.manifest import (
@@ -23,9 +26,10 @@ from swarmlet.images.manifest import (
     select_platform,
 )
 from swarmlet.images.policy import RegistryPolicy
-from swarmlet.images.reference import Reference, digest_of
-from swarmlet.images.registry import check_registry, open_sources, resolve_by_first
+from swarmlet.images.reference import DEFAULT_REGISTRY, Reference, digest_of
+from swarmlet.images.registry import Registry, check_registry, open_sources, resolve_by_first
 from swarmlet.images.transfer import BlobSource
+from swarmlet.util.records import dataclass
 
 
 async def look_up(
@@ -95,3 +99,59 @@ async def _read_from(source: BlobSource, document: Descriptor) -> bytes:
     if digest_of(data) != document.digest:
         raise DigestMismatch(f"{document.digest} was wanted, but the bytes are {digest_of(data)}")
     return data
+
+
+# `docker search`: the images of a registry, by a part of their names.
+
+
+#: Where the public registry is searched. Others only list all that they have.
+SEARCH_URL = "https://index.docker.io/v1/search"
+ANSWER_BYTES_MAX = 4 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Hit:
+    name: str
+    description: str = ""
+    stars: int = 0
+    is_official: bool = False
+
+
+async def search(
+    text: str, limit: int, policy: RegistryPolicy, credentials: Credentials | None
+) -> list[Hit]:
+    """Return up to *limit* images whose name has *text*, which may begin with a registry's host.
+
+    Raises RegistryError.
+    """
+    host, slash, term = text.partition("/")
+    if not slash or not ("." in host or ":" in host or host == "localhost"):
+        host, term = DEFAULT_REGISTRY, text
+    # A user waits for the answer, and can try again.
+    registry = Registry(Reference(host, ""), credentials=credentials, policy=policy, connects=1)
+    async with registry:
+        if host != DEFAULT_REGISTRY:
+            names = [name for name in await registry.repositories() if term in name]
+            return [Hit(f"{host}/{name}") for name in names[:limit]]
+        url = f"{SEARCH_URL}?{urlencode({'q': term, 'n': limit})}"
+        async with registry.ask("GET", url, {}) as response:
+            if response.status != 200:
+                raise RegistryError(f"the search was answered with {response.status}")
+            data = await response.read(ANSWER_BYTES_MAX)
+    return read_hits_untrusted(data)[:limit]
+
+
+def read_hits_untrusted(data: bytes) -> list[Hit]:
+    try:
+        return [_read_hit(row) for row in parse_json(data)["results"]]
+    except (ValueError, LookupError, TypeError) as error:
+        raise RegistryError("the search was answered with no list of images") from error
+
+
+def _read_hit(row: dict[str, Any]) -> Hit:
+    return Hit(
+        name=str(row["name"]),
+        description=str(row.get("description") or ""),
+        stars=int(row.get("star_count") or 0),
+        is_official=row.get("is_official") is True,
+    )

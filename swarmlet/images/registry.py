@@ -1,4 +1,4 @@
-"""Pulling from a registry: the OCI distribution API. What pushing has beside it is in pushing.py.
+"""Pulling from a registry: the OCI distribution API. What pushing has beside it is in push.py.
 
 Trio. Import it when a registry is needed, not before: TLS and HTTP cost megabytes. A Registry is a
 BlobSource for one repository, so all that ImageStore.fetch promises holds: what is here is not
@@ -22,8 +22,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, as
 import trio
 
 from swarmlet.fields.jsontext import parse_json
-from swarmlet.images.answers import read_count, seconds_until, words_of
-from swarmlet.images.authorizing import Authorization
+from swarmlet.images.auth import Authorization
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.credentials import Credentials
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
@@ -58,6 +57,7 @@ from swarmlet.images.reference import (
     digest_of,
     is_digest,
 )
+from swarmlet.images.responses import read_count, seconds_until, words_of
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import STALL, BlobStream
 

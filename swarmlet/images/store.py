@@ -3,7 +3,7 @@
 Trio. All work on the disk runs in threads, a few at a time; what is in memory is answered at once.
 One store owns its folder:
 
-    oci-layout, index.json, blobs/   an OCI image layout, as skopeo reads it (table.py, blobs.py)
+    oci-layout, index.json, blobs/   an OCI image layout, as skopeo reads it (catalog.py, blobs.py)
     ingest/, layers/                 what is coming, what is unpacked (blobs.py, layers.py)
 """
 
@@ -37,30 +37,26 @@ import trio
 
 from swarmlet.images.archive import saved_of
 from swarmlet.images.blobs import Blobs, holding
-from swarmlet.images.builds import Builds
+from swarmlet.images.builds import Builds, Claim, Results, no_claim
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal, read_new_name
+from swarmlet.images.catalogfile import CatalogFile, missing_blobs
 from swarmlet.images.config import ImageConfig
-from swarmlet.images.discarding import discard, incoming
 from swarmlet.images.errors import ImageError, ImageInUse, ImageNotFound
-from swarmlet.images.intake import Hold, Intake
+from swarmlet.images.export import Exporter
+from swarmlet.images.extract import Limits
+from swarmlet.images.garbage import discard, incoming
+from swarmlet.images.hosted import HostedManifests, Uploads
+from swarmlet.images.ingest import Hold, Ingester
 from swarmlet.images.layers import Layers
-from swarmlet.images.ledger import Ledger
 from swarmlet.images.manifest import Descriptor, Platform, host_platform
-from swarmlet.images.outlet import Outlet
-from swarmlet.images.placing import Limits
+from swarmlet.images.platforms import choose_loaded, choose_saved, plan_partial_removal
 from swarmlet.images.policy import RegistryPolicy
-from swarmlet.images.records import missing_blobs
 from swarmlet.images.reference import Digest, Reference, parse_reference
-from swarmlet.images.results import Claim, Results, no_claim
-from swarmlet.images.shelf import Shelf
-from swarmlet.images.sizes import Sizes
-from swarmlet.images.summaries import DiskUsage, ImageSummary, Removal
 from swarmlet.images.tags import Tags
 from swarmlet.images.transfer import BlobSource, BlobStream, Fetcher, Tar, Workers
-from swarmlet.images.unpacking import Unpacking
-from swarmlet.images.uploads import Uploads
-from swarmlet.images.variants import choose_loaded, choose_saved, plan_partial_removal
-from swarmlet.util.waiting import Bell, Turns
+from swarmlet.images.unpacker import Unpacker
+from swarmlet.images.usage import DiskUsage, ImageSummary, Removal, Sizes
+from swarmlet.util.waiting import Notifier, Turns
 
 logger = logging.getLogger(__name__)
 
@@ -91,14 +87,14 @@ class ImageStore:
         limits = limits or Limits()
         self.registries = registries or RegistryPolicy()
         self.tags = Tags(self.registries)
-        #: What plain layers are when they are compressed for a registry (parcel.py).
+        #: What plain layers are when they are compressed for a registry (push.py).
         self.packed: dict[Digest, Descriptor] = {}
-        #: What is sent just now: by repository and digest (pushing.py), or by a cache's folder.
+        #: What is sent just now: by repository and digest (push.py), or by a cache's folder.
         self.sending = Turns()
         self.platform = platform or host_platform(os.uname().machine)
         self._root = root
         #: Rung when images or names came or went.
-        self.changed = Bell()
+        self.changed = Notifier()
         self._limits = limits
         self._blobs = Blobs(root, free_bytes_min=limits.free_bytes_min)
         self._layers = Layers(root, limits, boot=boot)
@@ -107,13 +103,13 @@ class ImageStore:
         self.workers = Workers()
         self._fetcher = Fetcher(self._blobs, self.workers)
         self.arrivals = self._fetcher.arrivals
-        self._intake = Intake(self._blobs, self.workers, self._fetcher, self.platform, limits)
+        self._intake = Ingester(self._blobs, self.workers, self._fetcher, self.platform, limits)
         self._incoming = partial(incoming, self._blobs, self._discard)
-        self._outlet = Outlet(self._blobs, self.workers)
+        self._outlet = Exporter(self._blobs, self.workers)
         #: What this node's registry was given.
-        self.shelf = Shelf(root, self._blobs, self.workers, self.changed)
+        self.shelf = HostedManifests(root, self._blobs, self.workers, self.changed)
         self.uploads = Uploads(self._blobs, self.workers)
-        self._unpacking = Unpacking(self._blobs, self._layers, self.workers, self._fetcher)
+        self._unpacking = Unpacker(self._blobs, self._layers, self.workers, self._fetcher)
         #: Has other nodes give an image by its name; False if none does. The daemon sets it.
         self.ask_others: Callable[[str], Awaitable[bool]] = _ask_nobody
         #: The same for its parts for other platforms.
@@ -122,7 +118,9 @@ class ImageStore:
         self.leaving: Digest | None = None
         #: The images that containers have at this moment; none is removed. The daemon sets it.
         self.in_use: Callable[[], Collection[Digest]] = tuple
-        self._ledger = Ledger(root, self._blobs, self.workers, self.changed, lambda: self.in_use())
+        self._ledger = CatalogFile(
+            root, self._blobs, self.workers, self.changed, lambda: self.in_use()
+        )
         self.results = Results(self._ledger, self._discard, lambda: self.in_use())
 
     # Life.
@@ -131,7 +129,7 @@ class ImageStore:
         await self.workers.run(self._open)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Open the store, and until cancelled make durable what gets unpacked (unpacking.py)."""
+        """Open the store, and until cancelled make durable what gets unpacked (unpacker.py)."""
         await self.open()
         await self._unpacking.run(task_status=task_status)
 

@@ -34,11 +34,10 @@ from typing import Protocol, TypeAlias
 
 import trio
 
-from swarmlet.files.heap import moving_files
-from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter
+from swarmlet.files.malloc import moving_files
+from swarmlet.images.blobs import BLOCK_BYTES, Blobs, BlobWriter, Pipe
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BlobNotFound, DigestMismatch, ImageError, NoSpace
-from swarmlet.images.following import Pipe
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest, digest_of
 from swarmlet.images.unpack import Readable

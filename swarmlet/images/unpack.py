@@ -1,6 +1,6 @@
 """A layer, compressed or not, becomes a directory that overlayfs can use as a lower one.
 
-Sync: call it in a worker thread. The work is placing.py's; here is the stream, which is counted
+Sync: call it in a worker thread. The work is extract.py's; here is the stream, which is counted
 against the limit and summed for the diff id while it passes.
 """
 
@@ -16,7 +16,7 @@ from typing import Protocol
 from swarmlet.images.compression import decompress
 from swarmlet.images.config import WASM_FILE
 from swarmlet.images.errors import BadLayer
-from swarmlet.images.placing import PULSE_ENTRIES, Limits, Placer
+from swarmlet.images.extract import PULSE_ENTRIES, Extractor, Limits
 from swarmlet.images.reference import Digest
 from swarmlet.images.tarstream import UNKNOWN, Blocks, Entry, Kind, TarReader
 from swarmlet.util.records import dataclass
@@ -59,7 +59,7 @@ def unpack_layer(
     """
     with (
         _plain_stream(source, limits) as stream,
-        contextlib.closing(Placer(target, parents, limits, pulse)) as unpacker,
+        contextlib.closing(Extractor(target, parents, limits, pulse)) as unpacker,
     ):
         if stream.blocks.starts_with(WASM_MAGIC):
             # A layer of an OCI artifact for WebAssembly is the module itself.

@@ -78,7 +78,7 @@ from swarmlet.model import (
 from swarmlet.model.nodefacts import usable_facts
 from swarmlet.transport import EndOfStream, FrameStream
 from swarmlet.util.codec import BadMessage, pack
-from swarmlet.util.waiting import Bell, wait_any
+from swarmlet.util.waiting import Notifier, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -132,7 +132,7 @@ class Dispatcher:
         self._assignments: Assignments | None = None
         self._index = 0
         self._draining = Draining()
-        self._followed = Bell()  # rings when a node's load balancers have followed
+        self._followed = Notifier()  # rings when a node's load balancers have followed
         self._setting: set[NodeId] = set()  # whose state is being written
         self._unwritten: set[SetNodeState] = set()  # what could not be written
         self._confirmer = Confirmer(own, self._sessions, reach, reach_within, rng)

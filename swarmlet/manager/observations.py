@@ -18,12 +18,12 @@ from swarmlet.model import Connection, NodeId, NodeState, Observation, Table, Ta
 from swarmlet.model.localvolumes import Replica, ReplicaNews
 from swarmlet.util.codec import BadMessage
 from swarmlet.util.mapdiff import Successor
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 
 class Observations:
     def __init__(self) -> None:
-        self._bell = Bell()
+        self._bell = Notifier()
         self._seen: dict[TaskId, Observation] = {}
         self._seen_copy: Mapping[TaskId, Observation] = {}
         self._stirred: dict[TaskId, None] = {}  # in _seen, since that copy

@@ -16,7 +16,7 @@ from swarmlet.manager.draining import Position
 from swarmlet.model import Cluster, NodeId
 from swarmlet.transport import FrameStream
 from swarmlet.util.codec import pack_with
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 #: Sessions that work out their news at one time. Trio runs all that are woken before anything else.
 TOLD_A_STEP = 25
@@ -41,7 +41,7 @@ class Session:
         self.planned_ticks = 0
         self.position = Position()
         self.probes: dict[int, Probe] = {}  # to be sent, by their numbers
-        self.has_probes = Bell()
+        self.has_probes = Notifier()
         self._told = NOTHING
         self._files = frozenset(files)  # that the node had when it came
         self._sequence = 0

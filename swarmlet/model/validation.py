@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.paths import plain_path
+from swarmlet.fields.values import plain_path
 from swarmlet.model.devices import REQUEST
 from swarmlet.model.networkoptions import LAN_MODES
 from swarmlet.model.specs import (

@@ -49,7 +49,7 @@ from swarmlet.network.pathmtu import PathMtus, mtus_of
 from swarmlet.network.reservations import Reservations
 from swarmlet.network.tunnelkeys import known_to_all, peers, public_keys
 from swarmlet.util.boundary import UNMARKED, Boundary
-from swarmlet.util.waiting import Bell, FairTurns
+from swarmlet.util.waiting import FairSemaphore, Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -189,13 +189,13 @@ class HostNetwork:
         self.card = ""
         #: To be held while a new sandbox is asked for, and descriptors are opened for it. Each
         #: service is a group, and so are builds, and the containers that are run by hand.
-        self.turns = FairTurns(ATTACH_AT_ONCE)
+        self.turns = FairSemaphore(ATTACH_AT_ONCE)
         self._disputed: frozenset[Listener] = frozenset()  # as the last pass had them
         self._in_cluster = False
         self._unused: set[str] = set()  # of them, those that were never whole: nothing runs there
         self._is_open = False
         self._is_leaving = False
-        self._wish, self._done = Bell(), Bell()
+        self._wish, self._done = Notifier(), Notifier()
         self._granted = 0  # the last wish that a pass has looked at
         self._urgent = 0  # the last wish for a new sandbox, or for a container run by hand
         self._following = AppliedVersion()

@@ -36,7 +36,7 @@ from swarmlet.network.sockets import look_inside
 from swarmlet.network.tunnelkeys import Listed, TunnelKey, TunnelKeys, advance, devices
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -106,7 +106,7 @@ class Encryption:
         self._strangers: set[str] = set()  # the keys of such hosts
         self._again_at = 0.0
         self._review = Review()
-        self._bell = Bell()
+        self._bell = Notifier()
         #: Why encrypted networks do not work here; "" if they do.
         self.fault = BEGINS
 

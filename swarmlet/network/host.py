@@ -39,7 +39,7 @@ from swarmlet.util.numerals import SHORT_ID
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -213,7 +213,7 @@ class HostObserver:
         self._is_stale = True  # one has come since *networks* were read
         self._reading = trio.Lock()
         self.view = HostView()
-        self.changed = Bell()
+        self.changed = Notifier()
 
     async def load(self) -> None:
         """Read who was first at the published ports; after a restart no look could tell."""

@@ -52,12 +52,12 @@ from swarmlet.cluster.session import IPV6_PORTS_MAX
 from swarmlet.model import Observation, TaskId
 from swarmlet.network.sockets import look_inside
 from swarmlet.network.topology import port_name
-from swarmlet.streams.keepalive import keep_alive
-from swarmlet.streams.splicing import splice_equals
+from swarmlet.streams.splice import splice_equals
+from swarmlet.streams.tcp import keep_alive
 from swarmlet.util.boundary import Boundary
 from swarmlet.util.hostmemory import memory_bytes
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -165,7 +165,7 @@ class _Watcher:
         self._path_of = path_of
         self._tell = tell
         self._watched: dict[str, _Watched] = {}
-        self._bell = Bell()
+        self._bell = Notifier()
 
     async def _watch(self, wanted: Mapping[SandboxId, Place]) -> None:
         before, now = self._watched, trio.current_time()
@@ -401,7 +401,7 @@ class _Spare:
     """Connections for the sockets that have used up their own. The bell rings when any ends."""
 
     left: int
-    bell: Bell = field(default_factory=Bell)
+    bell: Notifier = field(default_factory=Notifier)
 
 
 def spare_connections() -> int:
@@ -419,7 +419,7 @@ class Ipv6Proxy:
         self._drafts = Memo()
         # These two are turned only when they are asked: most passes change no port.
         self._door_drafts, self._redirect_drafts = Memo(), Memo()
-        self._bell = Bell()
+        self._bell = Notifier()
 
     def inodes(self) -> frozenset[int]:
         """Return by which our sockets are known in the kernel's tables."""

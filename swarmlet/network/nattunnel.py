@@ -43,7 +43,7 @@ from swarmlet.network.natpeers import (
 )
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class NatTunnel:
         self._stored: TunnelEnd | None = None
         self._tunnel: Tunnel | None = None  # as it shall be
         self._made: Tunnel | None = None
-        self._bell = Bell()
+        self._bell = Notifier()
         self._greeted_at = -math.inf
         self._review = Review()
         #: Why this host cannot take part, though it should; "" if it can.

@@ -28,7 +28,7 @@ from swarmlet.network.discovery import ip
 from swarmlet.network.interfaces import mtu_toward
 from swarmlet.network.natpeers import is_detour, place_of
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell, for_each, wait_any
+from swarmlet.util.waiting import Notifier, for_each, wait_any
 
 logger = logging.getLogger(__name__)
 
@@ -181,7 +181,7 @@ class PathMtus:
         self._interface_bytes = 0
         self._others: Mapping[IPAddress, int] = {}
         self._results: dict[IPAddress, _Result] = {}
-        self._wish = Bell()
+        self._wish = Notifier()
         self._has_tried_all = False
 
     def want(self, interface_bytes: int, others: Mapping[IPAddress, int]) -> None:

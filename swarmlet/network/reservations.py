@@ -23,7 +23,7 @@ from typing import NamedTuple
 import trio
 
 from overlay.topology import HostPort, IPNetwork, Protocol
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class Reservations:
         self._places: set[Place] = set()
         self._sockets: dict[Place, trio.socket.SocketType] = {}
         self._inodes: dict[Place, int] = {}
-        self._bell = Bell()
+        self._bell = Notifier()
 
     def inodes(self) -> frozenset[int]:
         """Return by which our sockets are known in the kernel's tables."""

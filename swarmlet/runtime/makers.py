@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 import trio
 
-from swarmlet.files.memory import memory_file
+from swarmlet.files.memfd import memory_file
 from swarmlet.runtime.cgroupfiles import without_missing_groups
 from swarmlet.runtime.cgroups import Driver
 from swarmlet.runtime.client import Answer

@@ -6,7 +6,7 @@ Pure. Sizes are bytes, times seconds unless a name says otherwise. `spec.py` put
 from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.users import split_user
+from swarmlet.fields.values import split_user
 from swarmlet.runtime import defaults
 from swarmlet.runtime.values import field, named_value
 

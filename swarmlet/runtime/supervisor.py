@@ -32,7 +32,7 @@ from typing import Unpack
 
 import trio
 
-from swarmlet.docker.sockets import API_SOCKET, is_docker_socket
+from swarmlet.docker.wellknown import API_SOCKET, is_docker_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.runtime import apparmor, cgroups, idranges, secrettexts
 from swarmlet.runtime.cgroups import Driver

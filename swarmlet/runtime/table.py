@@ -29,7 +29,7 @@ from typing import Any, NoReturn
 
 import trio
 
-from swarmlet.files.boots import boot_id
+from swarmlet.files.bootid import boot_id
 from swarmlet.runtime import adoption, cgroups, hoststeps
 from swarmlet.runtime.client import Answer, Client, connect, greet
 from swarmlet.runtime.failures import NoSuchContainer, RuntimeFailure, ZygoteLost, of_step
@@ -50,7 +50,7 @@ from swarmlet.runtime.state import (
 )
 from swarmlet.runtime.steps import ChildStep, HostStep, RemoveCgroup, RemoveTree
 from swarmlet.util.prefixes import ByPrefix
-from swarmlet.util.waiting import Bell, run_long
+from swarmlet.util.waiting import Notifier, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -182,7 +182,7 @@ class ContainerTable:
         self.client: Client | None = None
         self.deposit = DescriptorStore()
         self._connected = trio.Event()
-        self.left_over = Bell()  # something could not be removed
+        self.left_over = Notifier()  # something could not be removed
         self.boot_id = boot_id()
 
     # Life.

@@ -7,8 +7,7 @@ kernel could not keep.
 from __future__ import annotations
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.limits import ROOT_LAYERS_MAX
-from swarmlet.fields.paths import plain_path
+from swarmlet.fields.values import ROOT_LAYERS_MAX, plain_path
 from swarmlet.runtime import defaults
 from swarmlet.runtime.ministdlib import LETTERS, consists_of, fits, signal
 from swarmlet.runtime.specparts import File, IdMapping, Mount, Namespaces, Process, Resources, Root

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from swarmlet.fields.jsontext import parse_json
-from swarmlet.stack.tree import Spot
+from swarmlet.stack.document import Spot
 
 #: The label. Its value is JSON: {"Service/front": ["30080:8080/tcp"], "Ingress/shop": ["/ 8080"]}
 ORIGINS = "swarmlet.stack.origins"

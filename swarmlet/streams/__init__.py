@@ -5,12 +5,12 @@ nothing of certificates, gossip or Raft for it. So what the port between nodes (
 doors for clients (api/, ingress/) have in common is here, and loads none of that.
 
 The life of a connection
-    accepting.py  takes it from the kernel, and survives that there are no file descriptors left
+    tcp.py  takes it from the kernel, and survives that there are no file descriptors left
     tls.py        encrypts it, made for many small messages
-    splicing.py   carries bytes between it and another one until both have ended
-    outlet.py     writes to it for several tasks, any of which may be cancelled
-    hangups.py    notices that the other end has closed it, while all is quiet
-    tcpinfo.py    asks the kernel how far the other end is
+    splice.py   carries bytes between it and another one until both have ended
+    writer.py     writes to it for several tasks, any of which may be cancelled
+    tcp.py    notices that the other end has closed it, while all is quiet
+    tcp.py    asks the kernel how far the other end is
     addresses.py  writes where it goes as text
 
 What always holds

@@ -8,9 +8,9 @@ from collections.abc import Callable
 import trio
 
 from swarmlet.identity import BadCertificate, NodeCertificate, Refused
-from swarmlet.streams import tcpinfo
+from swarmlet.streams import tcp as tcpinfo
 from swarmlet.streams.addresses import format_address
-from swarmlet.streams.keepalive import keep_alive
+from swarmlet.streams.tcp import keep_alive
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.errors import (
     BROKEN,

@@ -27,11 +27,9 @@ from swarmlet.identity import (
     ended,
     not_caught_up,
 )
-from swarmlet.streams import tcpinfo
-from swarmlet.streams.accepting import accept_all
+from swarmlet.streams import tcp as tcpinfo
 from swarmlet.streams.addresses import format_address
-from swarmlet.streams.hangups import has_ended
-from swarmlet.streams.keepalive import keep_alive
+from swarmlet.streams.tcp import accept_all, has_ended, keep_alive
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.dial import dial, encode_verdict, printable
 from swarmlet.transport.dialqueue import Turns

@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 import trio
 
-from swarmlet.streams import tcpinfo
+from swarmlet.streams import tcp
 from swarmlet.streams.tls import TlsStream, Wait
 from swarmlet.transport.errors import BROKEN, EndOfStream, StreamBroken
 from swarmlet.transport.protocols import (
@@ -115,13 +115,13 @@ class FrameStream:
         """As tcpinfo.round_trip()."""
         if not isinstance(self._stream, TlsStream):
             return 0.0
-        return tcpinfo.round_trip(self._stream.transport_stream, lately=lately)
+        return tcp.round_trip(self._stream.transport_stream, lately=lately)
 
     def timeouts(self) -> int:
         """As tcpinfo.timeouts()."""
         if not isinstance(self._stream, TlsStream):
             return 0
-        return tcpinfo.timeouts(self._stream.transport_stream)
+        return tcp.timeouts(self._stream.transport_stream)
 
     def _framed(self, bodies: Iterable[bytes]) -> list[bytes]:
         pieces: list[bytes] = []

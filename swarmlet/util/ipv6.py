@@ -9,7 +9,7 @@ from typing import NamedTuple
 PASSING = 0x01 | 0x20
 
 
-class SixAddress(NamedTuple):
+class InterfaceIPv6(NamedTuple):
     address: IPv6Address
     interface_index: int
     interface: str
@@ -17,11 +17,11 @@ class SixAddress(NamedTuple):
     passing: int  # its flags among PASSING: the less, the longer it will last
 
 
-def read_six_addresses() -> list[SixAddress]:
+def read_six_addresses() -> list[InterfaceIPv6]:
     """Raises OSError, as on a kernel without IPv6."""
     with open("/proc/thread-self/net/if_inet6") as file:
         return [
-            SixAddress(
+            InterfaceIPv6(
                 address=IPv6Address(int(digits, 16)),
                 interface_index=int(index, 16),
                 interface=name,

@@ -232,7 +232,7 @@ class Turns:
                 self.ended += 1
 
 
-class FairTurns:
+class FairSemaphore:
     """Lets *count* tasks in at a time. The groups that wait take turns, however large each is."""
 
     def __init__(self, count: int) -> None:
@@ -324,7 +324,7 @@ async def wait_in_crowd() -> None:
     await _crowd.wait()
 
 
-class Bell:
+class Notifier:
     """Wakes all waiting tasks. *rung* counts, so that a ring between look and wait is not lost."""
 
     def __init__(self) -> None:

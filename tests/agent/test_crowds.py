@@ -20,7 +20,7 @@ from swarmlet.agent.worker import (
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.model import Desired, TaskId
 from swarmlet.network.controller import AppliedVersion
-from swarmlet.util.waiting import CROWD_AT_ONCE, Bell, FairTurns
+from swarmlet.util.waiting import CROWD_AT_ONCE, FairSemaphore, Notifier
 from tests.agent.test_worker_faults import Host, assigned, until
 from tests.doubles import do_without_threads
 
@@ -29,7 +29,7 @@ IDS = [TaskId(f"t{number}") for number in range(3 * ENDING_AT_ONCE)]
 
 async def test_networks_are_made_a_few_at_a_time(tmp_path, autojump_clock, monkeypatch) -> None:
     host, inside = Host(tmp_path), []
-    host.network.turns = FairTurns(2)
+    host.network.turns = FairSemaphore(2)
 
     async def attach(sandbox, namespace=None):
         inside.append(sandbox)
@@ -64,7 +64,7 @@ async def test_tasks_that_are_slow_to_stop_delay_the_others_only_a_little(
 async def test_one_pass_of_the_network_takes_only_a_few_sandboxes_away(
     tmp_path, autojump_clock, monkeypatch
 ) -> None:
-    host, passes = Host(tmp_path), Bell()
+    host, passes = Host(tmp_path), Notifier()
     ids = [TaskId(f"t{number}") for number in range(2 * PARTING_AT_ONCE + 1)]
     monkeypatch.setattr(host.network, "wait_attached", lambda _: passes.wait())
 

@@ -23,7 +23,7 @@ from swarmlet.model import NodeId, TaskId
 from swarmlet.network import controller
 from swarmlet.network.controller import HostNetwork
 from swarmlet.util.codec import pack
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 from tests.agent.test_persistence import Plain
 from tests.agent.test_worker_faults import Host, assigned, until
 from tests.doubles import Images, do_without_threads
@@ -78,7 +78,7 @@ async def started(folder: Path, patch: pytest.MonkeyPatch) -> AsyncIterator[Star
     patch.setattr(own.surroundings, "run", trio.sleep_forever)
     unused = "facts connect dial_sync distance reach assigned welcomed hear_time"
     parts: dict[str, Any] = {name: Mock() for name in unused.split()}
-    parts |= {"supervisor": host.runtime, "images": Mock(changed=Bell()), "amendments": None}
+    parts |= {"supervisor": host.runtime, "images": Mock(changed=Notifier()), "amendments": None}
     with closing(Journal(folder / "agent.db", Plain())) as journal:
         made = Agent(
             node=NodeId("n1"),

@@ -22,7 +22,7 @@ from swarmlet.api.http.exchange import ApiError
 from swarmlet.api.http.filters import with_pattern
 from swarmlet.cli.container import moment
 from swarmlet.cluster.state import Draft
-from swarmlet.docker.expressions import matching
+from swarmlet.docker.regexps import matching
 from swarmlet.docker.times import parse_timestamp
 from swarmlet.engine.monitor import Monitor
 from tests.api.fake import H1, H2, H3

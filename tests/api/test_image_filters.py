@@ -11,7 +11,7 @@ from swarmlet.api.http.exchange import ApiError
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.images.reference import Digest
-from swarmlet.images.summaries import ImageSummary
+from swarmlet.images.usage import ImageSummary
 
 NOW = 1_000_000.0
 

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from swarmlet.api.http.listeners import client_context
-from swarmlet.files.keys import default_context
+from swarmlet.files.tlskeys import default_context
 from tests.api.test_listeners import ask, listening
 
 ISSUERS = {"root": "root", "ours": "root", "theirs": "root", "friend": "ours", "other": "theirs"}

@@ -18,8 +18,14 @@ from swarmlet.api.containers.logoptions import (
 )
 from swarmlet.api.http.exchange import Peer
 from swarmlet.api.http.upstream import Upstream
-from swarmlet.docker.loglines import read_details, source_name, write_places
-from swarmlet.docker.multiplexing import STDERR, STDOUT, FrameReader
+from swarmlet.docker.multiplexing import (
+    STDERR,
+    STDOUT,
+    FrameReader,
+    read_details,
+    source_name,
+    write_places,
+)
 from swarmlet.docker.times import timestamp
 from swarmlet.engine.taskids import companion_id
 from swarmlet.model import (

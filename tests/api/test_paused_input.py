@@ -12,7 +12,7 @@ from swarmlet.api.http import forwarding
 from swarmlet.api.http.exchange import RawStream, Upgraded
 from swarmlet.api.http.peerpool import _Call
 from swarmlet.api.http.upstream import Head, Upstream
-from swarmlet.streams import keepalive
+from swarmlet.streams import tcp as keepalive
 from tests.lab import eventually
 
 

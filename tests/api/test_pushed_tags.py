@@ -71,7 +71,7 @@ class Site:
 
 @pytest.fixture
 async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
-    monkeypatch.setattr("swarmlet.images.shelf.UNTAGGED_AGE", -5.0)
+    monkeypatch.setattr("swarmlet.images.hosted.UNTAGGED_AGE", -5.0)
     monkeypatch.setattr("swarmlet.images.store.ORPHAN_AGE", -5.0)
     site = Site(ImageStore(tmp_path))
     await site.store.open()

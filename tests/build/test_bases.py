@@ -9,7 +9,7 @@ import pytest
 
 from swarmlet.build.bases import can_run
 from swarmlet.build.errors import BuildError
-from swarmlet.build.layouts import FolderStore
+from swarmlet.build.ocilayout import FolderStore
 from swarmlet.build.plan import platform_arguments
 from swarmlet.engine import host
 from swarmlet.images.manifest import (

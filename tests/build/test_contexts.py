@@ -15,7 +15,7 @@ import pytest
 from swarmlet.build.contexts import Contexts
 from swarmlet.build.patterns import Ignored
 from swarmlet.cli.app import Failure
-from swarmlet.cli.buildcontext import PIECE_BYTES, describe_files, find_files, send_folder
+from swarmlet.cli.build_context import PIECE_BYTES, describe_files, find_files, send_folder
 from tests.damage import DAMAGES, damage
 from tests.engine.box import box
 

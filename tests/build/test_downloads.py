@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.build import work
+from swarmlet.build import fileops
 from swarmlet.build.copying import Transfer
 from swarmlet.build.downloads import is_link, is_repository
 from swarmlet.build.errors import BuildError
@@ -65,7 +65,7 @@ def repositories(tmp_path: Path) -> Iterator[str]:
 
 
 def bring(folder: Path, link: str, *, target: str = "/", checksum: str = "") -> tuple[str, ...]:
-    return work.bring(str(folder), {}, [link], target, checksum, False)
+    return fileops.bring(str(folder), {}, [link], target, checksum, False)
 
 
 def test_files_come_with_their_names_and_are_what_was_said(site: str, tmp_path: Path) -> None:
@@ -133,13 +133,13 @@ def test_context_is_a_tar_a_dockerfile_or_a_repository(
     for number, (link, (text, names)) in enumerate(expected.items()):
         folder = tmp_path / str(number) / "context"
         folder.mkdir(parents=True)
-        assert work.fetch_context(link, str(folder)) == text
+        assert fileops.fetch_context(link, str(folder)) == text
         assert sorted(path.name for path in folder.iterdir()) == names
     for wrong, complaint in (("#v2", "v2"), ("#v1:../..", "has no folder")):
         folder = tmp_path / wrong[:3] / complaint[:2]
         folder.mkdir(parents=True)
         with pytest.raises(BuildError, match=complaint):
-            work.fetch_context(f"{repositories}{wrong}", str(folder))
+            fileops.fetch_context(f"{repositories}{wrong}", str(folder))
 
 
 def test_checksum_of_a_repository_is_that_of_its_commit_or_tag(
@@ -182,7 +182,7 @@ def test_half_of_a_file_is_not_taken(answer: bytes, tmp_path: Path) -> None:
 
 
 def test_a_repository_can_be_mounted_for_any_user(repositories: str, tmp_path: Path) -> None:
-    work.fetch_context(repositories, str(tmp_path / "context"))
+    fileops.fetch_context(repositories, str(tmp_path / "context"))
     assert (tmp_path / "context").stat().st_mode & 0o777 == 0o755
 
 
@@ -212,8 +212,10 @@ def test_a_kept_repository_has_its_tag_and_submodule_and_nothing_of_this_fetch(
     digests = set()
     for password in ("one", "two"):
         folder, link = tmp_path / password, nested.replace("//", f"//me:{password}@")
-        work.fetch_context(f"{link}#v1", str(folder), keeps_git=True)
-        digests.add(work.digest([Transfer(origin=Folder(str(folder)), sources=(".",), target="/")]))
+        fileops.fetch_context(f"{link}#v1", str(folder), keeps_git=True)
+        digests.add(
+            fileops.digest([Transfer(origin=Folder(str(folder)), sources=(".",), target="/")])
+        )
         assert (folder / "part/.gitconfig").exists()
         assert git(folder, "describe", "--dirty") == "v1"
         assert git(folder, "remote", "get-url", "origin") == nested
@@ -221,12 +223,12 @@ def test_a_kept_repository_has_its_tag_and_submodule_and_nothing_of_this_fetch(
 
 
 def test_the_address_of_a_repository_takes_options(nested: str, tmp_path: Path) -> None:
-    work.fetch_context(f"{nested}?tag=v1&subdir=part&submodules=false", str(tmp_path / "part"))
+    fileops.fetch_context(f"{nested}?tag=v1&subdir=part&submodules=false", str(tmp_path / "part"))
     assert not os.listdir(tmp_path / "part")
     wrong = {"branch=v1": "heads", "commit=x": "mismatch", "ref=a#b": "contradict", "a": "not one"}
     for query, complaint in wrong.items():
         with pytest.raises(BuildError, match=complaint):
-            work.fetch_context(f"{nested}?{query}", str(tmp_path / complaint))
+            fileops.fetch_context(f"{nested}?{query}", str(tmp_path / complaint))
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 import trio
 
+from swarmlet.build.buildkit.sessions import Jobs
 from swarmlet.build.errors import BuildError
-from swarmlet.build.kit.jobs import Jobs
 
 
 async def pieces(*, breaks=False):

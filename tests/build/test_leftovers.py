@@ -14,9 +14,9 @@ import pytest
 import trio
 
 from swarmlet.build import contexts, solver
+from swarmlet.build.buildkit.control import CONTROL
+from swarmlet.build.buildkit.protocol import control
 from swarmlet.build.errors import BuildError
-from swarmlet.build.kit.control import CONTROL
-from swarmlet.build.kit.protocol import control
 from swarmlet.build.request import BuildRequest
 from swarmlet.files.trees import remove_tree
 from swarmlet.grpc.connection import Status

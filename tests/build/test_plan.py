@@ -9,8 +9,8 @@ import pytest
 from swarmlet.build.errors import BuildError, DockerfileError
 from swarmlet.build.evaluation import Evaluated, Folder, environment, evaluate
 from swarmlet.build.instructions import Copy, Device, Mount, MountKind, Run
+from swarmlet.build.parser import read_dockerfile
 from swarmlet.build.plan import Plan, make_plan
-from swarmlet.build.reading import read_dockerfile
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
 

@@ -11,11 +11,11 @@ from urllib.parse import quote
 
 import pytest
 
-from swarmlet.build.pruning import CACHES, CONTEXTS, KINDS, STEPS, Pruning, kinds_of
+from swarmlet.build.usage import CACHES, CONTEXTS, KINDS, STEPS, Pruning, kinds_of
 from swarmlet.images.builds import Builds, Done
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import Digest
-from tests.build.test_kit import PLUGINS, needs_buildx
+from tests.build.test_buildkit import PLUGINS, needs_buildx
 from tests.engine.box import box
 
 #: Ages and sizes.

@@ -10,10 +10,10 @@ from functools import partial
 
 import pytest
 
-from swarmlet.build.kit.control import Solving
-from swarmlet.build.kit.exporters import read_exporter
+from swarmlet.build.buildkit.control import Solving
+from swarmlet.build.buildkit.frontend import read_exporter
 from swarmlet.build.request import BuildRequest
-from tests.build.test_kit import Client
+from tests.build.test_buildkit import Client
 from tests.build.yard import archive
 from tests.engine.box import box
 from tests.images.registries import running_registry

@@ -7,10 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.build.classic import Classic
 from swarmlet.build.downloads import download
 from swarmlet.build.errors import BuildError, StepFailed, excerpt
-from swarmlet.build.events import Began, Planned, Vertex, write_event, write_failure
+from swarmlet.build.progress import Began, Classic, Planned, Vertex, write_event, write_failure
 from swarmlet.build.snapshot import Snapshot
 from swarmlet.files.urls import hide_logins
 from swarmlet.images.errors import RegistryError

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmlet.build.evaluation import Step
-from swarmlet.build.reading import Instruction
+from swarmlet.build.parser import Instruction
 from swarmlet.build.snapshot import Snapshot
 from swarmlet.images.builds import Done
 from swarmlet.images.config import History, ImageConfig

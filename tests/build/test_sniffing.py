@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from swarmlet.build.copying import _is_archive
-from swarmlet.cli.buildcontext import send_file
+from swarmlet.cli.build_context import send_file
 from tests.images.making import tar_of
 
 TAR = tar_of(("a", b"1"))

@@ -16,8 +16,8 @@ import trio
 
 from swarmlet.build.bases import Bases
 from swarmlet.build.errors import BuildError, DockerfileError, StepFailed
-from swarmlet.build.events import Noted
-from swarmlet.build.pruning import STEPS
+from swarmlet.build.progress import Noted
+from swarmlet.build.usage import STEPS
 from swarmlet.engine.cdifiles import read_registry
 from swarmlet.engine.spec import DEFAULT_PATH
 from swarmlet.images.errors import ImageNotFound, NoSpace

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from swarmlet.build.builder import Builder
-from swarmlet.build.events import Ended, Event, Planned, Said
+from swarmlet.build.progress import Ended, Event, Planned, Said
 from swarmlet.build.request import BuildRequest
 from swarmlet.engine.engine import Engine
 from swarmlet.images.catalog import ImageRecord

@@ -19,9 +19,9 @@ from swarmlet.api import client
 from swarmlet.api.client import ClientError, socket_path
 from swarmlet.cli import app, daemon, main
 from swarmlet.cli.app import Failure
-from swarmlet.cli.base import read_password
+from swarmlet.cli.common import read_password
 from swarmlet.cli.daemon import DEFAULTS, check_settings, plain_hosts, read_config
-from swarmlet.cli.helping import command_help
+from swarmlet.cli.help import command_help
 from swarmlet.cli.service_options import LISTED, SCALARS
 from swarmlet.cli.table import COMMANDS, GROUPS, PLACES, load
 from swarmlet.daemon.config import Settings

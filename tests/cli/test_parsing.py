@@ -25,7 +25,7 @@ from swarmlet.cli.parsing import (
     parse_spread,
     parse_ulimit,
 )
-from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.units import parse_size
 
 
 @pytest.mark.parametrize(

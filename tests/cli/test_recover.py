@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmlet.cli.recover import describe
+from swarmlet.cli.backup import describe
 
 
 def raft(last: int, *, term: int = 3, commit: int | None = None, fault: str = "") -> dict[str, Any]:

@@ -14,7 +14,7 @@ from swarmlet.daemon.clonednode import PAUSE_LATER, CloneDetector, stays
 from swarmlet.engine.host import BOOT_SECONDS
 from swarmlet.transport import EndOfStream, FrameStream, Protocol
 from swarmlet.util.codec import BadMessage
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 
 def twin(age, has_moved=False, index=9, epoch=7, has_peers=False):
@@ -44,7 +44,7 @@ class Site:
 
     def __init__(self, nursery):
         self.nursery, self.hosts, self.withdrawn, self.dials = nursery, {}, {}, 0
-        self.suspects, self.suspected = [], Bell()
+        self.suspects, self.suspected = [], Notifier()
 
     def start(self, address, *, former="a", epoch=7):
         async def dial(place):

@@ -14,7 +14,7 @@ from swarmlet.daemon import imagegc
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.store import ImageStore
 from tests.images.making import make_image, oci_archive, stream, tar_of
-from tests.images.shelf import Shelf
+from tests.images.shelf import HostedManifests
 from tests.lab import eventually
 
 
@@ -107,7 +107,7 @@ async def test_a_host_in_no_swarm_keeps_its_images_and_clears_its_registry(
         for digest, data in image.blobs.items():
             await store.ingest(digest, len(data), stream(data))
         await store.shelf.put("shop", "1", image.manifest, OCI_MANIFEST)
-    await store.fetch(fetched.digest, Shelf(fetched.blobs))
+    await store.fetch(fetched.digest, HostedManifests(fetched.blobs))
     await store.uploads.append(await store.uploads.begin(), stream(b"half a layer"))
     for age in ("shelf.UNTAGGED_AGE", "store.ORPHAN_AGE", "uploads.IDLE_MAX"):
         monkeypatch.setattr(f"swarmlet.images.{age}", -5.0)
@@ -133,7 +133,7 @@ async def test_on_a_full_disk_images_with_a_tag_go_last(
     old, new, pulled = (make_image(tar_of((name, b"1"))) for name in "abc")
     for image in (old, new):
         await store.load(stream(oci_archive(image, "shop:1")))
-    await store.fetch(pulled.digest, Shelf(pulled.blobs), reference="db:1", by_hand=True)
+    await store.fetch(pulled.digest, HostedManifests(pulled.blobs), reference="db:1", by_hand=True)
     around: Any = Around()
     around.pins, prune = [], AsyncMock(side_effect=OSError("no room for the list of steps"))
     if filler == "other files":
@@ -143,8 +143,8 @@ async def test_on_a_full_disk_images_with_a_tag_go_last(
         gone = {"old version": not store.has(old.digest), "build cache": prune.called}
         return 0.5 if gone.get(filler) else 0.0
 
-    monkeypatch.setattr("swarmlet.images.pressure._free", free)
-    monkeypatch.setattr("swarmlet.images.pressure.SPARED", -1.0)
+    monkeypatch.setattr("swarmlet.images.eviction._free", free)
+    monkeypatch.setattr("swarmlet.images.eviction.SPARED", -1.0)
     monkeypatch.setattr(imagegc, "LOOK_INTERVAL", 0.005)
     monkeypatch.setattr(imagegc, "COLLECT_INTERVAL", 0.0)
     arguments = store, tmp_path, around.needed, lambda: False, around, around, AsyncMock()
@@ -160,8 +160,8 @@ async def test_a_full_node_without_a_manager_loses_its_build_cache_and_no_image(
     store = ImageStore(tmp_path)
     await store.open()
     copy = make_image(tar_of(("a", b"1")))
-    await store.fetch(copy.digest, Shelf(copy.blobs))
-    monkeypatch.setattr("swarmlet.images.pressure._free", AsyncMock(return_value=0.0))
+    await store.fetch(copy.digest, HostedManifests(copy.blobs))
+    monkeypatch.setattr("swarmlet.images.eviction._free", AsyncMock(return_value=0.0))
     monkeypatch.setattr(imagegc, "LOOK_INTERVAL", 0.005)
     around: Any = Around()
     arguments = store, tmp_path, around.needed, lambda: is_alone, around, around, AsyncMock()

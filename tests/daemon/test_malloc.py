@@ -37,7 +37,7 @@ def test_a_worker_threads_large_blocks_go_back_to_the_kernel() -> None:
 #: Pieces of a stream are freed while two streams are under way, then one, then none.
 STREAMS = """
 from swarmlet.daemon import malloc
-from swarmlet.files.heap import moving_files
+from swarmlet.files.malloc import moving_files
 
 def kept():
     pieces = [b"x" * (1 << 20) for _ in range(3)]

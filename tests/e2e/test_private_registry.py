@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.build.test_kit import PLUGINS, needs_buildx
+from tests.build.test_buildkit import PLUGINS, needs_buildx
 from tests.e2e.cluster import Swarm, wait_listening
 from tests.images.registries import HTPASSWD
 from tests.lab import Lab, eventually

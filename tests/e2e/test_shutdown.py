@@ -19,7 +19,7 @@ from tests.e2e.cluster import WAITS_FOR_NODE, swarm
 from tests.e2e.test_membership import SERVE
 from tests.lab import Lab, eventually, systemd
 from tests.lab.rootfs import write_rootfs
-from tests.test_install import words
+from tests.setup.test_install import words
 
 pytestmark = pytest.mark.level5
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.stack.companions import all_containers
+from swarmlet.stack.sidecars import all_containers
 from tests.addons.ingress.pairs import pair
 from tests.e2e.cluster import swarm
 from tests.lab import eventually

@@ -37,8 +37,8 @@ from swarmlet.engine.files.rootfs import (
 from swarmlet.engine.files.tarin import extract
 from swarmlet.engine.files.tarout import TarOut, capability_inside
 from swarmlet.images.tarstream import DEPTH_MAX
+from tests.files.test_trees import make_chain
 from tests.runtime.lab import own_descriptors
-from tests.test_trees import make_chain
 
 pytestmark = pytest.mark.level4  # owners are set, which takes the host's root
 

@@ -15,7 +15,7 @@ import pytest
 from swarmlet.engine.files import archives, changes
 from swarmlet.engine.files.rootfs import Stored
 from swarmlet.files import trees
-from swarmlet.images.placing import OPAQUE_XATTRS, find_below
+from swarmlet.images.extract import OPAQUE_XATTRS, find_below
 from swarmlet.runtime.rootfs import MOUNTS, MTAB
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.cli.container_flags import REFUSED, REFUSED_SWITCHES
+from swarmlet.cli.container_options import REFUSED, REFUSED_SWITCHES
 from swarmlet.cli.table import VERBS
 from tests.engine.box import box
 from tests.images.busybox import busybox_rootfs

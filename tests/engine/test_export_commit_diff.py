@@ -23,7 +23,7 @@ from swarmlet.engine.files.changes import Change, each_change, write_layer
 from swarmlet.engine.files.rootfs import READ_DIRECTORY, Stored, look, open_in
 from swarmlet.engine.files.tarout import TarOut
 from swarmlet.engine.start import make_whole
-from swarmlet.images.placing import Limits
+from swarmlet.images.extract import Limits
 from swarmlet.images.unpack import unpack_layer
 from tests.images.test_kernel import CAPABILITY
 from tests.seeds import fresh

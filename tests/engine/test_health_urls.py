@@ -16,7 +16,7 @@ import trio
 from swarmlet.engine.health.config import address_of
 from swarmlet.engine.health.urls import ask_url
 from swarmlet.engine.hooks import run_after_start, run_hooks
-from swarmlet.files.keys import load_text
+from swarmlet.files.tlskeys import load_text
 from swarmlet.grpc.connection import Call, Code, Connection, Status
 from swarmlet.model import Hook
 from swarmlet.runtime.state import Status as RunStatus

@@ -26,7 +26,7 @@ from swarmlet.engine.records import (
 from swarmlet.engine.table import Table
 from swarmlet.model import NetworkId, NodeId, ServiceId, TaskId, endpoint_id
 from swarmlet.util.codec import pack
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 DB, SHOP, MAC = "d" * 64, "shop1", "02:00:00:00:00:09"
 ENDPOINT = endpoint_id(DB, SHOP)
@@ -38,7 +38,7 @@ class Host:
     def __init__(self) -> None:
         self.node = NodeId("a")
         self.assignment = Assignment()
-        self.bell = Bell()
+        self.bell = Notifier()
         self.refusals: list[Exception] = []
         self.asked: list[str] = []
 

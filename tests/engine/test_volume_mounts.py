@@ -21,7 +21,7 @@ from swarmlet.engine.volumes.options import FileSystem, masked, read_options, re
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import ServiceSpec
 from swarmlet.runtime import syscalls as linux
-from swarmlet.stack.remainder import completed
+from swarmlet.stack.exportnote import completed
 from swarmlet.util.recordfile import read_record
 from swarmlet.util.unusable import BadVolume
 

@@ -31,7 +31,7 @@ from tests.images.making import (
     symlink,
     tar_of,
 )
-from tests.images.shelf import Shelf
+from tests.images.shelf import HostedManifests
 
 #: Python's audit events of system calls that change names or attributes (sys.addaudithook).
 CHANGES = {
@@ -72,7 +72,7 @@ async def work(root: Path, acknowledge: Callable[[str], object]) -> None:
     acknowledge("loaded")
     await store.tag("loaded", "also")
     acknowledge("tagged")
-    await store.fetch(FETCHED.digest, Shelf(FETCHED.blobs))
+    await store.fetch(FETCHED.digest, HostedManifests(FETCHED.blobs))
     acknowledge("fetched")
     await store.unpack(FETCHED.digest)
     await store.remove("loaded")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.addons.scan.archives import read_images
+from swarmlet.addons.scan.filesystem import read_images
 from swarmlet.images.errors import ImageError
 from swarmlet.images.manifest import OCI_MANIFEST
 from swarmlet.images.reference import digest_of, parse_reference

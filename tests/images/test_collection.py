@@ -13,7 +13,7 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.images import table
+from swarmlet.images import catalog as table
 from swarmlet.images.catalog import Catalog, ImageRecord
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.document import write_document

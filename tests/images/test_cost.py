@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.images import builds, catalog, table
+from swarmlet.images import builds, catalog
 from swarmlet.images.catalog import Catalog, ImageRecord, plan_removal
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import OCI_MANIFEST, describe
+from swarmlet.images.platforms import choose_saved
 from swarmlet.images.reference import Digest, Reference
 from swarmlet.images.store import ImageStore
-from swarmlet.images.variants import choose_saved
 from tests.images.making import make_image, oci_archive, stream, tar_of
 from tests.images.test_collection import record
 
@@ -67,7 +67,7 @@ async def test_a_change_works_nothing_out_again_for_other_images(
 ) -> None:
     hashed, encoded = (
         count(monkeypatch, catalog, "chain_ids"),
-        count(monkeypatch, table, "describe"),
+        count(monkeypatch, catalog, "describe"),
     )
     await store.remove("app:0")
     assert (hashed.call_count, encoded.call_count) == (1, 0)  # of the one that goes
@@ -81,7 +81,7 @@ async def test_a_change_works_nothing_out_again_for_other_images(
 async def test_a_prune_lets_other_work_go_on_and_spares_what_is_needed_meanwhile(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmlet.images.discarding.AT_ONCE", 1)
+    monkeypatch.setattr("swarmlet.images.garbage.AT_ONCE", 1)
     blobs = store.catalog.blobs()
     left: set[Digest] = set()
 

@@ -56,7 +56,7 @@ async def test_layer_that_was_not_settled_before_a_power_cut_is_unpacked_again(
 async def test_running_store_settles_behind_the_unpacking(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmlet.images.unpacking.SETTLE_DELAY", 0.2)
+    monkeypatch.setattr("swarmlet.images.unpacker.SETTLE_DELAY", 0.2)
     store = ImageStore(tmp_path / "images")
     async with trio.open_nursery() as nursery:
         await nursery.start(store.run)
@@ -65,7 +65,7 @@ async def test_running_store_settles_behind_the_unpacking(
         with trio.fail_after(60):
             while not (lower.parent / "settled").exists():  # noqa: ASYNC110, a file tells nobody
                 await trio.sleep(0.05)
-        monkeypatch.setattr("swarmlet.images.unpacking.SETTLE_DELAY", 3600)
+        monkeypatch.setattr("swarmlet.images.unpacker.SETTLE_DELAY", 3600)
         image = await store.import_rootfs(stream(tar_of(("b", b""))), reference="y")
         (lower,) = await store.unpack(image.digest)
         nursery.cancel_scope.cancel()

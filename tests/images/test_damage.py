@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from swarmlet.files.durable import write_atomically
-from swarmlet.images import builds, pressure, records
+from swarmlet.images import builds, catalogfile, eviction
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import (
     BadManifest,
@@ -24,15 +24,15 @@ from swarmlet.images.errors import (
     ImageError,
     ImageNotFound,
 )
+from swarmlet.images.hosted import TABLE
 from swarmlet.images.layers import Layer
 from swarmlet.images.reference import Digest
-from swarmlet.images.shelf import TABLE
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import UNPACKING_MAX
 from swarmlet.images.unpack import Readable
 from tests.damage import DAMAGES, damage
 from tests.images.making import digest_of, make_image, oci_archive, stream, tar_of
-from tests.images.shelf import Shelf
+from tests.images.shelf import HostedManifests
 
 LONG = tar_of(("a", bytes(DOCUMENT_BYTES_MAX)))
 
@@ -59,7 +59,7 @@ async def test_rotten_blob_is_never_served_whole(store: ImageStore, tmp_path: Pa
     assert len(received) < len(layer)
     assert not store.has(digest)
     assert not store.is_complete(image.digest)
-    await store.fetch(image.digest, Shelf(image.blobs))
+    await store.fetch(image.digest, HostedManifests(image.blobs))
     assert store.is_complete(image.digest)
     assert store.resolve("x:1").references == ("x:1",)
 
@@ -120,7 +120,7 @@ async def test_rotten_configuration_takes_its_image_along(
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert [found.digest for found in again.images()] == [other.digest]
-    shelf = Shelf(image.blobs)
+    shelf = HostedManifests(image.blobs)
     await again.fetch(image.digest, shelf)
     assert [digest for digest, _ in shelf.asked] == [image.id]
     assert again.config(image.digest).argv == ("/bin/sh",)
@@ -185,14 +185,14 @@ async def test_an_image_that_cannot_be_understood_keeps_no_other_from_the_store(
     """Also when it is a fault of ours that its maker has found: the next daemon has to start."""
     await store.import_rootfs(stream(tar_of(("a", b"1"))), reference="good")
     odd = await store.import_rootfs(stream(tar_of(("a", b"2"))), reference="odd")
-    read = records.read_image
+    read = catalogfile.read_image
 
     def read_or_fail(blobs: Any, digest: Any, names: Any, host: Any) -> Any:
         if digest == odd.digest:
             raise RecursionError("a config that is nested too deep")
         return read(blobs, digest, names, host)
 
-    monkeypatch.setattr(records, "read_image", read_or_fail)
+    monkeypatch.setattr(catalogfile, "read_image", read_or_fail)
     again = ImageStore(tmp_path / "images")
     await again.open()
     assert [image.references for image in again.images()] == [("good:latest",)]
@@ -204,7 +204,7 @@ async def test_images_can_be_removed_from_a_full_disk(
     store: ImageStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str, stays_full: bool
 ) -> None:
     image, used = make_image(tar_of(("a", b"1"))), make_image(tar_of(("b", b"2")))
-    await store.fetch(image.digest, Shelf(image.blobs), reference="x:1")
+    await store.fetch(image.digest, HostedManifests(image.blobs), reference="x:1")
     await store.load(stream(oci_archive(used, "y:1", "y:2")))
 
     def write(path: Path, data: bytes) -> None:
@@ -212,7 +212,7 @@ async def test_images_can_be_removed_from_a_full_disk(
             raise OSError(errno.ENOSPC, "No space left on device")
         write_atomically(path, data)
 
-    for module in (records, builds):
+    for module in (catalogfile, builds):
         monkeypatch.setattr(module, "write_atomically", write)
     with pytest.raises(OSError, match="No space"):
         await store.remove("y:2")  # that makes no room
@@ -221,8 +221,8 @@ async def test_images_can_be_removed_from_a_full_disk(
     elif how == "prune":
         assert (await store.collect([used.digest], tagged_too=True)).freed_bytes > 0
     else:
-        monkeypatch.setattr(pressure, "FREE_ENOUGH", 2.0)
-        assert await pressure.relieve(store, tmp_path, (), AsyncMock()) == 1
+        monkeypatch.setattr(eviction, "FREE_ENOUGH", 2.0)
+        assert await eviction.relieve(store, tmp_path, (), AsyncMock()) == 1
     assert not any(map(store.has, image.blobs))
     assert (image.digest in (tmp_path / "images/index.json").read_text()) == stays_full
     again = ImageStore(tmp_path / "images")

@@ -13,13 +13,13 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.files.keys import default_context
+from swarmlet.files.tlskeys import default_context
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.http import HttpClient, Upload, join_url
+from swarmlet.images.lookup import read_hits_untrusted
 from swarmlet.images.proxies import Proxy
 from swarmlet.images.reference import parse_reference
 from swarmlet.images.registry import Registry
-from swarmlet.images.searching import read_hits_untrusted
 from swarmlet.streams.tls import RECORD_BYTES
 from tests.images.registries import make_certificate
 

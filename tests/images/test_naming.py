@@ -14,7 +14,7 @@ import pytest
 from swarmlet.agent.images import Images
 from swarmlet.api.distribution.mirror import Mirror
 from swarmlet.api.http.exchange import Response
-from swarmlet.images import pressure, registry
+from swarmlet.images import eviction, registry
 from swarmlet.images.errors import BadReference, ImageNotFound, RegistryDenied, RegistryUnavailable
 from swarmlet.images.manifest import Descriptor
 from swarmlet.images.reference import parse_reference
@@ -22,13 +22,13 @@ from swarmlet.images.registry import pull
 from swarmlet.images.store import ImageStore
 from swarmlet.model import NodeId
 from tests.images.making import MadeImage, make_image, oci_archive, stream, tar_of
-from tests.images.shelf import Shelf
+from tests.images.shelf import HostedManifests
 from tests.images.test_store import open_store
 
 OLD, NEW = (make_image(tar_of((name, b"1"))) for name in ("old", "new"))
 
 
-class Outside(Shelf):
+class Outside(HostedManifests):
     """A registry at which every name means one image, unless it fails."""
 
     means: MadeImage | Exception = OLD
@@ -91,8 +91,8 @@ async def test_what_a_user_brought_without_a_tag_waits_for_a_prune(
     await store.fetch(NEW.digest, outside, reference="app:2")  # as for a task
     again = await open_store(tmp_path)
     assert (await again.collect((), by_hand=False)).deleted == (NEW.id,)
-    monkeypatch.setattr(pressure, "FREE_ENOUGH", 2.0)
-    assert await pressure.relieve(again, tmp_path, (), AsyncMock()) == 0  # it has just come
+    monkeypatch.setattr(eviction, "FREE_ENOUGH", 2.0)
+    assert await eviction.relieve(again, tmp_path, (), AsyncMock()) == 0  # it has just come
     assert (await again.collect(())).deleted == (OLD.id,)
 
 

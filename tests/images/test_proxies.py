@@ -13,7 +13,7 @@ import trio
 
 from swarmlet.build.downloads import download
 from swarmlet.build.errors import BuildError
-from swarmlet.files.keys import default_context
+from swarmlet.files.tlskeys import default_context
 from swarmlet.images.errors import RegistryError
 from swarmlet.images.http import HttpClient
 from tests.images.registries import make_certificate

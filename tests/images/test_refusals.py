@@ -19,8 +19,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.images.answers import seconds_until
-from swarmlet.images.challenges import read_challenges_untrusted
+from swarmlet.images.auth import read_challenges_untrusted
+from swarmlet.images.endpoint import Trust
 from swarmlet.images.errors import BlobNotFound, RegistryDenied, RegistryError, RegistryUnavailable
 from swarmlet.images.http import Origin
 from swarmlet.images.manifest import OCI_LAYER
@@ -28,7 +28,7 @@ from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.proxies import find_proxy
 from swarmlet.images.reference import digest_of, parse_reference
 from swarmlet.images.registry import ATTEMPTS_MAX, Registry, open_sources, resolve_by_first
-from swarmlet.images.trust import Trust
+from swarmlet.images.responses import seconds_until
 from tests.images.making import make_image, tar_of
 from tests.images.registries import free_port, make_certificate, running_server
 

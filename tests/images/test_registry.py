@@ -17,7 +17,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarmlet.images import pushing, searching
+from swarmlet.images import lookup
+from swarmlet.images import push as pushing
 from swarmlet.images.credentials import Credentials, decode_credentials_untrusted
 from swarmlet.images.errors import (
     BlobNotFound,
@@ -386,9 +387,9 @@ async def ask_what_says(answer: bytes, store: ImageStore) -> str:
 async def test_images_are_found_by_a_part_of_their_name(
     registry: RunningRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = await searching.search(f"{registry.host}/am/we", 25, RegistryPolicy(), None)
-    assert found == [searching.Hit(f"{registry.host}/team/web")]
-    assert not await searching.search(f"{registry.host}/nosuch", 25, RegistryPolicy(), None)
+    found = await lookup.search(f"{registry.host}/am/we", 25, RegistryPolicy(), None)
+    assert found == [lookup.Hit(f"{registry.host}/team/web")]
+    assert not await lookup.search(f"{registry.host}/nosuch", 25, RegistryPolicy(), None)
 
     rows = [{"name": "nginx", "description": "A server", "star_count": 9, "is_official": True}]
     asked: list[str] = []
@@ -403,10 +404,10 @@ async def test_images_are_found_by_a_part_of_their_name(
             self.wfile.write(answer)
 
     with running_server(Index) as port:
-        monkeypatch.setattr(searching, "SEARCH_URL", f"http://127.0.0.1:{port}/v1/search")
-        found = await searching.search("ngin x", 2, RegistryPolicy(), None)
+        monkeypatch.setattr(lookup, "SEARCH_URL", f"http://127.0.0.1:{port}/v1/search")
+        found = await lookup.search("ngin x", 2, RegistryPolicy(), None)
     assert asked == ["/v1/search?q=ngin+x&n=2"]
-    assert found == [searching.Hit("nginx", "A server", 9, True), searching.Hit("me/nginx")]
+    assert found == [lookup.Hit("nginx", "A server", 9, True), lookup.Hit("me/nginx")]
 
 
 async def test_redirect_goes_without_credentials(

@@ -32,7 +32,7 @@ async def test_stalled_clients_and_a_slow_removal_hold_up_no_other_image(
         yield ROOTFS[:600]
         await trio.sleep_forever()
 
-    monkeypatch.setattr("swarmlet.images.discarding.remove_tree", remove_slowly)
+    monkeypatch.setattr("swarmlet.images.garbage.remove_tree", remove_slowly)
     async with trio.open_nursery() as nursery:
         for _ in range(WORKERS_MAX):
             nursery.start_soon(partial(store.import_rootfs, stalls(), reference="slow"))

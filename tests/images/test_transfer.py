@@ -12,7 +12,7 @@ from swarmlet.images.blobs import BLOCK_BYTES, BlobWriter
 from swarmlet.images.manifest import Platform
 from swarmlet.images.store import ImageStore
 from tests.images.making import digest_of, make_image, tar_of
-from tests.images.shelf import Shelf
+from tests.images.shelf import HostedManifests
 
 PATIENCE = 30.0
 
@@ -46,7 +46,7 @@ async def test_a_source_is_not_blamed_for_the_wrong_beginning_of_another(tmp_pat
     await store.open()
     layer = tar_of(("a", b"1"))
     image, digest = make_image(layer, compress=False), digest_of(layer)
-    mirror = Shelf(image.blobs | {digest: bytes(len(layer))}, breaks_after={digest: 500})
-    registry = Shelf(image.blobs)
+    mirror = HostedManifests(image.blobs | {digest: bytes(len(layer))}, breaks_after={digest: 500})
+    registry = HostedManifests(image.blobs)
     await store.fetch(image.digest, mirror, registry)
     assert registry.asked == [(digest, 500), (digest, 0)]

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from swarmlet.files.trees import remove_tree
 from swarmlet.images.compression import CHUNK_BYTES
 from swarmlet.images.errors import BadLayer, NoSpace
-from swarmlet.images.placing import Limits, find_below
+from swarmlet.images.extract import Limits, find_below
 from swarmlet.images.unpack import LayerFacts, check_layer, unpack_layer
 from tests.images.making import (
     UID,

@@ -7,13 +7,13 @@ import trio
 
 from swarmlet.manager import dispatcher, leadership
 from swarmlet.manager.debounce import LULL, PASSES_FREE, WAIT_MAX, Debounce
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 from tests.manager.test_dispatcher import WORKER, leading
 from tests.manager.world import World
 
 
 async def waits_of_passes(changes: int, *, every: float, work: float) -> list[float]:
-    bell, waits, seen = Bell(), [], 0
+    bell, waits, seen = Notifier(), [], 0
     lulls = Debounce(lambda: bell.rung)
 
     async def change() -> None:

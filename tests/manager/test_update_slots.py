@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.cli.progress import Convergence
+from swarmlet.cli.convergence import Convergence
 from swarmlet.manager.view import is_wanted
 from swarmlet.model import (
     Availability,

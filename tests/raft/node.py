@@ -34,7 +34,7 @@ from swarmlet.daemon.rafttransport import RaftLink
 from swarmlet.identity import ClusterClock, Credentials, Gate, KeyPair, KnownNode, TrustBundle
 from swarmlet.identity import Role as CertificateRole
 from swarmlet.model import NodeId
-from swarmlet.streams.accepting import accept_all
+from swarmlet.streams.tcp import accept_all
 from swarmlet.transport import Framed, Protocol, Transport
 from swarmlet.util.codec import pack
 from swarmlet.util.waiting import limit_unsent

@@ -22,7 +22,7 @@ from swarmlet.cluster.session import ManagerView, RaftHello
 from swarmlet.daemon import rafttransport
 from swarmlet.daemon.rafttransport import SILENCE, RaftLink
 from swarmlet.model import NodeId
-from swarmlet.streams import tcpinfo
+from swarmlet.streams import tcp
 from swarmlet.transport import FrameStream, Peer, Protocol
 from tests.lab import eventually
 from tests.raft import kv, node, nodes
@@ -80,7 +80,7 @@ async def test_the_election_timeout_follows_the_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As it is when a stream is made, and as it becomes when queues fill."""
-    monkeypatch.setattr(tcpinfo, "round_trip", lambda stream, lately=False: 2.0 if lately else 1.0)
+    monkeypatch.setattr(tcp, "round_trip", lambda stream, lately=False: 2.0 if lately else 1.0)
     monkeypatch.setattr(rafttransport, "MEASURE_AFTER", 1 << 30)
     nodes.make(tmp_path, HOSTS)
     servers = [node.Node(tmp_path / name) for name in ("n1", "n2")]

@@ -14,7 +14,7 @@ import trio.testing
 
 from swarmlet.api.containers.logoptions import LogOptions, read_runs, write_entries, write_runs
 from swarmlet.docker.multiplexing import STREAMS, FrameReader, encode_frame
-from swarmlet.files import heap
+from swarmlet.files import malloc
 from swarmlet.runtime.logs import entries as logentries
 from swarmlet.runtime.logs.entries import parse_entries, parse_entry
 from swarmlet.runtime.logs.follow import BULK_BYTES, read_pieces, wait_for_turn
@@ -162,15 +162,15 @@ async def test_a_follower_keeps_freed_memory_only_until_it_has_caught_up(tmp_pat
     log = JsonFileLog(str(tmp_path / "log"), 1 << 30, 1)
     log.append("stdout", [b"x" * 1023 + b"\n"] * (2 * BULK_BYTES // 1024), 0)
     log.close()
-    before, seen = heap._moving, []
+    before, seen = malloc._moving, []
 
     async def follow() -> None:
         async with aclosing(read_pieces(log.path, follow=True, ended=lambda: False)) as pieces:
             async for _ in pieces:
-                seen.append(heap._moving - before)  # noqa: PERF401 (it never ends)
+                seen.append(malloc._moving - before)  # noqa: PERF401 (it never ends)
 
     nursery.start_soon(follow)
-    await eventually(lambda: 1 in seen and heap._moving == before, until=bool)
+    await eventually(lambda: 1 in seen and malloc._moving == before, until=bool)
     assert seen[0] == 0
 
 
@@ -178,7 +178,7 @@ async def test_the_followers_of_one_log_get_a_new_line_a_few_at_a_time(
     tmp_path, nursery, monkeypatch
 ) -> None:
     # A tmpfs refuses the flag. Each read would then be in a thread, and those end in bunches.
-    monkeypatch.setattr("swarmlet.files.cached.RWF_NOWAIT", 0)
+    monkeypatch.setattr("swarmlet.files.pagecache.RWF_NOWAIT", 0)
     log = JsonFileLog(str(tmp_path / "log"), 1 << 30, 1)
     got = []
 

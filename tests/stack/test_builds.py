@@ -6,7 +6,7 @@ import base64
 
 import pytest
 
-from swarmlet.stack.compose import Findings, Sources, Stack, read_stack
+from swarmlet.stack.compose.translate import Findings, Sources, Stack, read_stack
 
 FILE = """
 services:

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from swarmlet.cli.exporting import kubernetes_text
-from swarmlet.stack.manifests import read_manifests
-from swarmlet.stack.payloads import Earlier
-from swarmlet.stack.remainder import ANNOTATION, completed
-from swarmlet.stack.tree import Findings
-from swarmlet.stack.yamltext import read_documents
+from swarmlet.cli.stack_export import kubernetes_text
+from swarmlet.stack.document import Findings
+from swarmlet.stack.exportnote import ANNOTATION, completed
+from swarmlet.stack.kubernetes.configmaps import Earlier
+from swarmlet.stack.kubernetes.manifests import read_manifests
+from swarmlet.stack.yamlfile import read_documents
 from tests.stack.reading import deployed
 from tests.stack.test_manifests import read, workload
 

@@ -3,8 +3,8 @@
 import pytest
 import yaml
 
-from swarmlet.cli.exporting import FORMS
-from swarmlet.stack.payloads import Earlier
+from swarmlet.cli.stack_export import FORMS
+from swarmlet.stack.kubernetes.configmaps import Earlier
 from tests.stack.reading import deployed
 from tests.stack.test_exports import applied, comes_back
 from tests.stack.test_manifests import one, read, service, workload

@@ -11,10 +11,10 @@ import pytest
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli import service
 from swarmlet.cli.app import App
-from swarmlet.cli.exporting import FORMS
+from swarmlet.cli.stack_export import FORMS
 from swarmlet.fields.errors import SpecError
 from swarmlet.model.validation import check_service
-from swarmlet.stack.compose import Stack
+from swarmlet.stack.compose.translate import Stack
 from tests.cli.test_flags import find
 from tests.seeds import IS_LONG, fresh
 from tests.stack.test_exports import comes_back

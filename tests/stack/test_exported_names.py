@@ -5,7 +5,7 @@ import textwrap
 import pytest
 import yaml
 
-from swarmlet.stack.kubenames import SERVICE_NAME
+from swarmlet.stack.kubernetes.export import SERVICE_NAME
 from tests.stack import reading
 from tests.stack.test_exports import applied, comes_back, exported, who_is_found
 

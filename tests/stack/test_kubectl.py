@@ -6,11 +6,11 @@ import json
 from pathlib import Path
 from typing import Any
 
-from swarmlet.cli.exporting import kubernetes_text
-from swarmlet.stack.compose import Stack
-from swarmlet.stack.exporting import write_compose
-from swarmlet.stack.remainder import ANNOTATION
-from swarmlet.stack.yamltext import read_documents, write_documents
+from swarmlet.cli.stack_export import kubernetes_text
+from swarmlet.stack.compose.export import write_compose
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.exportnote import ANNOTATION
+from swarmlet.stack.yamlfile import read_documents, write_documents
 from tests.stack.reading import deployed
 from tests.stack.reading import read as read_compose
 from tests.stack.test_manifests import completed, read, service, workload

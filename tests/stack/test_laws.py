@@ -10,10 +10,10 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarmlet.stack.loading import load
-from swarmlet.stack.tree import Findings
-from swarmlet.stack.variables import escaped, read_variables, substitute
-from swarmlet.stack.yamltext import write_documents
+from swarmlet.stack.compose.interpolation import escaped, read_variables, substitute
+from swarmlet.stack.compose.loader import load
+from swarmlet.stack.document import Findings
+from swarmlet.stack.yamlfile import write_documents
 from tests.seeds import IS_LONG
 from tests.stack.reading import read, sources
 

@@ -12,13 +12,13 @@ import yaml
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.model import Autoscale
 from swarmlet.model.validation import check_service
-from swarmlet.stack.companions import references
-from swarmlet.stack.compose import Stack
-from swarmlet.stack.manifests import read_manifests
-from swarmlet.stack.payloads import Earlier, read_earlier
-from swarmlet.stack.probes import write_probe
-from swarmlet.stack.tree import Findings
-from swarmlet.stack.yamltext import read_documents
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.document import Findings
+from swarmlet.stack.kubernetes.configmaps import Earlier, read_earlier
+from swarmlet.stack.kubernetes.manifests import read_manifests
+from swarmlet.stack.kubernetes.probes import write_probe
+from swarmlet.stack.sidecars import references
+from swarmlet.stack.yamlfile import read_documents
 from tests.addons.ingress.pairs import pair
 
 

@@ -17,8 +17,8 @@ from swarmlet.model import (
     Placement,
     Role,
 )
-from swarmlet.stack.nodeaffinity import read_constraints, write_constraints
-from swarmlet.stack.tree import Findings, Spot
+from swarmlet.stack.document import Findings, Spot
+from swarmlet.stack.kubernetes.nodeaffinity import read_constraints, write_constraints
 
 KEYS, VALUES = "ab", "123"
 RULES = st.one_of(

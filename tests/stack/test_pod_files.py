@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.cli.exporting import FORMS
+from swarmlet.cli.stack_export import FORMS
 from swarmlet.manager.secrets import NAME_CHARACTERS_MAX
 from swarmlet.model.validation import check_name
 from tests.stack.reading import deployed

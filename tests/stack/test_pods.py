@@ -15,7 +15,7 @@ from swarmlet.agent.taskconfig import configure, users_of
 from swarmlet.api.convert.service import read_service_spec, write_service_spec
 from swarmlet.model import Healthcheck
 from swarmlet.model.specs import IMAGE_USER
-from swarmlet.stack.companions import references
+from swarmlet.stack.sidecars import references
 from tests.agent.test_one_description import HOST, IMAGE, task_of
 from tests.stack.test_claims import applied
 from tests.stack.test_manifests import one, read, service, workload

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmlet.stack.compose import in_order
+from swarmlet.stack.compose.translate import in_order
 from tests.stack.reading import read
 
 #: what stands in the file -> what is said of it

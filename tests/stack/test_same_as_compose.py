@@ -14,7 +14,7 @@ import pytest
 
 from swarmlet.cli.compose import PROGRAM
 from swarmlet.cli.stackplan import differences
-from swarmlet.stack.compose import Stack
+from swarmlet.stack.compose.translate import Stack
 from tests.stack.reading import read
 
 COMPOSE = Path(__file__).parents[2] / "build" / "plugins" / PROGRAM

@@ -3,9 +3,9 @@
 import pytest
 import yaml
 
-from swarmlet.cli.exporting import FORMS
-from swarmlet.stack.compose import Stack
-from swarmlet.stack.payloads import Earlier
+from swarmlet.cli.stack_export import FORMS
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.kubernetes.configmaps import Earlier
 from tests.stack.test_exports import applied, comes_back, is_taken
 from tests.stack.test_manifests import one, read, service, workload
 

@@ -6,7 +6,7 @@ import socket
 
 import trio
 
-from swarmlet.streams.accepting import AT_ONCE_MAX, accept_all
+from swarmlet.streams.tcp import AT_ONCE_MAX, accept_all
 
 
 async def test_all_who_wait_are_let_in_together() -> None:

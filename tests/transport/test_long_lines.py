@@ -12,7 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.network.check import probes
-from swarmlet.streams import tcpinfo
+from swarmlet.streams import tcp as tcpinfo
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport import Protocol, Stalled
 from swarmlet.transport.errors import explain_handshake

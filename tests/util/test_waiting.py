@@ -12,7 +12,7 @@ from swarmlet.util.waiting import (
     LONG_AT_ONCE,
     LONG_PATIENCE,
     TCP_NOTSENT_LOWAT,
-    FairTurns,
+    FairSemaphore,
     Together,
     Turns,
     for_each,
@@ -79,7 +79,7 @@ async def test_some_are_done_at_a_time_until_one_fails() -> None:
 
 
 async def test_a_crowd_does_not_keep_another_group_waiting(autojump_clock) -> None:
-    turns, entered = FairTurns(2), []
+    turns, entered = FairSemaphore(2), []
 
     async def work(group):
         async with turns.take(group):

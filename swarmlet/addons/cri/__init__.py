@@ -6,7 +6,7 @@ What for
 
 The life of a pod
     1. RunPodSandbox makes a container that only sleeps (pause.py): it keeps the pod's network, host
-       name and IPC. What the daemon has no word for is in its labels (records.py, pure).
+       name and IPC. What the daemon has no word for is in its labels (convert.py, pure).
     2. CreateContainer makes one that joins the namespaces of the first, StartContainer starts it.
     3. logs.py copies what it writes to the file that the kubelet named, in the form that it reads.
     4. Exec, Attach and PortForward answer with an address; streaming.py serves it, over SPDY
@@ -18,6 +18,6 @@ What always holds
     - Stopping and removing what is gone is no failure.
     - A refusal of the daemon reaches the client as a status of gRPC, in the daemon's words.
 
-messages.py has the protocol's table, runtime.py and images.py its two services, serving.py the
+messages.py has the protocol's table, runtime.py and images.py its two services, server.py the
 socket. Needs the packages of the extra `swarmlet[build]`, as BuildKit's clients do.
 """

@@ -11,7 +11,7 @@ import trio
 from swarmlet.addons.cri.spdy import BadFrame, Data, Opened, Reset, Session
 from swarmlet.api.http.exchange import RawStream
 from swarmlet.api.http.websocket import WebSocketStream
-from swarmlet.streams.outlet import Outlet
+from swarmlet.streams.writer import SharedWriter
 
 #: Pieces of input that wait for the program.
 WAITING_MAX = 16
@@ -35,7 +35,7 @@ class SpdyConnection:
     def __init__(self, raw: RawStream) -> None:
         self._raw = raw
         self._session = Session()
-        self._outlet = Outlet(self._session.take_out, raw.send_all)
+        self._outlet = SharedWriter(self._session.take_out, raw.send_all)
 
     async def take(self, event: Opened | Data | Reset) -> None:
         raise NotImplementedError

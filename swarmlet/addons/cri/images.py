@@ -12,7 +12,7 @@ from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.pause import IMAGE
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused
-from swarmlet.docker.podlabels import KIND
+from swarmlet.docker.wellknown import KIND
 from swarmlet.grpc.connection import Code, Status
 from swarmlet.util.numerals import is_number
 

@@ -20,13 +20,13 @@ from typing import Any
 
 import trio
 
+from swarmlet.addons.cri.convert import CONTAINER, is_whole, log_path, state_of
 from swarmlet.addons.cri.messages import Running
-from swarmlet.addons.cri.records import CONTAINER, is_whole, log_path, state_of
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
 from swarmlet.api.http.upstream import Broken
 from swarmlet.docker.multiplexing import STDERR, FrameReader, LogPlace
-from swarmlet.docker.podlabels import KIND
+from swarmlet.docker.wellknown import KIND
 
 logger = logging.getLogger(__name__)
 

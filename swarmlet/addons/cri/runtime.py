@@ -15,16 +15,15 @@ from typing import Any
 import trio
 
 from swarmlet import VERSION
-from swarmlet.addons.cri import records, usage
-from swarmlet.addons.cri.commands import Command, run_command
+from swarmlet.addons.cri import convert
+from swarmlet.addons.cri.convert import CONTAINER, SANDBOX
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES, Running
 from swarmlet.addons.cri.pause import CHANGES, IMAGE, rootfs
-from swarmlet.addons.cri.records import CONTAINER, SANDBOX
-from swarmlet.addons.cri.streaming import Streaming
+from swarmlet.addons.cri.streaming import Command, Streaming, run_command
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused
-from swarmlet.docker.podlabels import KIND, POD
+from swarmlet.docker.wellknown import KIND, POD
 from swarmlet.fields.errors import SpecError
 from swarmlet.grpc.connection import Code, Status
 from swarmlet.util.waiting import Turns, for_each
@@ -146,7 +145,7 @@ class Runtime:
         if request.runtime_handler:
             text = f"runtime handler {request.runtime_handler!r} is not known; leave it out"
             raise Status(Code.INVALID_ARGUMENT, text)
-        name, document = records.write_sandbox(request.config)
+        name, document = convert.write_sandbox(request.config)
         self._fit(document["HostConfig"])
         if folder := request.config.log_directory:
             os.makedirs(folder, mode=0o755, exist_ok=True)
@@ -192,7 +191,7 @@ class Runtime:
     async def _stop_containers(self, pod: str) -> None:
         rows = await self._rows(CONTAINER, pod=pod)
         # One that is being started is still "created".
-        alive = [row["Id"] for row in rows if records.state_of(row["State"]) != Running.EXITED]
+        alive = [row["Id"] for row in rows if convert.state_of(row["State"]) != Running.EXITED]
         # By force, as the interface says: they have had their time with StopContainer.
         await for_each(alive, lambda id_: self._stop_one(id_, 0), at_once=STOPS_AT_ONCE)
 
@@ -217,7 +216,7 @@ class Runtime:
 
     async def _list_pods(self, request: Any) -> Any:
         wanted = request.filter
-        items = [records.read_sandbox(row) for row in await self._rows(SANDBOX)]
+        items = [convert.read_sandbox(row) for row in await self._rows(SANDBOX)]
         items = [item for item in items if _matches(item, wanted)]
         return MESSAGES["ListPodSandboxResponse"](items=items)
 
@@ -227,9 +226,9 @@ class Runtime:
         pod = (await self._inspect(request.pod_sandbox_id, SANDBOX))["Id"]
         config, sandbox = request.config, request.sandbox_config
         await self._name_user(config)
-        file = records.seccomp_file(config)
+        file = convert.seccomp_file(config)
         seccomp = "" if file is None else await trio.to_thread.run_sync(_read_profile, file)
-        name, document = records.write_container(pod, config, sandbox, seccomp)
+        name, document = convert.write_container(pod, config, sandbox, seccomp)
         self._fit(document["HostConfig"])
         async with self._turns.take(pod):
             await self._find_running(pod, SANDBOX)
@@ -252,7 +251,7 @@ class Runtime:
 
     async def _start_one(self, id_: str) -> None:
         found = await self._inspect(id_, CONTAINER)
-        state = records.state_of(found["State"]["Status"], found["State"]["Error"])
+        state = convert.state_of(found["State"]["Status"], found["State"]["Error"])
         if state != Running.CREATED:
             # The daemon would run it again; in Kubernetes each attempt is a container of its own.
             how = "is running" if state == Running.RUNNING else "has exited"
@@ -261,7 +260,7 @@ class Runtime:
         try:
             await self._post(f"/containers/{id_}/start")
         finally:  # it may also run if the daemon has not answered
-            self._logs.follow(id_, records.log_path(found["Config"]["Labels"]))
+            self._logs.follow(id_, convert.log_path(found["Config"]["Labels"]))
 
     async def _stop(self, request: Any) -> Any:
         if id_ := await self._find(request.container_id, CONTAINER):
@@ -293,12 +292,12 @@ class Runtime:
 
     async def _read_container(self, row: Mapping[str, Any]) -> Any:
         if row["State"] != "created":
-            return records.read_container(row)
+            return convert.read_container(row)
         try:
             found = await self._inspect(row["Id"], CONTAINER)
         except Status:  # removed a moment ago
-            return records.read_container(row)
-        return records.read_container(row, found["State"]["Error"])
+            return convert.read_container(row)
+        return convert.read_container(row, found["State"]["Error"])
 
     async def _container_status(self, request: Any) -> Any:
         found = await self._inspect(request.container_id, CONTAINER)
@@ -307,7 +306,7 @@ class Runtime:
         )
 
     async def _read_status(self, found: Mapping[str, Any]) -> Any:
-        state = records.state_of(found["State"]["Status"])
+        state = convert.state_of(found["State"]["Status"])
         if state != Running.CREATED:
             self._logs.catch_up(found["Id"])
         if state == Running.EXITED:
@@ -316,11 +315,11 @@ class Runtime:
         image: dict[str, Any] = {}
         with suppress_missing():  # it may have been removed by force
             image = await self._daemon.ask("GET", f"/images/{found['Image']}/json")
-        return records.read_container_status(found, image)
+        return convert.read_container_status(found, image)
 
     async def _update(self, request: Any) -> Any:
         id_ = (await self._inspect(request.container_id, CONTAINER))["Id"]
-        limits = records.write_resources(request.linux)
+        limits = convert.write_resources(request.linux)
         limits.pop("OomScoreAdj", None)  # is set at the start
         await self._daemon.ask("POST", f"/containers/{id_}/update", limits)
         return MESSAGES["UpdateContainerResourcesResponse"]()
@@ -367,14 +366,15 @@ class Runtime:
 
     async def _list_container_stats(self, request: Any) -> Any:
         rows = await self._running_rows(
-            lambda row: _matches(records.read_container(row), request.filter)
+            lambda row: _matches(convert.read_container(row), request.filter)
         )
         return MESSAGES["ListContainerStatsResponse"](stats=await self._read_stats(rows))
 
     async def _read_stats(self, rows: list[dict[str, Any]]) -> list[Any]:
         info = await self._daemon.ask("GET", "/info")
         return [
-            usage.read_stats(row, await self._ask_stats(row), info, time.time_ns()) for row in rows
+            convert.read_stats(row, await self._ask_stats(row), info, time.time_ns())
+            for row in rows
         ]
 
     async def _ask_stats(self, row: Mapping[str, Any]) -> dict[str, Any]:
@@ -397,7 +397,7 @@ class Runtime:
         rows = [
             row
             for row in await self._rows(SANDBOX)
-            if row["State"] == "running" and _matches(records.read_sandbox(row), request.filter)
+            if row["State"] == "running" and _matches(convert.read_sandbox(row), request.filter)
         ]
         return MESSAGES["ListPodSandboxStatsResponse"](stats=await self._stats_of_pods(rows))
 
@@ -414,9 +414,9 @@ class Runtime:
         own, *stats = [await self._ask_stats(one) for one in (row, *of_pod)]
         now = time.time_ns()
         containers = [
-            usage.read_stats(one, its, info, now) for one, its in zip(of_pod, stats, strict=True)
+            convert.read_stats(one, its, info, now) for one, its in zip(of_pod, stats, strict=True)
         ]
-        return usage.read_pod_stats(row, containers, [own, *stats], now)
+        return convert.read_pod_stats(row, containers, [own, *stats], now)
 
     # The daemon's containers.
 
@@ -434,7 +434,7 @@ class Runtime:
         rows: list[dict[str, Any]] = await self._daemon.ask(
             "GET", "/containers/json", all=True, filters={"label": labels}
         )
-        return [row for row in rows if records.is_whole(row["Labels"])]
+        return [row for row in rows if convert.is_whole(row["Labels"])]
 
     async def _running_rows(self, is_wanted: Callable[[Any], bool]) -> list[dict[str, Any]]:
         """With their sizes, for which the daemon walks through the files of each."""
@@ -462,14 +462,14 @@ class Runtime:
                 raise
             raise _missing(word, id_) from None
         labels = found["Config"].get("Labels") or {}
-        if labels.get(KIND) != kind or not records.is_whole(labels):
+        if labels.get(KIND) != kind or not convert.is_whole(labels):
             raise _missing(word, id_)
         return found
 
     async def _find_running(self, id_: str, kind: str) -> str:
         """Return the whole id. Raises Status."""
         found = await self._inspect(id_, kind)
-        if records.state_of(found["State"]["Status"]) != Running.RUNNING:
+        if convert.state_of(found["State"]["Status"]) != Running.RUNNING:
             raise Status(Code.FAILED_PRECONDITION, f"{WORDS[kind]} {id_} is not running")
         return str(found["Id"])
 
@@ -510,7 +510,7 @@ class Runtime:
                 continue  # removed a moment ago
         pods = [one for one in found if one["Id"] == id_]
         statuses = [await self._read_status(one) for one in found if one["Id"] != id_]
-        return records.read_sandbox_status(pods[0]) if pods else None, statuses
+        return convert.read_sandbox_status(pods[0]) if pods else None, statuses
 
 
 def find_lowest_oom_score() -> int:

@@ -6,7 +6,7 @@ must not notice. People have OpenFaaS's tools for it, and its images.
 The life of a call
     1. gateway.py gets `POST /function/resize`. It is a program of its own, `swarmlet function
        serve`, and a client of the daemon beside it: the daemon is as small without functions.
-    2. calls.py knows the function's tasks, or asks the leader. If there is none it has one made,
+    2. invoker.py knows the function's tasks, or asks the leader. If there is none it has one made,
        and waits until it listens.
     3. The daemon of the task's node connects the call to it (api/containers/portforward.py). No
     port
@@ -15,11 +15,11 @@ The life of a call
 
 The life of an asynchronous call
     queue.py has the managers keep it before the caller hears 202. Any gateway takes it, makes it,
-    tries again as retrying.py (pure) says, and sends the answer to the callback.
+    tries again as spec.py (pure) says, and sends the answer to the callback.
 
 What always holds
     - /system needs a password, and knows only the secrets that are meant for functions.
-    - No callback goes to the gateway's own host unless the operator allows it (callbacks.py).
+    - No callback goes to the gateway's own host unless the operator allows it (queue.py).
     - A function is a service with a label (spec.py, pure); what is to be remembered is in its
       labels and in the swarm's configs. A lost gateway costs the calls on their way, nothing else.
     - Several gateways serve the same functions, one on each manager for instance.

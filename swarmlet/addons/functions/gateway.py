@@ -1,4 +1,4 @@
-"""The addresses of the gateway: OpenFaaS's, as `faas-cli` and callers of functions use them.
+"""The gateway's HTTP server, with the endpoints of OpenFaaS that `faas-cli` and callers use.
 
 /system/…              functions, secrets, logs: for the operator
 /function/NAME         a call; what follows the name, and the query, are the function's
@@ -8,9 +8,12 @@
 
 from __future__ import annotations
 
+import ipaddress
 import logging
+import os
 import platform
 import secrets
+import signal
 import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
@@ -20,11 +23,11 @@ from urllib.parse import unquote
 import trio
 
 from swarmlet import VERSION
-from swarmlet.addons.functions.administration import Administration
-from swarmlet.addons.functions.calls import Calls
 from swarmlet.addons.functions.errors import CallFailed, why_failed
+from swarmlet.addons.functions.invoker import Calls
 from swarmlet.addons.functions.queue import BODY_BYTES_MAX, Queue, Waiting
 from swarmlet.addons.functions.spec import NAMESPACE
+from swarmlet.addons.functions.system import Administration
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError, Refused
 from swarmlet.api.http.basicauth import has_login
@@ -43,8 +46,9 @@ from swarmlet.api.http.exchange import (
 from swarmlet.api.http.listeners import serve_http
 from swarmlet.api.http.reverseproxy import Room, relay
 from swarmlet.api.http.upstream import Broken, end_to_end
-from swarmlet.docker.localauth import NONCE, PROOF, gateway_proof
+from swarmlet.docker.localauth import GATEWAY_PASSWORD, NONCE, PROOF, beside_socket, gateway_proof
 from swarmlet.fields.errors import SpecError
+from swarmlet.util.waiting import leaf_of, run_program
 
 logger = logging.getLogger(__name__)
 
@@ -239,3 +243,87 @@ async def _or_refusal[T](
 def _refusal(status: int, text: str) -> Response:
     """Its text alone: `faas-cli` shows it as it is."""
     return Response(status, f"{text}\n".encode(), TEXT)
+
+
+# The gateway as a program.
+
+
+#: At a boot the gateway may start before the daemon, which writes the password.
+DAEMON_SECONDS = 30.0
+
+
+def run(
+    host: str,
+    listen: str,
+    seconds: float,
+    password: str,
+    *,
+    proxies: Collection[str],
+    callbacks: Collection[str],
+) -> None:
+    """Serve at *listen* with the daemon at *host*, until SIGTERM. Raises ClientError.
+
+    Without a *password* it has the one that was generated for this host.
+    """
+    address, _, port = listen.rpartition(":")
+    address = address.strip("[]")
+    try:
+        if address != "localhost":
+            ipaddress.ip_address(address)
+        number = int(port)
+        if not 0 <= number <= 65_535:
+            raise ValueError
+    except ValueError:
+        text = f"--listen {listen}: is not ADDRESS:PORT, such as 127.0.0.1:8080"
+        raise ClientError(text) from None
+    try:
+        networks = [ipaddress.ip_network(proxy, strict=False) for proxy in proxies]
+    except ValueError as exc:
+        raise ClientError(f"--trusted-proxy: {exc}") from None
+    for callback in callbacks:
+        if "/" in callback:
+            raise ClientError(f"--allow-callback {callback}: is not HOST or HOST:PORT")
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    gateway = Gateway(
+        Daemon(host),
+        seconds=seconds,
+        password=password or _generated_password(host),
+        proves=not password,
+        proxies=networks,
+        callbacks=[callback.lower() for callback in callbacks],
+    )
+    run_program(_serve, gateway, address, number)
+
+
+def _generated_password(host: str) -> str:
+    """Raises ClientError."""
+    path = beside_socket(host, GATEWAY_PASSWORD)
+    deadline = time.monotonic() + DAEMON_SECONDS
+    while not os.path.exists(path) and time.monotonic() < deadline:
+        time.sleep(0.2)  # noqa: TID251 (before the event loop runs)
+    try:
+        password = path.read_text().strip()
+    except OSError as exc:
+        advice = "start the daemon, which writes it, or give --password-file"
+        raise ClientError(f"{path} cannot be read ({exc.strerror}); {advice}") from None
+    if not password:
+        raise ClientError(f"{path} is empty; restart the daemon, or give --password-file")
+    logging.getLogger(__name__).info("the password of the user admin is in %s", path)
+    return password
+
+
+async def _serve(gateway: Gateway, address: str, port: int) -> None:
+    async with trio.open_nursery() as nursery:
+        try:
+            actual = await nursery.start(gateway.run, address, port)
+        except (OSError, ExceptionGroup) as exc:
+            failure = leaf_of(exc)
+            if not isinstance(failure, OSError):
+                raise
+            text = f"{address}:{port} cannot be listened on: {failure.strerror}"
+            raise ClientError(text) from None
+        print(f"functions are served at http://{address}:{actual}", flush=True)
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            async for _ in signals:
+                nursery.cancel_scope.cancel()
+                return

@@ -14,8 +14,8 @@ from typing import TypeAlias
 
 import trio
 
-from swarmlet.addons.ingress.handshakes import Handshakes
 from swarmlet.addons.ingress.routes import Asked, Route, choose
+from swarmlet.addons.ingress.sni import Handshakes
 from swarmlet.addons.ingress.table import Place, Table
 from swarmlet.api.asyncclient import Connector, Daemon
 from swarmlet.api.client import ClientError
@@ -32,8 +32,8 @@ from swarmlet.api.http.exchange import (
 from swarmlet.api.http.listeners import serve_http
 from swarmlet.api.http.reverseproxy import IDLE_SECONDS, Pool, Room, relay
 from swarmlet.api.http.upstream import Broken, Unanswered, Upstream, end_to_end
-from swarmlet.files.keys import load_pair
-from swarmlet.streams.splicing import splice
+from swarmlet.files.tlskeys import load_pair
+from swarmlet.streams.splice import splice
 from swarmlet.util.waiting import run_program
 
 #: Until a task has begun its answer, from when it has last read.

@@ -21,7 +21,7 @@ from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError
 from swarmlet.fields.errors import SpecError
 from swarmlet.util.numerals import is_number
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 logger = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class Table:
         self._failure = ""  # of the last look
         self._began_at = self._ended_at = -math.inf
         self._wanted = trio.Event()  # set until the look has ended
-        self._ended = Bell()
+        self._ended = Notifier()
 
     def places(self, routes: Iterable[Route]) -> list[Place]:
         """Where tasks run for *routes*, in any order."""

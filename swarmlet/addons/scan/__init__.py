@@ -4,17 +4,17 @@ The problem: a plant has to say which software it runs, and which of it has know
 on a site that may never see the internet. So an image is looked at from its archive alone, and the
 vulnerabilities come from an export of OSV (https://osv.dev) that was copied there.
 
-    trees.py        layers become the files that a container sees
-    archives.py     the archive of `image save` becomes images, in one pass
+    filesystem.py        layers become the files that a container sees
+    filesystem.py     the archive of `image save` becomes images, in one pass
     packages.py     files become packages: dpkg, apk, Python, npm
     rpm.py          the same of rpm, whose database has three forms
-    goprograms.py   what Go's linker writes into each program
-    documents.py    packages become an SPDX or a CycloneDX document
+    gobuildinfo.py   what Go's linker writes into each program
+    sbom.py    packages become an SPDX or a CycloneDX document
     ecosystems.py   how OSV calls where a package comes from, and the order of versions there
     osv.py          records of vulnerabilities: the packages that have them, and how bad they are
-    coverage.py     which packages a scan has not checked, and why
-    exports.py      where the records are: a folder or a web server
-    differences.py  two images beside each other
+    osv.py     which packages a scan has not checked, and why
+    osvdatabase.py      where the records are: a folder or a web server
+    diff.py  two images beside each other
 
 It runs in the command line, not in the daemon, which gives out the archive. What always holds:
 
@@ -22,5 +22,5 @@ It runs in the command line, not in the daemon, which gives out the archive. Wha
 2. Memory grows with the number of files and the size of package databases, not with the image.
 3. A package that cannot be read is an error and not left out: a list with gaps looks complete.
 
-documents.py and osv.py need the extra `swarmlet[scan]`.
+sbom.py and osv.py need the extra `swarmlet[scan]`.
 """

@@ -1,4 +1,4 @@
-"""Which packages have known vulnerabilities, by OSV's records (https://ossf.github.io/osv-schema).
+"""Matches packages against OSV's vulnerability records (https://ossf.github.io/osv-schema).
 
 Pure. One vulnerability often has several records: GitHub's, the language's own, the distribution's
 for each CVE and for the advisory about some of them. For each package it is reported once.
@@ -9,11 +9,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import field, replace
+from datetime import date
 from typing import Any, TypeAlias
 
 from cvss import CVSS2, CVSS3, CVSS4, CVSSError
 
-from swarmlet.addons.scan.ecosystems import canonical_name, ecosystem_of, is_same, names_of, order
+from swarmlet.addons.scan.ecosystems import (
+    OF_LANGUAGES,
+    canonical_name,
+    ecosystem_of,
+    is_same,
+    names_of,
+    order,
+)
 from swarmlet.addons.scan.packages import Contents, Package
 from swarmlet.util.records import dataclass
 
@@ -227,3 +235,46 @@ def read_ignored(text: str) -> frozenset[str]:
     """Return the names in a file of vulnerabilities to leave out: one a line, `#` for comments."""
     lines = (line.partition("#")[0].split() for line in text.splitlines())
     return frozenset(words[0] for words in lines if words)
+
+
+# What a scan has not checked.
+#
+# That no record matches a package means something only if there are recent records for its release.
+
+
+def unchecked_packages(
+    contents: Contents, report: Report, newest: Mapping[str, date], today: date, days_max: int
+) -> dict[Package, str]:
+    """Return why packages were not checked. *newest* is the last record's date by ecosystem."""
+    reasons = {}
+    for package in contents.packages:
+        ecosystem = ecosystem_of(package, contents.distribution)
+        if not ecosystem:
+            where = contents.distribution.name or contents.distribution.id
+            reasons[package] = (
+                f"no records are known for {package.kind} packages of"
+                f" {where or 'an image that names no distribution'}"
+            )
+        elif ecosystem not in newest:
+            reasons[package] = f"the export has no records for {ecosystem}"
+        elif (days := (today - newest[ecosystem]).days) > days_max:
+            reasons[package] = (
+                f"the newest record for {ecosystem} is of {newest[ecosystem]}, {days} days old;"
+                " copy a new export, or raise --max-age"
+            )
+        elif package in report.incomparable:
+            reasons[package] = (
+                f"version {package.version!r} of {package.name} cannot be compared with those"
+                " in a record about it"
+            )
+    return reasons
+
+
+def missing_list(contents: Contents) -> str:
+    """Return which list of packages the image lacks; "" if none."""
+    if not contents.packages:
+        return "the image has no list of packages"
+    if contents.distribution.id and all(one.kind in OF_LANGUAGES for one in contents.packages):
+        where = contents.distribution.name or contents.distribution.id
+        return f"the image has no list of the packages of {where} that can be read"
+    return ""

@@ -12,8 +12,8 @@ from dataclasses import replace
 from email.parser import BytesHeaderParser
 
 from swarmlet.addons.scan import rpm
-from swarmlet.addons.scan.goprograms import ELF, read_modules
-from swarmlet.addons.scan.trees import Tree
+from swarmlet.addons.scan.filesystem import Tree
+from swarmlet.addons.scan.gobuildinfo import ELF, read_modules
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.tarstream import Parts, show
 from swarmlet.util.records import dataclass

@@ -40,18 +40,21 @@ from swarmlet.api.http.exchange import Answer, ApiError, Query, Send, Streamed
 from swarmlet.api.http.rights import Right
 from swarmlet.api.http.upstream import Broken
 from swarmlet.cluster.state import ClusterState
-from swarmlet.docker.loglines import (
+from swarmlet.docker.multiplexing import (
     CONTAINER,
     LEFT_OUT,
     NOT_WHOLE,
     PREFIX,
     ROUNDING_SECONDS,
     WAITING,
+    BadFrame,
+    FrameReader,
+    LogPlace,
+    content_type,
     read_details,
     read_places,
     source_name,
 )
-from swarmlet.docker.multiplexing import BadFrame, FrameReader, LogPlace, content_type
 from swarmlet.docker.times import parse_timestamp, timestamp
 from swarmlet.manager.errors import SpecError
 from swarmlet.manager.view import View

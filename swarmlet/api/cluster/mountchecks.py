@@ -17,7 +17,7 @@ from swarmlet.api.convert.node import node_name
 from swarmlet.api.host.mountsources import PATH, look_for_sources
 from swarmlet.api.http.call import Call
 from swarmlet.api.http.upstream import CALL_ROUND_TRIPS, Broken, fetch
-from swarmlet.docker.sockets import is_docker_socket
+from swarmlet.docker.wellknown import is_docker_socket
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.constraints import may_keep

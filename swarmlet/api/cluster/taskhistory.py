@@ -13,7 +13,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
-from swarmlet.docker.ages import human_age
+from swarmlet.docker.units import human_age
 from swarmlet.manager.bindings import Bindings, waiting_text
 from swarmlet.manager.hostconflicts import name_of
 from swarmlet.manager.reaper import history_limit

@@ -39,8 +39,8 @@ from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.files.rootfs import Subject
 from swarmlet.engine.spec import as_image
 from swarmlet.engine.tasks import require_files, require_volumes, require_writable
+from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import parse_reference
-from swarmlet.images.whole import complete_image
 from swarmlet.util.waiting import Stopped, run_unless
 
 if TYPE_CHECKING:

@@ -52,8 +52,8 @@ from swarmlet.engine.start import lent
 from swarmlet.engine.taskids import companion_of, task_of
 from swarmlet.engine.volumes.mounts import pinning_notices, propagation_notices
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields
+from swarmlet.fields.values import plain_path
 from swarmlet.images.errors import ImageNotFound
 from swarmlet.images.manifest import Platform
 from swarmlet.runtime.external.programs import notices

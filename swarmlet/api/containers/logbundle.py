@@ -21,7 +21,7 @@ from swarmlet.api.containers.logoptions import LogOptions, parse_log_options
 from swarmlet.api.http.call import ENDED
 from swarmlet.api.http.exchange import ApiError, Query, Request
 from swarmlet.api.http.router import as_api_error
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 #: Kind, number of the log, and the length of what follows.
 HEAD = struct.Struct(">BII")
@@ -64,7 +64,7 @@ class Bundle:
 
     def __init__(self) -> None:
         self._unsent: list[bytes] = []
-        self._more = Bell()
+        self._more = Notifier()
         self._rest = bytearray()
 
     def send(self, kind: Kind, number: int = 0, data: bytes = b"") -> None:

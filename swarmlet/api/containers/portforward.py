@@ -26,7 +26,7 @@ from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch
 from swarmlet.model import NodeId
 from swarmlet.network.sockets import bound_addresses, connect_inside, own_addresses
-from swarmlet.streams.splicing import splice
+from swarmlet.streams.splice import splice
 
 PORT_MAX = 65_535
 #: The longest that a client may have a container waited for.

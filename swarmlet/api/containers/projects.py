@@ -13,7 +13,7 @@ from contextlib import contextmanager
 import trio
 
 from swarmlet.engine.records import PROJECT
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 ONE_OFF = "com.docker.compose.oneoff"
 #: Longest that a start waits for a listener.
@@ -23,7 +23,7 @@ LISTENER_SECONDS = 10.0
 class Projects:
     def __init__(self) -> None:
         self._filters: list[Collection[str]] = []
-        self._bell = Bell()
+        self._bell = Notifier()
 
     @contextmanager
     def listening(self, labels: Collection[str]) -> Iterator[None]:

@@ -12,11 +12,11 @@ import trio
 from swarmlet.api.http.exchange import ApiError, RawStream
 from swarmlet.docker.detachkeys import KeyScan, parse_keys
 from swarmlet.docker.multiplexing import HEADER, STDERR, STDOUT
-from swarmlet.files.heap import give_back_gaps
+from swarmlet.files.malloc import give_back_gaps
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell
+from swarmlet.util.waiting import Notifier
 
 #: How long a terminal is waited for after the process has ended, and how much is taken then: a
 #: child of it may hold it open, and write on. It is far more than pipes hold.
@@ -103,8 +103,8 @@ class _Carrier:
         self._unsent: deque[tuple[int, bytearray]] = deque()  # the first is being sent
         self._unsent_bytes = 0
         self._room_bytes = UNSENT_BYTES_MIN
-        self._queued, self._filled = Bell(), Bell()
-        self._eased = Bell()  # something was sent, or there is more room
+        self._queued, self._filled = Notifier(), Notifier()
+        self._eased = Notifier()  # something was sent, or there is more room
         self._all_read = trio.Event()
         self._open_outputs = self._read_bytes = 0
         self._detached = self._has_ended = self._was_behind = False

@@ -16,8 +16,8 @@ from swarmlet.api.convert.hostconfigspelling import DISABLED, as_of_task, write_
 from swarmlet.api.convert.images import write_graph_driver
 from swarmlet.api.convert.mounts import write_binds, write_mounts, write_points, write_tmpfs
 from swarmlet.api.convert.options import write_options
-from swarmlet.docker.ages import human_age
 from swarmlet.docker.times import nanoseconds, nanoseconds_at, timestamp
+from swarmlet.docker.units import human_age
 from swarmlet.engine.container import Phase
 from swarmlet.engine.health.checker import Health
 from swarmlet.engine.networks.addressing import has_own_network, names_of

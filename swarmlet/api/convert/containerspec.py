@@ -13,8 +13,8 @@ from typing import Any
 from swarmlet.agent.taskconfig import point_of
 from swarmlet.api.convert.mounts import read_point, write_mount
 from swarmlet.api.convert.options import read_options, write_options
-from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import nanoseconds
+from swarmlet.docker.units import NO, YES
 from swarmlet.engine.records import ContainerConfig, MountKind
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields, without_empty

@@ -13,8 +13,8 @@ from typing import Any
 
 from swarmlet.engine.records import DeviceRequest
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields
+from swarmlet.fields.values import plain_path
 from swarmlet.model import ServiceSpec
 from swarmlet.model.devices import ALL, REQUEST
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from swarmlet.api.convert.hostconfigspelling import USUALLY_EMPTY
 from swarmlet.api.http.exchange import Request
-from swarmlet.docker.absent import BELOW
+from swarmlet.docker.omitempty import BELOW
 
 Fillings = Mapping[str, Any]
 

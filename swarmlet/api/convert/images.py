@@ -12,7 +12,7 @@ from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Descriptor, describe
 from swarmlet.images.reference import Digest
-from swarmlet.images.summaries import ImageSummary
+from swarmlet.images.usage import ImageSummary
 
 # Where the layers of a container or an image are on the disk, as Docker's GraphDriver.
 

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from dataclasses import fields as fields_of
 from dataclasses import replace
 
-from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.units import parse_size
 from swarmlet.engine.records import IoLimit, Limits
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import INTEGER_MAX, Fields, without_empty

@@ -17,8 +17,8 @@ from swarmlet.api.convert.network import (
     read_network_options,
     write_unused,
 )
-from swarmlet.docker.switches import NO, YES
 from swarmlet.docker.times import timestamp
+from swarmlet.docker.units import NO, YES
 from swarmlet.engine.networks.addressing import (
     MASQUERADE_OPTION,
     PREFIX_OPTION,

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.units import parse_size
 from swarmlet.engine.records import (
     BY_MOUNT,
     BY_OTHERS,
@@ -21,8 +21,8 @@ from swarmlet.engine.records import (
 )
 from swarmlet.engine.volumes.options import check_driver, masked, read_options
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Fields, without_empty
+from swarmlet.fields.values import plain_path
 from swarmlet.model.validation import PROPAGATIONS
 from swarmlet.runtime.validation import TMPFS_DATA, TMPFS_FLAGS, is_subpath
 from swarmlet.util.unusable import BadVolume

@@ -12,8 +12,8 @@ from swarmlet.api.convert.plugins import PLUGINS
 from swarmlet.api.convert.swarm import write_tls_info
 from swarmlet.api.raftstate import RaftPeer
 from swarmlet.cluster.assignment import ADVICE_FOR_AHEAD
-from swarmlet.docker.ages import human_age
 from swarmlet.docker.times import timestamp
+from swarmlet.docker.units import human_age
 from swarmlet.engine.host import advice_for
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields

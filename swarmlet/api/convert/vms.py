@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarmlet.agent.taskconfig import point_of
 from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
-from swarmlet.fields.paths import plain_path
+from swarmlet.fields.values import plain_path
 from swarmlet.model import ContainerTemplate, TaskTemplate
 from swarmlet.runtime.defaults import MACHINES, UNCONFINED
 

@@ -6,9 +6,9 @@
     server.py        from a request to its answer, in the protocol's words
     repositories.py   what it asks of the daemon: what tags mean, and who has the blobs
 
-What is pushed stays on the node that it was pushed to, on its store's shelf (images/shelf.py); what
-its tag means is in the cluster's state. Another node fetches a copy (manager/imagecopies.py). A
-node that has not got a blob reads it from one that has, and passes it on while it comes.
+What is pushed stays on the node that it was pushed to, on its store's shelf (images/hosted.py);
+what its tag means is in the cluster's state. Another node fetches a copy (manager/imagecopies.py).
+A node that has not got a blob reads it from one that has, and passes it on while it comes.
 
 Where we differ from Docker's registry
     - One store for all repositories: a blob that is there is there for each of them.

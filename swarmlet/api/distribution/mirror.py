@@ -18,9 +18,9 @@ from swarmlet.api.distribution.server import Registry
 from swarmlet.api.http.exchange import Answer, ApiError, Request, Response
 from swarmlet.images.errors import ImageError, ImageNotFound, RegistryDenied
 from swarmlet.images.manifest import Descriptor
+from swarmlet.images.peers import find_image
 from swarmlet.images.reference import Digest, Reference, is_digest, parse_reference
 from swarmlet.images.store import ImageStore
-from swarmlet.images.whole import find_image
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)

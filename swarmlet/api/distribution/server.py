@@ -33,14 +33,13 @@ from swarmlet.images.errors import (
     DigestMismatch,
     ImageError,
 )
+from swarmlet.images.hosted import OutOfOrder, Upload, UploadNotFound, named_in
 from swarmlet.images.manifest import INDEXES, OCI_INDEX, OCI_MANIFEST
+from swarmlet.images.peers import fetch_named
 from swarmlet.images.policy import OWN_REALM, OWN_USER
 from swarmlet.images.reference import Digest, digest_of, is_digest, parse_digest, parse_reference
-from swarmlet.images.shelf import named_in
 from swarmlet.images.store import ImageStore
 from swarmlet.images.transfer import SOURCE_FAULTS, BlobSource, BlobStream
-from swarmlet.images.uploads import OutOfOrder, Upload, UploadNotFound
-from swarmlet.images.whole import fetch_named
 from swarmlet.util.records import dataclass
 
 logger = logging.getLogger(__name__)

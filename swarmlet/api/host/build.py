@@ -39,8 +39,8 @@ from swarmlet.api.http.rights import Right
 from swarmlet.fields.jsontext import parse_json
 
 if TYPE_CHECKING:
-    from swarmlet.build.events import Event
-    from swarmlet.build.kit.control import Control
+    from swarmlet.build.buildkit.control import Control
+    from swarmlet.build.progress import Event
     from swarmlet.build.request import BuildRequest
 
 #: Beside those of every prune.
@@ -65,7 +65,7 @@ async def build_for_docker(call: Call) -> Answer:
 
 def _build_classic(call: Call) -> Answer:
     """`DOCKER_BUILDKIT=0 docker build`, docker-py, Ansible."""
-    from swarmlet.build.classic import Classic
+    from swarmlet.build.progress import Classic
 
     request = replace(read_docker_build(call), is_classic=True)
     classic = Classic(quiet=call.request.query.flag("q"))
@@ -95,8 +95,8 @@ def _build_classic(call: Call) -> Answer:
 async def build(call: Call) -> Answer:
     """`swarmlet build`. With `hold` the image stays until the client hangs up, for its outputs."""
     from swarmlet.api.convert.build import read_build
-    from swarmlet.build.events import write_event, write_failure
-    from swarmlet.build.questions import Answered
+    from swarmlet.build.progress import write_event, write_failure
+    from swarmlet.build.subrequests import Answered
 
     head, rest = await _read_line(call)
     request = read_build(head, call.node.images.platform)
@@ -220,7 +220,7 @@ def _load_kit(call: Call) -> Control:
 
 async def prune_builds(call: Call) -> Answer:
     """`docker builder prune`: what builds did, so that the next ones do it again."""
-    from swarmlet.build.pruning import IDS, Pruning, kinds_of
+    from swarmlet.build.usage import IDS, Pruning, kinds_of
 
     query, now = call.request.query, time.time()
     filters = dict(read_prune_filters(query, *PRUNE_FILTERS))

@@ -24,10 +24,10 @@ from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.exchange import Answer, ApiError, json_object_response, json_response
 from swarmlet.api.http.filters import Filters, wants_true
 from swarmlet.api.http.rights import Right
-from swarmlet.docker.podlabels import KIND
 from swarmlet.docker.times import timestamp
+from swarmlet.docker.wellknown import KIND
 from swarmlet.engine.errors import LocalError, NoSuch
-from swarmlet.images.summaries import ImageSummary
+from swarmlet.images.usage import ImageSummary
 from swarmlet.runtime.failures import RuntimeFailure
 
 KINDS = ("container", "image", "volume", "build-cache")
@@ -107,8 +107,7 @@ async def _images(node: LocalNode) -> list[dict[str, Any]]:
 
 
 async def _steps(node: LocalNode) -> list[dict[str, Any]]:
-    from swarmlet.build.pruning import IDS
-    from swarmlet.build.usage import measure
+    from swarmlet.build.usage import IDS, measure
 
     return [
         {

@@ -44,7 +44,7 @@ from swarmlet.api.http.filters import Filters, matches_labels, parse_filters, wa
 from swarmlet.api.http.rights import Right
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.fields.reader import Fields
-from swarmlet.images.catalog import ANY_USER, ImageRecord, is_pinned
+from swarmlet.images.catalog import ANY_USER, ENTRIES_MAX, ImageRecord, is_pinned
 from swarmlet.images.config import moment_of
 from swarmlet.images.errors import (
     BlobNotFound,
@@ -53,6 +53,7 @@ from swarmlet.images.errors import (
     RegistryDenied,
 )
 from swarmlet.images.manifest import Descriptor, Platform, read_platform
+from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import (
     DEFAULT_REGISTRY,
     LEGACY_REGISTRY,
@@ -62,10 +63,8 @@ from swarmlet.images.reference import (
     parse_reference,
     with_tag,
 )
-from swarmlet.images.summaries import ImageSummary, Removal
-from swarmlet.images.table import ENTRIES_MAX
 from swarmlet.images.tags import REGISTRY_PATIENCE
-from swarmlet.images.whole import complete_image
+from swarmlet.images.usage import ImageSummary, Removal
 from swarmlet.util.numerals import SHORT_ID
 
 # The filters of `docker images`: which images are listed, and by which of their names.

@@ -27,6 +27,7 @@ from swarmlet.images.errors import (
     RegistryUnavailable,
 )
 from swarmlet.images.manifest import OCI_MANIFEST, Descriptor, describe
+from swarmlet.images.peers import complete_image
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import (
     Digest,
@@ -36,12 +37,11 @@ from swarmlet.images.reference import (
     with_tag,
 )
 from swarmlet.images.store import ImageStore
-from swarmlet.images.whole import complete_image
 from swarmlet.util.numerals import SHORT_ID, is_number
 
 if TYPE_CHECKING:
-    from swarmlet.images.lists import Listed
-    from swarmlet.images.pushing import Departure
+    from swarmlet.images.manifestlists import Listed
+    from swarmlet.images.push import Departure
 
 
 async def create_image(call: Call) -> Answer:
@@ -185,17 +185,17 @@ async def push_image(call: Call) -> Answer:
     if reference.digest:
         raise ApiError(400, "cannot push a digest reference; give the image a tag")
     all_tags = not tag and ":" not in name.rpartition("/")[2]
-    from swarmlet.images import pushing
+    from swarmlet.images import push
     from swarmlet.images.credentials import decode_credentials_untrusted
 
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
-    departures, store = pushing.Departures(), call.node.images
+    departures, store = push.Departures(), call.node.images
 
     async def take(say: Say) -> None:
-        for one in pushing.find_names(store, reference, all_tags=all_tags):
+        for one in push.find_names(store, reference, all_tags=all_tags):
             source = query.text("source") or str(one)  # `swarmlet build --push` names its result
             await complete_image(store, source)
-            done = await pushing.push(
+            done = await push.push(
                 store,
                 one,
                 credentials=credentials,
@@ -242,7 +242,7 @@ def _policy(call: Call, name: Reference) -> RegistryPolicy:
 
 async def read_manifest(call: Call) -> Answer:
     from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.lists import read_images
+    from swarmlet.images.manifestlists import read_images
 
     name = parse_reference(call.params["name"])
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
@@ -264,7 +264,7 @@ def _write(one: Listed) -> dict[str, Any]:
 async def push_manifests(call: Call) -> Answer:
     """Make a list of images that the registry has, and give it a name there."""
     from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.lists import push_list
+    from swarmlet.images.manifestlists import push_list
 
     name = parse_reference(call.params["name"])
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
@@ -277,8 +277,8 @@ async def push_manifests(call: Call) -> Answer:
 
 
 def _read(fields: Fields) -> Listed:
-    from swarmlet.images.lists import Listed
     from swarmlet.images.manifest import Descriptor, Platform
+    from swarmlet.images.manifestlists import Listed
 
     name, data = parse_reference(fields.text("Ref")), fields.blob("Raw")
     target = fields.child("Descriptor") or Fields({}, fields.at("Descriptor"))
@@ -319,7 +319,7 @@ async def search_images(call: Call) -> Answer:
         raise ApiError(400, f"limit: {limit} is outside the range of [1, {SEARCH_MAX}]")
     # Loaded when it is used: it brings TLS and much else with it.
     from swarmlet.images.credentials import decode_credentials_untrusted
-    from swarmlet.images.searching import search
+    from swarmlet.images.lookup import search
 
     credentials = decode_credentials_untrusted(call.request.headers.get("x-registry-auth", ""))
     found = await search(query.text("term"), limit, call.node.images.registries, credentials)

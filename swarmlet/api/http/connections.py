@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from swarmlet.util.waiting import FairTurns
+from swarmlet.util.waiting import FairSemaphore
 
 #: Connections of all users together, and of one user. Root may have all of them. `docker stats` has
 #: one for each container, all at the same time.
@@ -107,7 +107,7 @@ _leaving = trio.lowlevel.RunVar[trio.CapacityLimiter | None]("leaving", None)
 
 class Entrance:
     def __init__(self) -> None:
-        self._turns = FairTurns(AT_ONCE)
+        self._turns = FairSemaphore(AT_ONCE)
         self._waiting = 0
 
     async def wait_turn(self, pid: int) -> None:

@@ -24,12 +24,12 @@ from urllib.parse import parse_qsl
 
 import trio
 
-from swarmlet.docker.doubts import write_doubt
+from swarmlet.docker.stalewarning import write_doubt
 from swarmlet.docker.times import parse_nanoseconds, parse_timestamp
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.jsontext import parse_json
 from swarmlet.model import NodeId, Role
-from swarmlet.streams.hangups import wait_hung_up
+from swarmlet.streams.tcp import wait_hung_up
 from swarmlet.util.numerals import is_number
 from swarmlet.util.records import dataclass
 from swarmlet.util.waiting import Stopped, run_until

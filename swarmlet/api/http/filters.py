@@ -1,7 +1,7 @@
 """Docker's `filters=` of list calls: {"name": {"value": true}} or {"name": ["value"]}.
 
 Values of one filter are alternatives, different filters must all hold. A regular expression is
-matched against the clock (docker/expressions.py).
+matched against the clock (docker/regexps.py).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TypeAlias
 
 from swarmlet.api.http.exchange import ApiError, Query
-from swarmlet.docker.expressions import BadExpression, matching
+from swarmlet.docker.regexps import BadExpression, matching
 from swarmlet.fields.jsontext import parse_json
 
 Filters: TypeAlias = Mapping[str, tuple[str, ...]]

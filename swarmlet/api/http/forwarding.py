@@ -39,7 +39,7 @@ from swarmlet.api.http.upstream import (
 )
 from swarmlet.manager.errors import ControlError, Unavailable, Unclear
 from swarmlet.model import NodeId, Role
-from swarmlet.streams.splicing import splice
+from swarmlet.streams.splice import splice
 from swarmlet.util.numerals import is_number
 from swarmlet.util.waiting import Stopped, run_unless, wait_any
 

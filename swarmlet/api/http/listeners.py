@@ -42,12 +42,11 @@ from swarmlet.api.http.serving import (
     linger,
     serve_stream,
 )
-from swarmlet.files.keys import load_pair
 from swarmlet.files.textfiles import certificates
+from swarmlet.files.tlskeys import load_pair
 from swarmlet.model import Role
-from swarmlet.streams.accepting import accept_all
 from swarmlet.streams.addresses import is_loopback, without_port
-from swarmlet.streams.keepalive import keep_alive
+from swarmlet.streams.tcp import accept_all, keep_alive
 from swarmlet.streams.tls import TlsStream, tls_error_of
 
 logger = logging.getLogger(__name__)

@@ -21,12 +21,11 @@ from swarmlet.api.http.exchange import RawStream
 from swarmlet.api.http.upstream import Broken, Reusable, Upstream
 from swarmlet.manager.errors import Unavailable
 from swarmlet.model import NodeId
-from swarmlet.streams.keepalive import allow_pause
-from swarmlet.streams.tcpinfo import has_arrived, round_trip
+from swarmlet.streams.tcp import allow_pause, has_arrived, round_trip
 from swarmlet.streams.tls import TlsStream
 from swarmlet.transport.errors import BROKEN
 from swarmlet.util.records import dataclass
-from swarmlet.util.waiting import Bell, Stopped, run_unless, wait_any
+from swarmlet.util.waiting import Notifier, Stopped, run_unless, wait_any
 
 #: In all, and to one node: a leader holds those of all its workers.
 KEPT_MAX, KEPT_PER_NODE_MAX = 16, 2
@@ -82,7 +81,7 @@ class PeerPool:
         self._find = find
         self._connect = connect
         self._idle: list[_Connection] = []  # the one that was used last is the last
-        self._came = Bell()
+        self._came = Notifier()
         self._runs = False
 
     async def run(self) -> None:

@@ -55,7 +55,7 @@ from swarmlet.engine.volumes.fileservers import (
 from swarmlet.engine.volumes.filesystems import DEATH_SECONDS
 from swarmlet.engine.volumes.populate import make_copy, move_in, settle
 from swarmlet.files.durable import sync_folder
-from swarmlet.files.heap import moving_files
+from swarmlet.files.malloc import moving_files
 from swarmlet.images.files import open_pipe
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.util.records import dataclass

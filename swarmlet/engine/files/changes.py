@@ -22,14 +22,14 @@ from typing import IO
 from swarmlet.engine.errors import Invalid
 from swarmlet.engine.files.rootfs import READ_DIRECTORY, Stored, has_runtimes_mtab
 from swarmlet.engine.files.tarout import TarOut, check_depth, header_of, open_entry
-from swarmlet.files.beside import Beside
+from swarmlet.files.background import BackgroundWorker
 from swarmlet.files.durable import is_disk_full
 from swarmlet.files.trees import sorted_names
 from swarmlet.images.compression import GZIP_BLOCK, Gzip, take_off
 from swarmlet.images.errors import NoSpace
+from swarmlet.images.extract import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.images.files import WRITE_BYTES, start_writing
 from swarmlet.images.manifest import OCI_LAYER, Descriptor
-from swarmlet.images.placing import OPAQUE, OPAQUE_XATTRS, WHITEOUT, find_below, is_whiteout
 from swarmlet.images.reference import Digest
 from swarmlet.images.tarstream import DEPTH_MAX
 from swarmlet.runtime.rootfs import MTAB
@@ -267,7 +267,7 @@ def write_layer(
     plain, stored = hashlib.sha256(), _Summed(file)
     compressor, waiting = Gzip(), bytearray()
 
-    with Beside(plain.update) as to_plain, Beside(stored.write) as to_stored:
+    with BackgroundWorker(plain.update) as to_plain, BackgroundWorker(stored.write) as to_stored:
 
         def give(block: bytes) -> None:
             to_plain.put(block)

@@ -15,7 +15,7 @@ import trio
 
 from swarmlet.engine.files.changes import RUNTIME_PLACES, store_layer
 from swarmlet.engine.files.rootfs import Stored, has_runtimes_mtab
-from swarmlet.files.heap import moving_files
+from swarmlet.files.malloc import moving_files
 from swarmlet.images.changes import apply_changes
 from swarmlet.images.config import History, ImageConfig
 from swarmlet.images.reference import Digest, Reference

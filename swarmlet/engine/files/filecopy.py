@@ -6,7 +6,7 @@ import errno
 import os
 from collections.abc import Callable, Iterator
 
-from swarmlet.images.placing import keeps_xattr
+from swarmlet.images.extract import keeps_xattr
 
 COPY_BYTES = 1 << 20
 #: The unit of st_blocks.

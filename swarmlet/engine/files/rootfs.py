@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from swarmlet.engine.errors import Invalid
-from swarmlet.fields.users import split_user
+from swarmlet.fields.values import split_user
 from swarmlet.runtime.accounts import GROUP, PASSWD, entries_of
 from swarmlet.runtime.overlayfs import VOLATILE_MARK, mount_options
 from swarmlet.runtime.pids import is_same_process

@@ -33,7 +33,7 @@ from swarmlet.files.acls import set_acls
 from swarmlet.files.trees import sorted_names
 from swarmlet.images.compression import decompress
 from swarmlet.images.errors import BadLayer
-from swarmlet.images.placing import keeps_xattr, write_part
+from swarmlet.images.extract import keeps_xattr, write_part
 from swarmlet.images.tarstream import DEPTH_MAX, Blocks, Entry, Kind, TarReader, split_path
 
 #: Members of one archive.

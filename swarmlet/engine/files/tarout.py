@@ -21,9 +21,9 @@ from dataclasses import dataclass, field
 from swarmlet.engine.errors import Invalid
 from swarmlet.engine.files.rootfs import HOST_OWNERS, READ_DIRECTORY, Owners
 from swarmlet.files.acls import ACL_XATTRS
-from swarmlet.files.tarheads import encode_head
+from swarmlet.files.tarheaders import encode_head
 from swarmlet.files.trees import sorted_names
-from swarmlet.images.placing import OPAQUE_XATTRS, keeps_xattr
+from swarmlet.images.extract import OPAQUE_XATTRS, keeps_xattr
 from swarmlet.images.tarstream import DEPTH_MAX, PATH_BYTES_MAX
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 

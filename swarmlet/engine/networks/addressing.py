@@ -32,7 +32,7 @@ from overlay.topology import (
     is_name,
 )
 from overlay.topology import Attachment as Interface
-from swarmlet.docker.switches import NO
+from swarmlet.docker.units import NO
 from swarmlet.engine.errors import Conflict, Invalid, Taken
 from swarmlet.engine.networks import routing
 from swarmlet.engine.networks.ports import host_ports, openings_of

@@ -20,7 +20,7 @@ from overlay import hostbridges
 from overlay.hostaddresses import HostPrefix
 from overlay.sublinks import VLAN, knows
 from overlay.topology import IPAddress, is_interface
-from swarmlet.docker.switches import NO, YES
+from swarmlet.docker.units import NO, YES
 from swarmlet.engine.errors import Forbidden, Invalid
 from swarmlet.engine.networks.addressing import MASQUERADE_OPTION, gateway_of, has_named_link
 from swarmlet.engine.records import NETWORKS_FILE, LocalNetwork, LocalNetworks

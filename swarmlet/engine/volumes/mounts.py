@@ -25,7 +25,7 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.docker.sockets import is_docker_socket
+from swarmlet.docker.wellknown import is_docker_socket
 from swarmlet.engine.devices import device_paths
 from swarmlet.engine.errors import Conflict, Invalid, NoSuch
 from swarmlet.engine.host import is_booting
@@ -37,7 +37,7 @@ from swarmlet.runtime.mounttable import is_shared, mounts_around, read_mountinfo
 from swarmlet.runtime.state import ContainerState
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.unusable import BadVolume
-from swarmlet.util.waiting import Bell, run_long
+from swarmlet.util.waiting import Notifier, run_long
 
 logger = logging.getLogger(__name__)
 
@@ -227,7 +227,7 @@ async def _unmount(volumes: Volumes, name: str) -> None:
         volumes.note_mounts()
 
 
-async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Bell) -> None:
+async def unmount_idle(volumes: Volumes, supervisor: Supervisor, left: Notifier) -> None:
     """Unmount volumes after their last user, for ever; *left* rings when one may have gone."""
 
     async def watch() -> None:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 
-from swarmlet.docker.sizes import parse_size
+from swarmlet.docker.units import parse_size
 from swarmlet.runtime import syscalls as linux
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import BadVolume

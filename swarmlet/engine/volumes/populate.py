@@ -36,7 +36,7 @@ from swarmlet.engine.files.rootfs import (
     set_mode,
     surely_lacks,
 )
-from swarmlet.fields.paths import plain_path
+from swarmlet.fields.values import plain_path
 from swarmlet.files.acls import acls_of, set_acls
 from swarmlet.files.trees import remove_all, sorted_names
 from swarmlet.images.files import sync_file_system

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.files.memory import memory_file
+from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import cgroups, hoststeps, idranges, syscalls
 from swarmlet.runtime.audit import probes
 from swarmlet.runtime.audit.outside import NAMESPACES, Finding, Look, examine, unified

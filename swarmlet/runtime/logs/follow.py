@@ -23,7 +23,7 @@ from typing import TypedDict
 
 import trio
 
-from swarmlet.files.heap import moving_files
+from swarmlet.files.malloc import moving_files
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.children import EXIT_FILE
 from swarmlet.runtime.logs.entries import Entries, parse_entries

@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import BinaryIO, ClassVar, cast
 
-from swarmlet.files.cached import read_cached
+from swarmlet.files.pagecache import read_cached
 from swarmlet.runtime.logs.compression import INODE_AT, INODE_MASK
 from swarmlet.runtime.logs.entries import Entries, parse_entry
 from swarmlet.util.numerals import is_number

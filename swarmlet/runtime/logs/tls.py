@@ -12,7 +12,7 @@ import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 
-from swarmlet.files.keys import default_context
+from swarmlet.files.tlskeys import default_context
 
 
 class SecureSocket(ssl.SSLSocket):

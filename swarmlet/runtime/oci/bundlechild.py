@@ -23,7 +23,7 @@ import os
 import select
 import stat
 
-from swarmlet.files.memory import memory_file
+from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import defaults, syscalls
 from swarmlet.runtime.channels import Channel, pair, recv_fd, send_fds
 from swarmlet.runtime.child import READY, Child

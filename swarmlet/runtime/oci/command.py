@@ -14,8 +14,8 @@ import sys
 
 from swarmlet import VERSION as SWARMLET_VERSION
 from swarmlet.fields.errors import SpecError
-from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import Field
+from swarmlet.fields.values import plain_path
 from swarmlet.files import trees
 from swarmlet.runtime import defaults, syscalls
 from swarmlet.runtime.failures import RuntimeFailure
@@ -434,7 +434,7 @@ def limit_of(options: Options, name: str) -> int | str:
         return options[name]
     if "memory" not in name or options[name] in ("", "-1"):
         return options.number(name, 0)
-    from swarmlet.docker.sizes import parse_size
+    from swarmlet.docker.units import parse_size
 
     try:
         return parse_size(options[name])

@@ -7,8 +7,8 @@ and never passed over.
 
 from __future__ import annotations
 
-from swarmlet.fields.paths import plain_path
 from swarmlet.fields.reader import AnyCase, Field
+from swarmlet.fields.values import plain_path
 from swarmlet.runtime import defaults
 from swarmlet.runtime.mounts import PROPAGATION, MountPoint
 from swarmlet.runtime.oci.mounts import read_id, read_mappings, read_mount

@@ -12,7 +12,7 @@ import select
 import stat
 
 from swarmlet.fields.errors import SpecError
-from swarmlet.files.memory import memory_file
+from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.cgroupfiles import read_if_there, without_missing_groups
 from swarmlet.runtime.channels import STREAM, Channel, recv_fd, send_fds

@@ -26,8 +26,8 @@ from typing import NamedTuple
 
 from swarmlet.fields.errors import SpecError
 from swarmlet.files import trees
+from swarmlet.files.checksums import is_whole, note_sums
 from swarmlet.files.durable import sync_file, sync_folder
-from swarmlet.files.sums import is_whole, note_sums
 
 KERNEL, INITRD = "kernel", "initrd"
 #: Modules of the kernel, if they are not in it already.

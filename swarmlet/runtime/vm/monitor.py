@@ -19,7 +19,7 @@ import struct
 import termios
 import time
 
-from swarmlet.files.memory import memory_file
+from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import channels
 from swarmlet.runtime.launcher import ALL_SIGNALS, EXIT_FAILED, LaunchError
 from swarmlet.runtime.ministdlib import signal, suppress

@@ -21,7 +21,7 @@ from functools import partial
 
 import wasmtime
 
-from swarmlet.files.memory import memory_file
+from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError, Linux
 from swarmlet.runtime.wasm.modules import (

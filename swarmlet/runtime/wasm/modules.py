@@ -11,7 +11,7 @@ import stat
 import sys
 from contextlib import suppress
 
-from swarmlet.files.sums import sum_of, sum_of_file
+from swarmlet.files.checksums import sum_of, sum_of_file
 from swarmlet.runtime.launcher import LaunchError
 from swarmlet.runtime.subpath import part_of
 

@@ -27,9 +27,9 @@ import struct
 import subprocess
 from contextlib import suppress
 
-from swarmlet.files.boots import boot_id
-from swarmlet.files.memory import memory_file
-from swarmlet.files.sums import SUMS, is_whole, note_sums
+from swarmlet.files.bootid import boot_id
+from swarmlet.files.checksums import SUMS, is_whole, note_sums
+from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import channels, syscalls
 from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError, Linux, other_machine
 from swarmlet.runtime.wasm.modules import (

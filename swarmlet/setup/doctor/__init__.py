@@ -7,7 +7,7 @@ The life of an examination
     examine()      asks kernel.py and machine.py and returns findings in the order of their groups
     probe.py       a program of its own that tries the kernel's features in new namespaces, where
                    nothing can come to harm, and prints what happened
-    node.py        what the daemon that runs here says, and which port its networks have
+    machine.py        what the daemon that runs here says, and which port its networks have
     traffic.py     programs that take our interfaces, tables that fill, cards that break VXLAN
     findings.py    one finding, the exit code, the summary                                   (pure)
 

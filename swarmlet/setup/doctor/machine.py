@@ -1,4 +1,4 @@
-"""The machine around the kernel: rights, libraries, tools, ports, clock, disk, memory."""
+"""Checks the machine: privileges, libraries, tools, ports, clock, disk, memory and the daemon."""
 
 from __future__ import annotations
 
@@ -11,13 +11,93 @@ import socket
 import statistics
 import tempfile
 import time
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from overlay import netlink, netns
+from overlay.naming import VXLAN, holds_bridge
+from overlay.rtnetlink import NetlinkSocket
+from swarmlet.api.client import Client, ClientError
 from swarmlet.runtime.mounttable import file_system_of, read_mountinfo
-from swarmlet.setup.doctor import node, traffic
+from swarmlet.setup.doctor import traffic
 from swarmlet.setup.doctor.findings import NOT_TRIED, Finding, Status, feature
 from swarmlet.setup.doctor.firewalls import card_of, firewall, tunnel_ports
+from swarmlet.util.records import dataclass
+
+# What is known of the daemon that runs here, and of the networks that it has made.
+
+
+#: For an answer. The daemon itself waits a few for a leader that is away.
+ANSWER_SECONDS = 10.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Daemon:
+    """What it says of itself; where none runs, nothing."""
+
+    silence: str | None = None  # why it has said nothing, although it is there
+    in_swarm: bool = False
+    address: str = ""  # by which other nodes reach it
+    data_path_port: int | None = None  # of its swarm: only a manager tells
+    warnings: tuple[str, ...] = ()  # about the addresses of its networks
+    encrypts: bool = True  # its swarm does, or a new one would
+    encryption_fault: str = ""
+
+
+def ask(run_dir: Path) -> Daemon:
+    path = str(run_dir / "swarmlet.sock")
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        try:
+            probe.connect(path)
+        except PermissionError:
+            return Daemon(silence=NOT_TRIED)
+        except BlockingIOError:
+            return Daemon(silence="it accepts no connections")
+        except OSError:
+            return Daemon()
+    with closing(Client(path, seconds=ANSWER_SECONDS)) as client:
+        try:
+            swarm = client.get("/info")["Swarm"]
+        except ClientError as error:
+            return Daemon(silence=str(error).partition(";")[0])  # its advice is for other commands
+        networks = []
+        with suppress(ClientError):
+            networks = client.get("/networks")
+        encryption = {}
+        with suppress(ClientError):
+            encryption = client.get("/swarmlet/encryption")
+    return Daemon(
+        in_swarm=swarm["LocalNodeState"] != "inactive",
+        encrypts=bool(encryption.get("Ports")) or swarm["LocalNodeState"] != "active",
+        encryption_fault=encryption.get("Error", ""),
+        address=swarm.get("NodeAddr") or "",
+        data_path_port=(swarm.get("Cluster") or {}).get("DataPathPort"),
+        warnings=tuple(text for network in networks for text in network.get("Warnings") or ()),
+    )
+
+
+def vxlan_port(run_dir: Path) -> int | None:
+    """The UDP port that this node's overlay networks have open, if it has any.
+
+    They outlive the daemon, and a node of a swarm may have none. Raises OSError without the right
+    to look.
+    """
+    folder = run_dir / "netns"
+    for name, is_namespace in netns.listing(folder).items():
+        if is_namespace and holds_bridge(name):
+            with suppress(FileNotFoundError):  # removed meanwhile
+                link = netns.run_in_netns(folder / name, _links).get(VXLAN)
+                if link and link.vxlan and link.settings.up:
+                    return link.vxlan.port
+    return None
+
+
+def _links() -> dict[str, netlink.Link]:
+    with NetlinkSocket() as sock:
+        return netlink.read_links(sock, "")
+
 
 RIGHTS, TOOLS, NETWORK, DISK, CLOCK, MEMORY = (
     "rights",
@@ -112,7 +192,7 @@ def tools() -> list[Finding]:
     return found
 
 
-def answering(daemon: node.Daemon) -> list[Finding]:
+def answering(daemon: Daemon) -> list[Finding]:
     """A finding if a daemon is there and does not answer."""
     fix = "see `journalctl -u swarmlet`, then `systemctl restart swarmlet`; containers go on"
     if daemon.silence in (None, NOT_TRIED):
@@ -120,7 +200,7 @@ def answering(daemon: node.Daemon) -> list[Finding]:
     return [feature(NETWORK, "daemon", daemon.silence, why="every command", fix=fix)]
 
 
-def node_ports(port: int, daemon: node.Daemon) -> list[Finding]:
+def node_ports(port: int, daemon: Daemon) -> list[Finding]:
     """Whether the node's own port is free, or ours already: only in a swarm is it opened."""
     found = []
     for kind, why in (
@@ -138,13 +218,13 @@ def node_ports(port: int, daemon: node.Daemon) -> list[Finding]:
     return found
 
 
-def data_port(port: int, daemon: node.Daemon, run_dir: Path) -> Finding:
+def data_port(port: int, daemon: Daemon, run_dir: Path) -> Finding:
     """Whether the port of VXLAN is free, or ours already. Docker's swarm has the same one."""
     found = _port(socket.SOCK_DGRAM, port, "overlay networks (VXLAN)", "--data-path-port")
     if found.detail != IN_USE:
         return found
     try:
-        opened = node.vxlan_port(run_dir)
+        opened = vxlan_port(run_dir)
     except OSError:
         return replace(found, status=Status.UNKNOWN, detail=f"{IN_USE}; by whom is {NOT_TRIED}")
     if opened == port:
@@ -155,7 +235,7 @@ def data_port(port: int, daemon: node.Daemon, run_dir: Path) -> Finding:
     return found
 
 
-def encryption(port: int, daemon: node.Daemon) -> list[Finding]:
+def encryption(port: int, daemon: Daemon) -> list[Finding]:
     """What a node lacks for its swarm's encrypted networks; outside of one, their ports."""
     why = "encrypted networks (WireGuard)"
     if daemon.encryption_fault:
@@ -188,7 +268,7 @@ def try_port(kind: int, number: int) -> str | None:
     return None
 
 
-def addresses(daemon: node.Daemon) -> list[Finding]:
+def addresses(daemon: Daemon) -> list[Finding]:
     """Whether networks have addresses that the host uses: the daemon that runs here knows."""
     if daemon.silence:
         return []
@@ -333,7 +413,7 @@ def memory(meminfo: str) -> Finding:
 def examine(state_dir: Path, run_dir: Path, port: int, data_path_port: int) -> list[Finding]:
     folder = existing(state_dir)
     room = os.statvfs(folder)
-    daemon = node.ask(run_dir)
+    daemon = ask(run_dir)
     return [
         *rights(),
         *tools(),

@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.addons.cri.logs import _Copy
-from swarmlet.addons.cri.messages import MESSAGES
-from swarmlet.addons.cri.records import (
+from swarmlet.addons.cri.convert import (
     SANDBOX,
     config_of,
     is_whole,
     write_container,
     write_sandbox,
 )
+from swarmlet.addons.cri.logs import _Copy
+from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.spdy import BadFrame, Data, Opened, Session
-from swarmlet.docker.podlabels import CONFIG, KIND
+from swarmlet.docker.wellknown import CONFIG, KIND
 from swarmlet.fields.errors import SpecError
 from tests.engine.box import box
 from tests.lab import Host, eventually

@@ -8,8 +8,8 @@ from typing import Any, cast
 import trio
 from trio.testing import lockstep_stream_pair, wait_all_tasks_blocked
 
-from swarmlet.addons.cri.forwarding import SpdyForwarding
 from swarmlet.addons.cri.spdy import RST_STREAM, Data, Session
+from swarmlet.addons.cri.streaming import SpdyForwarding
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.http.exchange import RawStream
 

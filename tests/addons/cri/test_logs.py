@@ -13,9 +13,9 @@ import pytest
 import trio
 import trio.testing
 
+from swarmlet.addons.cri.convert import write_container
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES
-from swarmlet.addons.cri.records import write_container
 from swarmlet.runtime.logs.jsonfile import LineSplitter
 
 FIRST, SECOND = (b"2026-01-01T00:00:0%d.000000000Z" % second for second in (1, 2))

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarmlet.addons.cri import records, runtime
+from swarmlet.addons.cri import convert, runtime
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES
 from swarmlet.addons.cri.streaming import Offer, Streaming
@@ -76,7 +76,7 @@ class Starting(Ended):
 async def test_a_start_that_outlasts_a_restart_has_its_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str
 ) -> None:
-    monkeypatch.setattr(records, "read_container_status", lambda *_: None)
+    monkeypatch.setattr(convert, "read_container_status", lambda *_: None)
     daemon = Starting(tmp_path / "0.log", FIRST + b" a\n")
     async with trio.open_nursery() as nursery:
         logs = daemon.logs(nursery)

@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from swarmlet.addons.cri.convert import write_container, write_sandbox
 from swarmlet.addons.cri.images import Images
 from swarmlet.addons.cri.messages import MESSAGES
-from swarmlet.addons.cri.records import write_container, write_sandbox
 from swarmlet.api.convert.create import read_create
 from swarmlet.api.host import disk
 from swarmlet.engine.spec import as_image

@@ -13,10 +13,10 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from swarmlet.addons.cri import commands, records, runtime
+from swarmlet.addons.cri import convert, runtime, streaming
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import MESSAGES
-from swarmlet.addons.cri.serving import code_of
+from swarmlet.addons.cri.server import code_of
 from swarmlet.addons.cri.streaming import Offer, Streaming
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import ClientError, Refused
@@ -72,14 +72,14 @@ def kill_in(host, group, _container):
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(runtime, "find_lowest_oom_score", lambda: 1000)
     async with box() as b, trio.open_nursery() as nursery:
-        monkeypatch.setattr(commands, "kill", partial(kill_in, b.host))
+        monkeypatch.setattr(streaming, "kill", partial(kill_in, b.host))
         yield Node(b.host, nursery, tmp_path)
         nursery.cancel_scope.cancel()
 
 
 def test_a_stranger_with_the_pid_of_a_probe_is_not_killed():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as stranger:
-        commands.kill(stranger.pid, "c" * 64)
+        streaming.kill(stranger.pid, "c" * 64)
     assert stranger.returncode == 0
 
 
@@ -88,7 +88,7 @@ async def test_a_probe_whose_exit_code_is_not_known_does_not_pass():
     daemon.upgrade.return_value.receive_some.return_value = b""
     daemon.ask.return_value = {"Id": "probe", "ExitCode": None, "Running": False}
     with pytest.raises(ClientError, match="ended before the command did"):
-        await commands.run_command(daemon, commands.Command("main", ("true",)), AsyncMock())
+        await streaming.run_command(daemon, streaming.Command("main", ("true",)), AsyncMock())
 
 
 async def together(*calls) -> int:
@@ -127,7 +127,7 @@ async def test_calls_that_meet_keep_their_promises(node):
     main = await node.container(pod)
     found = await node.ask("GET", f"/containers/{main}/json")
     found["State"]["Status"] = "removing"
-    assert records.read_container_status(found, {}).reason == "StartError", "it never ran"
+    assert convert.read_container_status(found, {}).reason == "StartError", "it never ran"
 
     for code, call in (
         (Code.ALREADY_EXISTS, partial(node.container, pod)),

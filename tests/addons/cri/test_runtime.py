@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from swarmlet.addons.cri import runtime
+from swarmlet.addons.cri.convert import config_of
 from swarmlet.addons.cri.logs import Logs
 from swarmlet.addons.cri.messages import LOCALHOST, MESSAGES, Namespaced
-from swarmlet.addons.cri.records import config_of
 from swarmlet.api.client import Refused
 from swarmlet.api.convert.create import read_create
 from swarmlet.engine.hostfiles import resolv_conf
@@ -365,7 +365,7 @@ async def test_an_exit_is_told_after_the_last_lines(
 ) -> None:
     main = await node.container(await node.pod())
     node.state["Status"] = status
-    monkeypatch.setattr("swarmlet.addons.cri.records.read_container_status", lambda *_: {})
+    monkeypatch.setattr("swarmlet.addons.cri.convert.read_container_status", lambda *_: {})
     await node.call("ContainerStatus", container_id=main)
     assert node.logs.finish.await_count == waits
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from swarmlet.addons.functions.calls import Calls
+from swarmlet.addons.functions.invoker import Calls
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused
 

@@ -14,12 +14,12 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from swarmlet.addons.functions.administration import Administration
-from swarmlet.addons.functions.calls import FRESH_SECONDS, LOOK_SECONDS, Calls
 from swarmlet.addons.functions.errors import CallFailed
 from swarmlet.addons.functions.gateway import Gateway as Served
+from swarmlet.addons.functions.invoker import FRESH_SECONDS, LOOK_SECONDS, Calls
 from swarmlet.addons.functions.queue import Queue, Waiting
 from swarmlet.addons.functions.scaling import USED, Used
+from swarmlet.addons.functions.system import Administration
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.client import Refused, Unreachable
 from swarmlet.api.http.connections import CLIENTS_PER_USER_MAX
@@ -407,7 +407,7 @@ async def test_no_registry_is_asked_for_the_file_of_a_module(
 ) -> None:
     (module := tmp_path / "site.wasm").write_bytes(b"\0asm")
     words = ["function", "deploy", "--image", str(module) if is_file else "site.wasm", name]
-    with patch("swarmlet.cli.function._Gateway.ask") as ask, patch("swarmlet.cli.modules._has"):
+    with patch("swarmlet.cli.function._Gateway.ask") as ask, patch("swarmlet.cli.wasm._has"):
         assert run(["-H", f"unix://{tmp_path}/none", *words]) == 0
     method, target, document = ask.call_args.args
     path, _, query = target.partition("?")

@@ -7,9 +7,8 @@ import base64
 import pytest
 
 from swarmlet.addons.functions.queue import Waiting
-from swarmlet.addons.functions.retrying import Retrying
 from swarmlet.addons.functions.scaling import Scaling, Used
-from swarmlet.addons.functions.spec import read_function, write_function
+from swarmlet.addons.functions.spec import Retrying, read_function, write_function
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.fields.errors import SpecError
 

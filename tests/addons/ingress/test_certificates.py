@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from swarmlet.addons.ingress.certificates import read_hosts
-from swarmlet.addons.ingress.handshakes import Handshakes
+from swarmlet.addons.ingress.sni import Handshakes
 from swarmlet.api.http.exchange import Request, Response
 from swarmlet.api.http.listeners import serve_http
 from tests.addons.ingress.pairs import pair, pair_of
@@ -140,7 +140,7 @@ def test_a_new_certificate_is_the_only_one_that_is_read() -> None:
     handshakes = Handshakes()
     old, kept, new = ((host, b"".join(pair(host))) for host in ("old", "kept", "new"))
     handshakes.take([old, kept])
-    with patch("swarmlet.addons.ingress.handshakes.load_text") as load:
+    with patch("swarmlet.addons.ingress.sni.load_text") as load:
         handshakes.take([new, kept])
     assert load.call_count == 1
     assert list(filter(handshakes.has_certificate, ("old", "kept", "new"))) == ["kept", "new"]

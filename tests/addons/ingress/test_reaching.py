@@ -10,8 +10,8 @@ import trio
 from trio.testing import MockClock
 
 from swarmlet.addons.ingress import proxy
-from swarmlet.addons.ingress.handshakes import Handshakes
 from swarmlet.addons.ingress.proxy import Ingress
+from swarmlet.addons.ingress.sni import Handshakes
 from swarmlet.addons.ingress.table import FRESH_SECONDS, PATIENCE_SECONDS, Table
 from swarmlet.api.asyncclient import AVOID_SECONDS, Connector, Daemon
 from swarmlet.api.client import Refused

@@ -17,8 +17,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from swarmlet.addons.functions.gateway import Gateway
 from swarmlet.addons.ingress import proxy
-from swarmlet.addons.ingress.handshakes import Handshakes
 from swarmlet.addons.ingress.proxy import Ingress
+from swarmlet.addons.ingress.sni import Handshakes
 from swarmlet.api.asyncclient import Daemon
 from swarmlet.api.http import reverseproxy
 from swarmlet.api.http.exchange import RawStream

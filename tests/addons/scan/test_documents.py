@@ -11,8 +11,8 @@ from cyclonedx.validation.json import JsonStrictValidator
 from spdx_tools.spdx.parser.json.json_parser import parse_from_file
 from spdx_tools.spdx.validation.document_validator import validate_full_spdx_document
 
-from swarmlet.addons.scan.documents import Subject, cyclonedx, spdx
 from swarmlet.addons.scan.packages import Contents, Distribution, Package
+from swarmlet.addons.scan.sbom import Subject, cyclonedx, spdx
 
 PACKAGES = (
     Package("apk", "libcrypto3", "3.1.4-r5", "openssl", "3.1.4-r5", "x86_64", "Apache-2.0", "/x"),

@@ -10,9 +10,8 @@ from typing import Any
 
 import pytest
 
-from swarmlet.addons.scan.coverage import missing_list, unchecked_packages
-from swarmlet.addons.scan.exports import ExportError, read_for, read_records
-from swarmlet.addons.scan.osv import read_ignored, scan
+from swarmlet.addons.scan.osv import missing_list, read_ignored, scan, unchecked_packages
+from swarmlet.addons.scan.osvdatabase import ExportError, read_for, read_records
 from swarmlet.addons.scan.packages import Contents, Distribution, Package
 
 DEBIAN = Distribution("debian", "12", "Debian GNU/Linux 12 (bookworm)")

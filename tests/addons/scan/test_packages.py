@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.addons.scan.goprograms import BuildInfo
+from swarmlet.addons.scan.filesystem import Node, Tree
+from swarmlet.addons.scan.gobuildinfo import BuildInfo
 from swarmlet.addons.scan.packages import Package, is_wanted, read_contents, read_os_release
 from swarmlet.addons.scan.rpm import _of_berkeley, read_database
-from swarmlet.addons.scan.trees import Node, Tree
 from swarmlet.images.errors import BadLayer
 from swarmlet.images.tarstream import Kind, split_path
 

@@ -7,10 +7,9 @@ import io
 
 import pytest
 
-from swarmlet.addons.scan.archives import read_images
-from swarmlet.addons.scan.differences import of_files, of_packages
+from swarmlet.addons.scan.diff import of_files, of_packages
+from swarmlet.addons.scan.filesystem import Tree, merge, read_images, read_layer
 from swarmlet.addons.scan.packages import Package, is_wanted
-from swarmlet.addons.scan.trees import Tree, merge, read_layer
 from swarmlet.images.document import DOCUMENT_BYTES_MAX
 from swarmlet.images.errors import BadArchive, BadLayer
 from swarmlet.images.tarstream import show

@@ -1,0 +1,192 @@
+"""What several commands share: common options, handling many names, and versioned updates."""
+
+from __future__ import annotations
+
+import sys
+import time
+
+from swarmlet.cli.app import Failure
+from swarmlet.cli.declare import Parsed, option, refused_flag, refused_option
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from typing import IO, Any, NoReturn
+
+    from swarmlet.cli.app import App
+
+
+def refused[F: Callable[..., Any]](
+    options: Mapping[str, str], flags: Mapping[str, str] | None = None
+) -> Callable[[F], F]:
+    """Many of Docker's options and flags that do not work here, each with its reason."""
+
+    def refuse(function: F) -> F:
+        for name, reason in options.items():
+            function = refused_option(name, reason=reason)(function)
+        for name, reason in (flags or {}).items():
+            function = refused_flag(name, reason=reason)(function)
+        return function
+
+    return refuse
+
+
+def read_password(file: IO[bytes], flag: str) -> str:
+    """Return the text in *file* without its last line's end. Raises Failure that names *flag*."""
+    from swarmlet.files.textfiles import decode
+
+    try:
+        return decode(file.read()).rstrip("\n")
+    except (OSError, ValueError) as exc:
+        raise Failure(f"{flag}: {exc}") from None
+
+
+def format_option[F: Callable[..., Any]](function: F) -> F:
+    text = "Output format: table, json, or a template such as '{{.ID}} {{.Name}}'."
+    return option("--format", "format_", metavar="FORMAT", default="", help=text)(function)
+
+
+def document_format_option[F: Callable[..., Any]](function: F) -> F:
+    """Of commands that show whole documents: inspect, info, version."""
+    text = "Output format: json, or a template."
+    return option("-f", "--format", "format_", default="", help=text)(function)
+
+
+def quiet_option[F: Callable[..., Any]](function: F) -> F:
+    return option("-q", "--quiet", is_flag=True, help="Show ids only.")(function)
+
+
+def no_trunc_option[F: Callable[..., Any]](function: F) -> F:
+    return option("--no-trunc", is_flag=True, help="Do not shorten ids and texts.")(function)
+
+
+def filter_option[F: Callable[..., Any]](function: F) -> F:
+    return option(
+        "-f",
+        "--filter",
+        "filters",
+        type=Parsed(_parse_filter, "key=value"),
+        multiple=True,
+        help="Show only what matches, such as name=web.",
+    )(function)
+
+
+def tasks_options[F: Callable[..., Any]](function: F) -> F:
+    """Of the commands `ps`, which show tasks: what service_show.show_tasks() takes."""
+    text = "Show ids instead of names."
+    function = no_trunc_option(option("--no-resolve", is_flag=True, help=text)(function))
+    return filter_option(format_option(quiet_option(function)))
+
+
+def _parse_filter(text: str) -> tuple[str, str]:
+    """An empty one is none, as for `-f "$FILTER"` with Docker. A prune does not take it so."""
+    key, separator, value = text.partition("=")
+    if text and not (separator and key.strip()):
+        raise ValueError(f"{text!r} is not a filter; write key=value, such as name=web")
+    return key.strip().lower(), value.strip()
+
+
+def filters_query(filters: tuple[tuple[str, str], ...]) -> dict[str, list[str]] | None:
+    """The filters of flags as the API takes them."""
+    query: dict[str, list[str]] = {}
+    for key, value in filters:
+        if key:
+            query.setdefault(key, []).append(value)
+    return query or None
+
+
+def listed(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the values of a flag that may be repeated, or have several with commas between."""
+    return tuple(one.strip() for text in texts for one in text.split(",") if one.strip())
+
+
+def for_each(names: tuple[str, ...], act: Callable[[str], None]) -> None:
+    """Act on every name, also after one has failed. Raises Failure if any has."""
+    from swarmlet.api.client import ClientError
+
+    failed: list[str] = []
+    for name in names:
+        try:
+            if not name:  # the path of an object without a name is that of the list
+                raise Failure("a name or an id is empty")
+            act(name)
+        except (ClientError, Failure) as exc:
+            failed.append(str(exc))
+    if failed:
+        raise Failure("\n".join(failed))
+
+
+def fail(message: str) -> NoReturn:
+    raise Failure(message)
+
+
+def ask(warning: str, *, unasked: str) -> None:
+    """Have somebody agree to the removal that *warning* tells of.
+
+    *unasked* is the flag for scripts. Raises Failure: there was another answer than yes, or none.
+    """
+    sys.stderr.write(f"{warning}\nAre you sure you want to continue? [y/N] ")
+    sys.stderr.flush()
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise Failure(f"nothing was removed; say yes, or use {unasked}")
+
+
+def prompt(title: str, *, hidden: bool = False, twice: bool = False) -> str:
+    """Ask at the terminal. Raises KeyboardInterrupt: nobody wants to answer."""
+    import click
+
+    try:
+        return str(click.prompt(title, hide_input=hidden, confirmation_prompt=twice))
+    except click.Abort:
+        raise KeyboardInterrupt from None
+
+
+def confirm(question: str) -> None:
+    """Raises KeyboardInterrupt for another answer than yes."""
+    import click
+
+    try:
+        click.confirm(question, abort=True)
+    except click.Abort:
+        raise KeyboardInterrupt from None
+
+
+# A change of a service, a node or the swarm, which the daemon takes only for the version read.
+
+
+#: Of each round one client wins, so at least this many may change one object at a time.
+TRIES_MAX = 20
+#: Seconds that each lost try adds, at most, to the wait for the next.
+PAUSE = 0.03
+
+
+def change(app: App, path: str, send: Callable[[Any], None], document: Any = None) -> Any:
+    """Have *send* post its change to the *document* at *path*; return the one that was changed.
+
+    Flags say what is to differ, so if another client came first they apply to what that has left.
+    """
+    from swarmlet.api.client import Refused  # not for --help and completion
+
+    tries = 1
+    while True:
+        document = document or app.client.get(path)
+        try:
+            send(document)
+            return document
+        except Refused as exc:
+            if not exc.is_overtaken or tries == TRIES_MAX:
+                raise
+        import random
+
+        time.sleep(random.uniform(0, tries * PAUSE))  # noqa: TID251 (not in the daemon)
+        document, tries = None, tries + 1
+
+
+def change_swarm(app: App, spec_for: Callable[[Any], Any] = dict, **query: Any) -> None:
+    """Give the swarm the spec that *spec_for* makes of its present one."""
+
+    def send(swarm: Any) -> None:
+        version = swarm["Version"]["Index"]
+        app.client.post("/swarm/update", spec_for(swarm["Spec"]), version=version, **query)
+
+    change(app, "/swarm", send)

@@ -1,0 +1,462 @@
+"""Translates a Compose file to a stack: its networks, secrets, configs and services.
+
+Pure but for the files that *sources* reads.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import field, replace
+from typing import Any
+
+from swarmlet.cli.parsing import parse_env_file
+from swarmlet.files.textfiles import decode
+from swarmlet.model.networkoptions import LAN_MODES
+from swarmlet.stack.compose.container import encode
+from swarmlet.stack.compose.interpolation import read_variables
+from swarmlet.stack.compose.loader import Project, Sources, load, merge
+from swarmlet.stack.compose.services import REFUSED_SECTIONS, asks_for_the_usual, write_service
+from swarmlet.stack.document import Findings, Map, Place, Spot, text_of
+from swarmlet.stack.exportnote import NOT_OURS, SECTION, read_remainder, with_remainder
+from swarmlet.stack.labels import DEFAULT, is_external, labelled, real_name
+from swarmlet.stack.sidecars import (
+    container_names,
+    join,
+    mounts,
+    partner_of,
+    tell_left_out,
+)
+from swarmlet.util.records import dataclass
+
+Document = dict[str, Any]
+#: The condition of depends_on that is only an order.
+STARTED = "service_started"
+
+
+@dataclass(frozen=True)
+class Stack:
+    """What the API takes, each by its name in the swarm."""
+
+    name: str
+    services: Mapping[str, Document] = field(default_factory=dict)
+    networks: Mapping[str, Document] = field(default_factory=dict)
+    secrets: Mapping[str, Document] = field(default_factory=dict)
+    configs: Mapping[str, Document] = field(default_factory=dict)
+    #: kind -> what must be there already: network, secret, config
+    external: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    #: service -> what `swarmlet build` is to make for it
+    builds: Mapping[str, Document] = field(default_factory=dict)
+    #: service -> the services that it waits for, each with a condition of depends_on
+    waits: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    #: services with folders that lie beside the file, and so on one host
+    bound: Sequence[str] = ()
+    #: services that the file has for other profiles: they are neither deployed nor pruned
+    inactive: Sequence[str] = ()
+    #: of manifests: kind and name of each object that the files have
+    objects: Sequence[tuple[str, str]] = ()
+    #: of manifests: service -> "Kind/name" of another object -> what that gives it (origins.py)
+    origins: Mapping[str, Mapping[str, Sequence[str]]] = field(default_factory=dict)
+    #: service -> the external volumes that it mounts
+    external_volumes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    #: sources of binds that the file gives as relative paths: they are made if they are missing
+    relative_paths: Collection[str] = ()
+
+
+def read_stack(
+    name: str,
+    paths: Sequence[str],
+    sources: Sources,
+    findings: Findings,
+    profiles: Collection[str] = (),
+) -> Stack:
+    """*name* may be "" if the file has one. Raises Unreadable."""
+    return write_stack(name, load(paths, sources, findings, profiles), findings)
+
+
+def read_text(name: str, text: str, findings: Findings) -> Stack:
+    """Of a file that names no others. Raises Unreadable."""
+
+    def read(path: str) -> bytes:
+        if path != "compose.yaml":
+            raise FileNotFoundError(2, "No such file or directory")
+        return text.encode()
+
+    return read_stack(name, ["compose.yaml"], Sources(read), findings)
+
+
+def write_stack(name: str, project: Project, findings: Findings) -> Stack:
+    root = Spot(project.tree, findings, (), project.tree.place)
+    name = name or project.name
+    for section, advice in REFUSED_SECTIONS.items():
+        if root.at(section):
+            root.at(section).refuse(advice)
+    for short, spot in root.at("services").entries():
+        if short.startswith("x-") and not (spot.at("image") or spot.at("build")):
+            del root.at("services").value[short]  # not a service: it only holds an anchor
+    _make_jobs(root.at("services"))
+    services, builds, waits = {}, {}, {}
+    used: dict[str, None] = {}
+    partners: dict[str, str] = {}  # service -> the one in whose tasks it lives
+    for short, spot in root.at("services").entries():
+        if partner := partner_of(spot, root.at("services")):
+            partners[short] = partner
+        variables = _environment(spot, project.sources)
+        if spot.at("label_file"):
+            spot.value["labels"] = _labels(spot, project.sources)
+        spec = write_service(name, short, spot, root, variables)
+        services[spec["Name"]] = spec
+        if spot.at("build"):
+            builds[spec["Name"]] = _build(spot, spec, project.sources, root)
+        waits[spec["Name"]] = _waits(name, spot, root.at("services"))
+        if not spot.at("network_mode") or spot.at("network_mode").text() in ("bridge", "default"):
+            used |= dict.fromkeys(spot.at("networks").value or [DEFAULT])
+    for short, partner in partners.items():
+        full, other = f"{name}_{short}", f"{name}_{partner}"
+        known_as = container_names([one for one in partners if partners[one] == partner])[short]
+        join(services[other], known_as, services.pop(full), root.at("services", short))
+        _add_waits(waits[other], waits.pop(full))
+        for known in waits.values():
+            if full in known:
+                _add_waits(known, {other: known.pop(full)})
+    for short, partner in partners.items():
+        spec = services[f"{name}_{partner}"]
+        tell_left_out(root.at("services", short), root.at("services", partner), spec)
+    for full, known in waits.items():
+        known.pop(full, None)  # a companion waits for the one that it lives with
+    for _, spot in root.at("services").entries():
+        _add_links(spot, name, services)
+    if not services and not findings.refusals:
+        root.refuse("has no services; write them below `services:`")
+    _check_order(waits, root.at("services"), name)
+    # An image may be the base of one that depends on its service.
+    with suppress(ValueError):  # a circle, which is refused
+        builds = {full: builds[full] for full in in_order(waits) if full in builds} | builds
+    bound = [full for full, spec in services.items() if _binds(spec, project)]
+    stack = _with_remainders(Stack(name, services, builds=builds, waits=waits, bound=bound), root)
+    tasks = [spec["TaskTemplate"] for spec in stack.services.values()]
+    targets = {one["Target"] for task in tasks for one in task.get("Networks") or ()}
+    external: dict[str, list[str]] = {"network": [], "secret": [], "config": []}
+    networks: dict[str, Document] = {}
+    for short in used:
+        spot = root.at("networks").at(short)
+        real = real_name(name, short, spot)
+        if real not in targets:
+            continue
+        if is_external(spot):
+            external["network"].append(real)
+        else:
+            networks[real] = _network(name, real, spot)
+    files: dict[str, dict[str, Document]] = {"secret": {}, "config": {}}
+    for kind, found in files.items():
+        for short, spot in root.at(f"{kind}s").entries():
+            real = real_name(name, short, spot)
+            if is_external(spot):
+                external[kind].append(real)
+            else:
+                found[real] = _payload(kind, name, real, spot, project.sources)
+    volumes = root.at("volumes").entries()
+    outside = {real_name(name, short, spot) for short, spot in volumes if is_external(spot)}
+    return replace(
+        stack,
+        relative_paths=project.mounted,
+        external_volumes={
+            full: sorted(outside.intersection(one.get("Source") for one in mounts(spec, "volume")))
+            for full, spec in stack.services.items()
+        },
+        networks=networks,
+        secrets=files["secret"],
+        configs=files["config"],
+        external=external,
+        inactive=tuple(f"{name}_{short}" for short in project.inactive),
+    )
+
+
+def _with_remainders(stack: Stack, root: Spot) -> Stack:
+    """With what an export has noted of its services, which may be their names too."""
+    section = root.at(SECTION)
+    if not isinstance(section.value, Map):
+        if section:
+            section.refuse(NOT_OURS)
+        return stack
+    notes = (read_remainder(spot, stack.name) for _, spot in section.entries())
+    noted = {one.service: one for one in notes if one is not None}
+    specs = {
+        full: with_remainder(spec, noted[full]) if full in noted else spec
+        for full, spec in stack.services.items()
+    }
+    names = {full: spec["Name"] for full, spec in specs.items()}
+    return Stack(
+        stack.name,
+        {names[full]: spec for full, spec in specs.items()},
+        builds={names.get(full, full): build for full, build in stack.builds.items()},
+        waits={
+            names[full]: {names.get(other, other): how for other, how in others.items()}
+            for full, others in stack.waits.items()
+        },
+        bound=[full for full in stack.bound if full not in noted],
+    )
+
+
+def _binds(spec: Document, project: Project) -> bool:
+    """Whether a service mounts what is beside the file, and does not say itself where it runs."""
+    if spec["TaskTemplate"]["Placement"].get("Constraints"):
+        return False
+    folder = f"{project.folder.rstrip('/')}/"
+    return any(
+        source in project.mounted or (len(folder) > 1 and f"{source}/".startswith(folder))
+        for source in (mount.get("Source", "") for mount in mounts(spec, "bind"))
+    )
+
+
+def _make_jobs(services: Spot) -> None:
+    """What another service waits for until it has ended well runs once, and not for ever."""
+    for name, spot in services.entries():
+        for short, one in spot.at("depends_on").entries():
+            other = services.at(short)
+            if one.at("condition").text() != "service_completed_successfully" or not other:
+                continue
+            if partner := partner_of(other, services):
+                if not other.at("restart").text():
+                    other.value["restart"] = "on-failure"
+                other.remark(
+                    f"lives in the tasks of {partner}, so {name} does not wait for its end"
+                )
+            elif other.at("x-swarmlet", "schedule"):
+                other.remark(f"runs by its schedule, so {name} does not wait for it")
+            elif not other.at("deploy", "mode"):
+                # A new map: services that extend the same one share theirs.
+                job = Map({"mode": "replicated-job"}, other.place)
+                other.value["deploy"] = merge(other.at("deploy").value, job)
+                other.remark(f"runs once, as a job, for {name} waits until it has ended")
+
+
+def _environment(spot: Spot, sources: Sources) -> dict[str, str | None]:
+    """env_file, and `environment` over it."""
+    found: dict[str, str] = {}
+    for one in spot.at("env_file").each():
+        path = one.at("path").text()
+        try:
+            text = decode(sources.read(path))
+            if one.at("format").text() == "raw":
+                pairs = parse_env_file(text.split("\n"), dict(sources.variables))
+                found |= dict(pair.split("=", 1) for pair in pairs)
+            else:
+                found |= read_variables(text, sources.variables, found, one.remark)
+        except OSError as exc:
+            if one.at("required").flag(True):
+                one.refuse(f"{path}: {exc.strerror}")
+        except ValueError as exc:
+            one.refuse(f"{path}: {exc}")
+    return {**found, **_with_values(spot.at("environment"), sources)}
+
+
+def _with_values(spot: Spot, sources: Sources) -> dict[str, str | None]:
+    """The variables at *spot*; a name alone has the value that it has here."""
+    return {
+        key: sources.variables.get(key) if value is None else text_of(value)
+        for key, value in (spot.value or {}).items()
+    }
+
+
+def _labels(spot: Spot, sources: Sources) -> dict[str, str]:
+    """label_file, and `labels` over it."""
+    found: dict[str, str] = {}
+    for one in spot.at("label_file").each():
+        try:
+            found |= read_variables(decode(sources.read(one.text())), {}, found, one.remark)
+        except OSError as exc:
+            one.refuse(f"{one.text()}: {exc.strerror}")
+        except ValueError as exc:
+            one.refuse(f"{one.text()}: {exc}")
+    return {**found, **spot.at("labels").pairs()}
+
+
+def _add_links(spot: Spot, stack: str, services: Mapping[str, Document]) -> None:
+    """`links: [db:database]`: the other service gets the name, in all its networks."""
+    for link in spot.at("links").each():
+        target, _, alias = link.text().partition(":")
+        if (spec := services.get(f"{stack}_{target}")) is None:
+            link.remark(f"is left out: there is no service {target!r} in the file")
+        elif alias and alias != target:
+            for network in spec["TaskTemplate"]["Networks"]:
+                network.setdefault("Aliases", []).append(alias)
+
+
+def _waits(stack: str, spot: Spot, services: Spot) -> dict[str, str]:
+    found = {}
+    for short, one in spot.at("depends_on").entries():
+        condition = one.at("condition").text(STARTED)
+        if services.at(short).value is None:
+            if one.at("required").flag(True):
+                text = f"there is no service {short!r}; there are {', '.join(services.value or ())}"
+                if condition == STARTED:  # files of Docker's swarm name those of other stacks
+                    one.remark(f"is left out: {text}")
+                else:
+                    one.refuse(text)
+            continue
+        found[f"{stack}_{short}"] = condition
+    return found
+
+
+def _add_waits(known: dict[str, str], more: Mapping[str, str]) -> None:
+    """Of two conditions for one service, the one that is more than an order holds."""
+    known.update({name: how for name, how in more.items() if known.get(name, STARTED) == STARTED})
+
+
+def _check_order(waits: dict[str, dict[str, str]], services: Spot, stack: str) -> None:
+    """A circle in which nobody is waited for runs on Docker's swarm, which knows no order."""
+    try:
+        in_order(waits)
+    except ValueError as exc:
+        spot = services.at(str(exc).removeprefix(f"{stack}_"))
+        if any(how != STARTED for others in waits.values() for how in others.values()):
+            spot.refuse("waits for itself by depends_on; take one of them out")
+            return
+        spot.remark("waits for itself by depends_on, so all are created in the order of the file")
+        for others in waits.values():
+            others.clear()
+
+
+def in_order(waits: Mapping[str, Mapping[str, str]]) -> list[str]:
+    """The services, each after those that it waits for. Raises ValueError: the name in a circle."""
+    done: list[str] = []
+    left = list(waits)
+    while left:
+        ready = [name for name in left if all(other in done for other in waits[name])]
+        if not ready:
+            raise ValueError(left[0])
+        done += ready
+        left = [name for name in left if name not in ready]
+    return done
+
+
+def _network(stack: str, name: str, spot: Spot) -> Document:
+    written: Document = {
+        "Name": name,
+        "Driver": spot.at("driver").text("overlay"),
+        "Labels": labelled(stack, spot.at("labels").pairs()),
+        "Options": spot.at("driver_opts").pairs(),
+        "Internal": spot.at("internal").flag(),
+        "Attachable": spot.at("attachable").flag(),
+        "EnableIPv6": spot.at("enable_ipv6").flag(),
+    }
+    has_ipv4 = spot.at("enable_ipv4").flag(True)
+    if written["Driver"] == "bridge":
+        # What a file for one host says, where a swarm has the same between hosts.
+        written["Driver"] = "overlay"
+    if written["Driver"] in LAN_MODES:
+        written["Scope"] = "swarm"
+    if not (has_ipv4 or written["EnableIPv6"]):
+        spot.at("enable_ipv4").refuse("a network without IPv4 needs enable_ipv6: true")
+    ipam = spot.at("ipam")
+    if ipam:
+        configs = [
+            {
+                "Subnet": one.at("subnet").text(),
+                "Gateway": one.at("gateway").text(),
+                "IPRange": one.at("ip_range").text(),
+                "AuxiliaryAddresses": one.at("aux_addresses").pairs(),
+            }
+            for one in ipam.at("config").each()
+        ]
+        written["IPAM"] = {
+            "Driver": ipam.at("driver").text("default"),
+            "Config": [{key: value for key, value in c.items() if value} for c in configs],
+        }
+    found = {key: value for key, value in written.items() if value}
+    return found if has_ipv4 else {**found, "EnableIPv4": False}
+
+
+def _payload(kind: str, stack: str, name: str, spot: Spot, sources: Sources) -> Document:
+    """A secret or a config, with its content."""
+    for key in ("driver", "driver_opts"):
+        if spot.at(key):
+            spot.at(key).refuse("the cluster keeps them itself; leave it out")
+    written: Document = {"Name": name, "Labels": labelled(stack, spot.at("labels").pairs())}
+    if spot.at("template_driver"):
+        written["Templating"] = {"Name": spot.at("template_driver").text()}
+    data = _content(spot, sources)
+    if not data and not spot.findings.refusals:
+        if kind == "config":
+            spot.remark("is empty; the swarm keeps no empty config, so it gets an empty line")
+            data = encode(b"\n")
+        else:  # an empty line could become a password
+            spot.remark("is empty, so it cannot be created; if it exists, it keeps its content")
+    return {**written, "Data": data}
+
+
+def _content(spot: Spot, sources: Sources) -> str:
+    """Of a secret or config, in base 64."""
+    given = [key for key in ("file", "environment", "content") if spot.at(key).is_given]
+    if len(given) != 1:
+        spot.refuse("needs one of file, environment and content, or external: true")
+        return ""
+    one = spot.at(given[0])
+    data = one.text().encode()
+    if given == ["environment"]:
+        if one.text() not in sources.variables:
+            one.refuse(f"the variable {one.text()} is not set")
+        data = sources.variables.get(one.text(), "").encode(errors="surrogateescape")
+    elif given == ["file"]:
+        try:
+            data = sources.read(one.text())
+        except OSError as exc:
+            one.refuse(f"{one.text()}: {exc.strerror}")
+    return encode(data)
+
+
+def _build(spot: Spot, spec: Document, sources: Sources, root: Spot) -> Document:
+    """The options of `swarmlet build`."""
+    build = spot.at("build")
+    advice = {
+        "isolation": "exists on Windows only",
+        "privileged": "write RUN --security=insecure for the step that needs it",
+        "entitlements": "write `swarmlet build --allow` by hand for such an image",
+    }
+    for key, text in advice.items():
+        asked = build.at(key)
+        if asked and asked.value is not False and not asks_for_the_usual(key, asked.value):
+            asked.refuse(text)
+    arguments = _with_values(build.at("args"), sources)
+    context, dockerfile = build.at("context").text(), build.at("dockerfile").text()
+    if dockerfile and context.startswith("/"):  # of a URL it is a path in the repository
+        dockerfile = posixpath.join(context, dockerfile)
+    return {
+        "context": context,
+        "dockerfile": dockerfile,
+        "inline": build.at("dockerfile_inline").text(),
+        "names": [spec["TaskTemplate"]["ContainerSpec"]["Image"], *build.at("tags").texts()],
+        "target": build.at("target").text(),
+        "arguments": [f"{key}={value}" for key, value in arguments.items() if value is not None],
+        "labels": [f"{key}={value}" for key, value in build.at("labels").pairs().items()],
+        "hosts": build.at("extra_hosts").texts(),
+        "network": build.at("network").text(),
+        "shm_size": build.at("shm_size").text(),
+        "no_cache": build.at("no_cache").flag(),
+        "stages": build.at("no_cache_filter").texts(),
+        "pull": build.at("pull").flag(),
+        "platforms": build.at("platforms").texts(),
+        "contexts": [f"{k}={v}" for k, v in build.at("additional_contexts").pairs().items()],
+        "caches": build.at("cache_from").texts(),
+        "targets": build.at("cache_to").texts(),
+        "stack_secrets": dict(_build_secret(s, root, sources) for s in build.at("secrets").each()),
+        "agents": [text_of(one) for one in build.at("ssh").texts()],
+    }
+
+
+def _build_secret(one: Spot, root: Spot, sources: Sources) -> tuple[str, str]:
+    """Its id in the Dockerfile, and its content in base 64."""
+    source = one.at("source").text()
+    defined, content = root.at("secrets").at(source), ""
+    if not defined.is_given:
+        one.refuse(f"the secret {source} is not defined below `secrets:`")
+    elif is_external(defined):
+        one.refuse(f"a build cannot read the swarm's secret {source}; give it a file or variable")
+    else:
+        content = _content(defined, sources)
+    return one.at("target").text(source), content
+
+
+__all__ = ["Findings", "Map", "Place", "Sources", "Stack", "in_order", "read_stack", "write_stack"]

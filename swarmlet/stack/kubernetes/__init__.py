@@ -1,0 +1,1 @@
+"""Kubernetes manifests: translating them to stacks, and exporting services as manifests."""

@@ -1,0 +1,481 @@
+"""Translates Kubernetes manifests to stacks, one for each namespace. Pure.
+
+A workload (Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, Pod) becomes a service. What
+Kubernetes calls a Service has no counterpart: it gives the services whose pods it selects its names
+in their network, and publishes their ports. ConfigMaps and Secrets become files and variables.
+
+Fields that were not read in the end have no meaning here, and are reported: document.py's unread().
+"""
+
+from __future__ import annotations
+
+import base64
+import difflib
+import re
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import replace
+from decimal import Decimal
+from typing import Any
+
+from swarmlet.addons.ingress.routes import LABEL as ROUTES
+from swarmlet.cli.parsing import NANOSECONDS
+from swarmlet.model import NAMESPACE
+from swarmlet.model.devices import is_own
+from swarmlet.model.podnames import DOMAIN
+from swarmlet.model.specs import ORDINAL, RECREATE
+from swarmlet.stack.compose.translate import Stack
+from swarmlet.stack.document import Findings, Items, Map, Place, Spot
+from swarmlet.stack.exportnote import (
+    ANNOTATION,
+    Remainder,
+    stack_behind,
+    with_remainder,
+)
+from swarmlet.stack.kubernetes.configmaps import Earlier, Key, Known
+from swarmlet.stack.kubernetes.ingresses import add_routes, certificate_in, tls_secrets
+from swarmlet.stack.kubernetes.objects import (
+    KINDS,
+    MISSPELT,
+    OWN_GROUPS,
+    UNREAD_KINDS,
+    Manifest,
+    data_of,
+    each_object,
+    tell_left_out,
+)
+from swarmlet.stack.kubernetes.pods import (
+    JOB_INDEX,
+    Document,
+    quantity,
+    stateful_fields,
+    write_task,
+)
+from swarmlet.stack.kubernetes.services import Workload, add_services, gives_up_port, read_ports
+from swarmlet.stack.kubernetes.volumes import (
+    bind,
+    find_settled,
+    has_data_on_node,
+    writes_to_host_path,
+)
+from swarmlet.stack.labels import DEFAULT, IMAGE, OWN_ROUTES, SELECTED, labelled, scoped
+from swarmlet.stack.origins import AUTOSCALER, note_origin, take_origins
+from swarmlet.stack.sidecars import all_containers, references
+from swarmlet.util.numerals import is_number
+
+# What the settings of a pod name, and its task will not find.
+#
+# Such a program starts, and then fails with a name that is right in Kubernetes.
+
+
+#: Each pair of words in a host's name that may be a Service and its namespace.
+_HOST = re.compile(r"(?<![\w-])([a-z0-9-]+)\.(?=([a-z0-9-]+)(\.svc\b|(?![\w.-])))")
+_LINK = re.compile(r"\$[({]?([A-Z0-9_]+_SERVICE_(?:HOST|PORT))\b")
+_ASKS_API = re.compile(r"kubernetes_sd_configs|peer_discovery_k8s|\bkubernetes\.default\b")
+
+
+def tell_other_namespaces(spot: Spot, text: str, namespace: str, services: Container[Key]) -> None:
+    """*services* are those of the files, which are known without `.svc`, too."""
+    hosts = {
+        f"{name}.{at}"
+        for name, at, svc in _HOST.findall(text)
+        if at != namespace and name != "kubernetes" and (svc or (at, name) in services)
+    }
+    if hosts:
+        spot.remark(
+            f"cannot reach {', '.join(sorted(hosts))} from namespace {namespace}: each has a "
+            "network of its own; put both into one namespace, or use a published port"
+        )
+
+
+def tell_unreachable(
+    spot: Spot, namespace: str, spec: Document, known: Known, services: Container[Key]
+) -> None:
+    """Remark on the workload at *spot*, whose service is *spec*."""
+    text = "\n".join(_settings(spec, known.used["Config"]))
+    tell_other_namespaces(spot, text, namespace, services)
+    if asked := _ASKS_API.search(text):
+        spot.remark(f"has {asked[0]} in its settings, but there is no API of Kubernetes to ask")
+    if links := sorted({name for name in _LINK.findall(text) if f"{name}=" not in text}):
+        spot.remark(f"does not get {', '.join(links)}; write the Service's name and port")
+
+
+def _settings(spec: Document, configs: Mapping[str, Document]) -> Iterator[str]:
+    for container in all_containers(spec):
+        for field in ("Env", "Command", "Args"):
+            yield from container.get(field, ())
+    for name in dict.fromkeys(one.get("ConfigName", "") for _, one in references(spec)):
+        if name in configs:
+            lines = base64.b64decode(configs[name]["Data"]).decode(errors="replace").splitlines()
+            yield from (line for line in lines if not line.lstrip().startswith("#"))
+
+
+WORKLOADS = (
+    "Deployment",
+    "StatefulSet",
+    "DaemonSet",
+    "ReplicaSet",
+    "ReplicationController",  # a ReplicaSet of old
+    "Job",
+    "CronJob",
+    "Pod",
+)
+#: Kinds that say something of workloads.
+OTHERS = (
+    "Service",
+    "Ingress",
+    "HorizontalPodAutoscaler",
+    "ConfigMap",
+    "PersistentVolume",
+    "Secret",
+)
+#: Kinds that need nothing but to be read.
+PLAIN = ("Namespace", "PersistentVolumeClaim")
+
+
+def read_manifests(
+    documents: Iterable[Any],
+    findings: Findings,
+    namespace: str = DEFAULT,
+    earlier: Earlier | None = None,
+    *,
+    prunes: bool = False,
+) -> list[Stack]:
+    """*namespace* is that of what names none, *earlier* what the swarm has of other manifests."""
+    findings.checks_shapes = True
+    found = [Manifest(spot, namespace) for spot in each_object(documents, findings)]
+    found = [one for one in found if not one.is_name_only]
+    notes = ((m.namespace, m.annotations.get(ANNOTATION, "")) for m in found)
+    behind = {at: stack for at, text in notes if (stack := stack_behind(text, at))}
+    for one in found:  # a stack may have a name that a namespace may not
+        one.namespace = behind.get(one.namespace, one.namespace)
+    remainders = [(m.namespace, said) for m in found if (said := m.remainder()) is not None]
+    claims = {(m.namespace, m.name): m.spot for m in found if m.kind == "PersistentVolumeClaim"}
+    volumes = {m.name: m.spot for m in found if m.kind == "PersistentVolume"}
+    bound = bind(claims, volumes)
+    known = Known(
+        {
+            kind: {(m.namespace, m.name): data_of(m) for m in found if m.kind == kind}
+            for kind in ("ConfigMap", "Secret")
+        },
+        earlier or Earlier(),
+        volumes=bound,
+        settled=find_settled(claims, volumes, bound),
+        placed={
+            (kind, at, name): file
+            for at, one in remainders
+            for (kind, name), file in one.files.items()
+        },
+    )
+    services: dict[str, dict[str, Document]] = {}
+    pods: list[Workload] = []
+    kinds: dict[tuple[str, str], str] = {}
+    for one in found:
+        if one.kind in WORKLOADS and not one.why_idle:
+            if (kind := kinds.setdefault((one.namespace, one.name), one.kind)) != one.kind:
+                one.spot.refuse(
+                    f"{kind}/{one.name} has this name too; both would be one service, so rename one"
+                )
+            spec, template = _workload(one, known)
+            services.setdefault(one.namespace, {})[spec["Name"]] = spec
+            labels = template.at("metadata", "labels").pairs()
+            pods.append(Workload(one, spec, labels, read_ports(template, spec)))
+    backends = add_services(found, pods, services)
+    certificates: dict[str, dict[str, tuple[str, ...]]] = {}
+    ingresses = (m for m in found if m.kind == "Ingress")
+    for_https = {(m.namespace, name) for m in ingresses for name in tls_secrets(m.spot)}
+    for one in found:
+        if one.kind == "Secret":
+            key = one.namespace, one.name
+            is_needed = key in for_https or known.had_certificate(*key)
+            certificate = certificate_in(one.spot, known.data["Secret"][key], is_needed=is_needed)
+            if certificate is not None:
+                known.keep_certificate(one.namespace, one.name, certificate[0])
+                certificates.setdefault(one.namespace, {})[one.name] = certificate[1]
+    for one in found:
+        if one.kind == "Ingress":
+            own, hosts = backends.get(one.namespace, {}), certificates.get(one.namespace, {})
+            add_routes(one.spot, one.labels, own, hosts)
+    for one in found:
+        if one.kind == "HorizontalPodAutoscaler":
+            _autoscale(one, services.get(one.namespace, {}))
+    named = {(one.namespace, one.name) for one in found if one.kind == "Service"}
+    for pod in pods:
+        tell_unreachable(pod.manifest.spot, pod.manifest.namespace, pod.spec, known, named)
+    for one in found:
+        if one.kind == "Service" and (outside := one.spot.at("spec", "externalName")):
+            tell_other_namespaces(outside, outside.text(), one.namespace, named)
+        _tell_left_out(one, known, prunes=prunes)
+    known.keep_all()
+    for at, remainder in remainders:
+        specs = services.get(at, {})
+        if remainder.service in specs:
+            spec = with_remainder(specs.pop(remainder.service), remainder)
+            specs[spec["Name"]] = spec
+    names = [*services, *(m.namespace for m in found if m.kind in ("ConfigMap", "Secret"))]
+    stacks = []
+    for name in dict.fromkeys(names):
+        noted = [one for at, one in remainders if at == name]
+        objects = [(m.kind, m.name) for m in found if m.namespace == name]
+        stacks.append(replace(_stack(name, services.get(name, {}), known, noted), objects=objects))
+    if not (stacks or findings.refusals or any(m.kind in WORKLOADS for m in found)):
+        place = found[0].spot.place if found else Place("", 0)
+        Spot(None, findings, (), place).refuse(f"has nothing that runs: {', '.join(WORKLOADS)}")
+    return stacks
+
+
+def _stack(
+    name: str, specs: Mapping[str, Document], known: Known, remainders: Iterable[Remainder]
+) -> Stack:
+    """The services of a namespace with what they need: made with them, or there already."""
+    files = {
+        kind: {full: one for full, one in used.items() if one["Labels"][NAMESPACE] == name}
+        for kind, used in known.used.items()
+    }
+    usual = scoped(name, DEFAULT)
+    described = {usual: {"Name": usual, "Driver": "overlay", "Labels": labelled(name, {})}}
+    for remainder in remainders:
+        described |= remainder.networks
+    attached = [one for spec in specs.values() for one in spec["TaskTemplate"].get("Networks", ())]
+    targets = dict.fromkeys(one["Target"] for one in attached)
+    networks = {target: described[target] for target in targets if target in described}
+    external = {
+        "network": [target for target in targets if target not in networks],
+        "secret": [one for one in known.kept if one.startswith(f"{name}_")],
+        "config": [],
+    }
+    for kind, reference in (one for spec in specs.values() for one in references(spec)):
+        if (full := reference[f"{kind}Name"]) not in (*files[kind], *external[kind.lower()]):
+            external[kind.lower()].append(full)
+    running = known.earlier.services
+    first = [full for full in specs if gives_up_port(specs[full], running.get(full, {}))]
+    waits: dict[str, dict[str, str]] = {full: {} for full in (*first, *specs)}
+    origins = {full: take_origins(spec) for full, spec in specs.items()}
+    secrets, configs = files["Secret"], files["Config"]
+    return Stack(name, specs, networks, secrets, configs, external, waits=waits, origins=origins)
+
+
+def _workload(one: Manifest, known: Known) -> tuple[Document, Spot]:
+    """The service, and the template of its pods."""
+    spot = one.spot.at("spec")
+    schedule = _schedule(spot) if one.kind == "CronJob" else {}
+    if one.kind == "CronJob":
+        spot = spot.at("jobTemplate", "spec")
+    template = one.spot if one.kind == "Pod" else spot.at("template")
+    spot.at("selector")
+    if one.kind == "StatefulSet":
+        _claim(one, spot, template)
+    full = scoped(one.namespace, one.name)
+    running = known.earlier.services.get(full)
+    known = replace(known, running=running, is_exported=ANNOTATION in one.annotations)
+    fields = stateful_fields(one.name) if one.kind == "StatefulSet" else {}
+    if spot.at("completionMode").text() == "Indexed":
+        fields = dict.fromkeys((JOB_INDEX, JOB_INDEX.replace("annotations", "labels")), ORDINAL)
+    task, own = write_task(one.namespace, template, known, fields)
+    image = task["ContainerSpec"]["Image"]
+    for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
+        labels = {k: v for k, v in container.get("Labels", {}).items() if not _selects(k)}
+        container["Labels"] = labelled(one.namespace, labels)
+    if one.kind == "StatefulSet":  # each task has a name for good
+        for container in all_containers({"TaskTemplate": task, "Swarmlet": own}):
+            container.setdefault("Hostname", f"{one.name}-{ORDINAL}")
+            if headless := spot.at("serviceName").text():
+                container["Labels"][DOMAIN] = f"{headless}.{one.namespace}.svc.cluster.local"
+    if "Networks" not in task:
+        aliases = [one.name]
+        task["Networks"] = [{"Target": scoped(one.namespace, DEFAULT), "Aliases": aliases}]
+    spec: Document = {
+        "Name": full,
+        "Labels": {**labelled(one.namespace, one.labels), IMAGE: image},
+        "TaskTemplate": task,
+        "EndpointSpec": {"Mode": "vip", "Ports": []},
+        **_mode(one, spot, task, own),
+    }
+    if ROUTES in spec["Labels"]:
+        spec["Labels"][OWN_ROUTES] = spec["Labels"][ROUTES]
+    own |= schedule
+    if "Replicated" in spec["Mode"]:
+        in_folder = writes_to_host_path(one.namespace, template.at("spec"), known)
+        if in_folder or has_data_on_node({**spec, "Swarmlet": own}):
+            own["Offline"] = "pin"  # on another node its claim would be empty
+        size = (running or {}).get("Mode", {}).get("Replicated")
+        if size and one.kind != "Pod" and not spot.at("replicas").is_given:
+            spec["Mode"] = {"Replicated": dict(size)}  # the file leaves it to whoever scales it
+    if seconds := spot.at("minReadySeconds").number():
+        spec.setdefault("UpdateConfig", {})["Monitor"] = seconds * NANOSECONDS
+    if update := spec.get("UpdateConfig"):
+        spec["RollbackConfig"] = dict(update)
+        if update.get("Parallelism") == 0:
+            spec["Labels"][RECREATE] = ""
+    return {**spec, **({"Swarmlet": own} if own else {})}, template
+
+
+def _selects(label: str) -> bool:
+    return label.partition("/")[0] == SELECTED
+
+
+def _schedule(spot: Spot) -> Document:
+    """When a CronJob runs. The time zone may stand in front, as old files have it."""
+    text, zone = spot.at("schedule").text(), spot.at("timeZone").text()
+    if (found := re.match(r"(?:CRON_)?TZ=(\S+)\s+", text)) is not None:
+        text, zone = text[found.end() :], zone or found[1]
+    kept = [
+        spot.at(f"{how}JobsHistoryLimit").number(usual)
+        for how, usual in (("successful", 3), ("failed", 1))
+    ]
+    schedule = {
+        "Cron": text,
+        "TimeZone": zone,
+        "Overlap": spot.at("concurrencyPolicy").text("Allow").lower(),
+        "Suspended": spot.at("suspend").flag(),
+        "Deadline": spot.at("startingDeadlineSeconds").number() * NANOSECONDS,
+        "History": 0 if kept == [3, 1] else sum(kept),
+    }
+    if not text:
+        spot.refuse("has no schedule; write for example schedule: '0 3 * * *'")
+    return {"Schedule": {key: value for key, value in schedule.items() if value}}
+
+
+def _claim(one: Manifest, spot: Spot, template: Spot) -> None:
+    """Each task has a volume of its own: its name has the number of the task."""
+    pod = template.at("spec").value
+    if not isinstance(pod, Map):
+        return
+    volumes = Items((one.value for one in template.at("spec", "volumes").each()), template.place)
+    for claim in spot.at("volumeClaimTemplates").each():
+        for key in ("accessModes", "resources", "volumeMode"):
+            claim.at("spec", key)
+        name = claim.at("metadata", "name").text()
+        source = Map({"claimName": f"{name}-{one.name}-{{{{.Task.Slot}}}}"}, claim.place)
+        volumes.add(Map({"name": name, "persistentVolumeClaim": source}, claim.place), claim.place)
+    pod.put("volumes", volumes, template.place)
+
+
+def _mode(one: Manifest, spot: Spot, task: Document, own: Document) -> Document:
+    if one.kind == "DaemonSet":
+        most = spot.at("updateStrategy", "rollingUpdate", "maxUnavailable")
+        spot.at("updateStrategy", "type")
+        count = most.number(1) if is_number(most.text()) else 1
+        update = {"Parallelism": max(count, 1), "Order": "stop-first"}
+        return {"Mode": {"Global": {}}, "UpdateConfig": update}
+    if one.kind in ("Job", "CronJob"):
+        # Without completions the pods work off a queue together.
+        total = spot.at("completions").number(spot.at("parallelism").number(1) or 1)
+        counts = {
+            "TotalCompletions": total,
+            "MaxConcurrent": min(spot.at("parallelism").number(1), total),
+        }
+        attempts = spot.at("backoffLimit").number(6)
+        again = {"Condition": "on-failure", "MaxAttempts": attempts}
+        task["RestartPolicy"] = again if attempts else {"Condition": "none"}
+        for other in own.get("Containers") or ():
+            if not other.get("Init"):
+                other["Restart"] = "on-failure"
+        return {"Mode": {"ReplicatedJob": counts}}
+    if one.kind == "Pod":
+        return {"Mode": {"Replicated": {"Replicas": 1}}}
+    replicas = spot.at("replicas").number(1)
+    mode = {"Mode": {"Replicated": {"Replicas": replicas}}}
+    if one.kind == "StatefulSet":
+        spot.at("podManagementPolicy")  # they start together
+        if spot.at("updateStrategy", "type").text() == "OnDelete":
+            spot.at("updateStrategy", "type").remark("tasks are replaced at once, one by one")
+        return {**mode, "UpdateConfig": {"Parallelism": 1, "Order": "stop-first"}}
+    strategy = spot.at("strategy")
+    if strategy.at("type").text() == "Recreate":
+        return {**mode, "UpdateConfig": {"Parallelism": 0, "Order": "stop-first"}}
+    rolling = strategy.at("rollingUpdate")
+    surge = _part(rolling.at("maxSurge"), replicas, up=True)
+    away = _part(rolling.at("maxUnavailable"), replicas, up=False)
+    devices = (name for c in (own, *own.get("Containers", ())) for name in c.get("Devices", ()))
+    if away and ("MaxReplicas" in task.get("Placement", ()) or any(map(is_own, devices))):
+        surge = 0  # there may be no node or device for one more, and the file allows for that
+    order = "start-first" if surge else "stop-first"
+    return {**mode, "UpdateConfig": {"Parallelism": max(surge or away, 1), "Order": order}}
+
+
+def _part(spot: Spot, count: int, *, up: bool) -> int:
+    """A number, or a percentage of *count*; a quarter by default."""
+    text = spot.text("25%")
+    if not text.endswith("%"):
+        return spot.number()
+    hundredths = spot.read(lambda text: int(text.rstrip("%")), 25) * count
+    return -(-hundredths // 100) if up else hundredths // 100
+
+
+def _autoscale(one: Manifest, services: Mapping[str, Document]) -> None:
+    """Let the swarm choose the number of tasks of the workload that is named."""
+    spot = one.spot.at("spec")
+    target = spot.at("scaleTargetRef")
+    target.at("apiVersion"), target.at("kind")
+    spec = services.get(scoped(one.namespace, target.at("name").text()))
+    if spec is None or "Replicated" not in spec["Mode"]:
+        target.at("name").refuse("there is no such Deployment or StatefulSet in these files")
+        return
+    scale = {"Min": spot.at("minReplicas").number(1), "Max": spot.at("maxReplicas").number()}
+    old = spot.at("targetCPUUtilizationPercentage")
+    if old:
+        scale["NanoCPUs"] = _part_of(old, spec, "NanoCPUs")
+    for metric in spot.at("metrics").each():
+        resource = metric.at("resource")
+        field = {"cpu": "NanoCPUs", "memory": "MemoryBytes"}.get(resource.at("name").text())
+        metric.at("type")
+        if field is None:
+            metric.remark("is not measured here; there are cpu and memory")
+            continue
+        wanted = resource.at("target")
+        wanted.at("type")
+        if (value := wanted.at("averageValue")).is_given:
+            unit = NANOSECONDS if field == "NanoCPUs" else 1
+            scale[field] = int(value.read(quantity, Decimal(0)) * unit)
+        else:
+            scale[field] = _part_of(wanted.at("averageUtilization"), spec, field)
+    spec.setdefault("Swarmlet", {})["Autoscale"] = scale
+    note_origin(spec, one.spot, AUTOSCALER)
+    replicas = spec["Mode"]["Replicated"].get("Replicas", 1)
+    spec["Mode"] = {"Replicated": {"Replicas": min(max(replicas, scale["Min"]), scale["Max"])}}
+
+
+def _part_of(spot: Spot, spec: Document, field: str) -> int:
+    """Percent of what the containers request, without those that end before the pod runs."""
+    others = (spec.get("Swarmlet") or {}).get("Containers") or ()
+    lasting = (one for one in others if not one.get("Init") or one.get("Restart", "any") == "any")
+    parts = (spec["TaskTemplate"].get("Resources") or {}, *lasting)
+    # To Kubernetes a limit is the request too, where there is no other.
+    amounts = (part.get("Limits", {}) | part.get("Reservations", {}) for part in parts)
+    total = sum(amount.get(field, 0) for amount in amounts)
+    if not total:
+        spot.refuse("is a part of what the containers request, and they request nothing")
+    return total * spot.number(80) // 100
+
+
+def _tell_left_out(one: Manifest, known: Known, *, prunes: bool) -> None:
+    if one.kind in WORKLOADS and one.why_idle:
+        full = scoped(one.namespace, one.name)
+        earlier = f"; {full} of an earlier apply goes on unless it is pruned or removed"
+        one.spot.remark(one.why_idle + (earlier if full in known.earlier.services else ""))
+    elif one.kind in KINDS:
+        one.spot.remark(KINDS[one.kind])
+    elif one.kind in (*WORKLOADS, *OTHERS):
+        tell_left_out(one.spot)
+    elif one.kind not in PLAIN:
+        _tell_unknown_kind(one, known, prunes=prunes)
+
+
+def _tell_unknown_kind(one: Manifest, known: Known, *, prunes: bool) -> None:
+    """Refuse a misspelt kind, and any other that would have its running service pruned."""
+    version, spec = one.spot.at("apiVersion").text(), one.spot.at("spec").value
+    kinds = {kind.lower(): kind for kind in (*WORKLOADS, *OTHERS, *PLAIN, *KINDS, *UNREAD_KINDS)}
+    close = difflib.get_close_matches(one.kind.lower(), kinds, 1, MISSPELT)
+    is_built_in = version.rpartition("/")[0] in OWN_GROUPS and bool(version or close)
+    has_pods = isinstance(spec, Map) and spec.keys() & {"template", "jobTemplate", "containers"}
+    full = scoped(one.namespace, one.name)
+    if is_built_in and one.kind not in UNREAD_KINDS:
+        advice = f"do you mean {kinds[close[0]]}?" if close else "check its spelling"
+        one.spot.refuse(f"Kubernetes has no kind {one.kind!r}; {advice}")
+    elif prunes and has_pods and full in known.earlier.services:
+        one.spot.refuse(
+            f"this kind is not known here, so --prune would remove the service {full}; correct "
+            "the kind, or take the object out of the files"
+        )
+    else:
+        one.spot.remark("this kind is not known here")
