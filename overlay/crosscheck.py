@@ -17,6 +17,10 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
+lazy from pyroute2 import IPRoute
+lazy from pyroute2.netlink.rtnl.ifinfmsg import IFF_UP
+lazy from pyroute2.netlink.rtnl.ndmsg import NUD_NOARP, NUD_PERMANENT
+
 from overlay.netns import run_in_netns
 from overlay.resources import (
     Bridge,
@@ -43,7 +47,6 @@ def read(path: Path, namespace: str) -> frozenset[Resource]:
 
     Blocks. Raises OSError if it cannot be entered.
     """
-    from pyroute2 import IPRoute
 
     def look() -> frozenset[Resource]:
         with IPRoute() as kernel:
@@ -62,8 +65,6 @@ def read(path: Path, namespace: str) -> frozenset[Resource]:
 
 
 def _of_link(namespace: str, link: Any, names: Mapping[int, str]) -> Iterator[Resource]:
-    from pyroute2.netlink.rtnl.ifinfmsg import IFF_UP
-
     name, kind = link.get("ifname"), link.get(("linkinfo", "kind"))
     yield LinkSettings(
         namespace=namespace,
@@ -120,8 +121,6 @@ def _routes(namespace: str, kernel: Any, names: Mapping[int, str]) -> Iterator[R
 
 def _entries(namespace: str, kernel: Any, names: Mapping[int, str]) -> Iterator[Resource]:
     """Those that were set: not what the kernel has learned, or keeps for a port's own MAC."""
-    from pyroute2.netlink.rtnl.ndmsg import NUD_NOARP, NUD_PERMANENT
-
     for entry in kernel.fdb("dump"):
         link, mac = names.get(entry["ifindex"], ""), entry.get("lladdr")
         if remote := entry.get("dst"):

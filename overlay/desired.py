@@ -33,11 +33,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 
-from overlay import contacts, hostlinks, internal, lans, naming, notransit
-from overlay import links as waysout
+from overlay import contacts, egress, hostlinks, internal, lans, naming, notransit
 from overlay import links as wiring
+from overlay.egress import MAIN_TABLE
 from overlay.fastpath import shortcuts_for
-from overlay.links import MAIN_TABLE as MAIN_TABLE
 from overlay.loadbalancer import BackendSubset, VirtualChains
 from overlay.memo import LINKS, RULES, Memo, Part, Parts, together
 from overlay.mesh import entry_chains, return_paths
@@ -321,7 +320,7 @@ class _Builder:
         """
         link = self._names.gateway_link
         for network in self._topology.networks:
-            for address in waysout.shared_addresses(network):
+            for address in egress.shared_addresses(network):
                 if address.version == 4 or self._topology.gateway_ipv6:  # else the link has none
                     yield wiring.host_address(link, address, address.max_prefixlen)
                 if address.version == 4:  # Docker takes a subnet for free unless a route is in it
@@ -330,7 +329,7 @@ class _Builder:
             if (gateway := sandbox.gateway) is None:
                 continue
             for attachment in sandbox.attachments:
-                if not waysout.shared_addresses(self._networks[attachment.network]):
+                if not egress.shared_addresses(self._networks[attachment.network]):
                     continue
                 by = {4: gateway.address, 6: gateway.address_ipv6}
                 for address in filter(None, (attachment.address, attachment.address_ipv6)):
@@ -468,7 +467,7 @@ class _Builder:
         if lans.has_host_ports(topology, sandbox, self._networks):
             yield from lans.way_back(topology, sandbox, self._networks)
         mtu_bytes = self._gateway_mtu_bytes
-        yield from waysout.resources(topology, sandbox, self._networks, self._names, mtu_bytes)
+        yield from egress.resources(topology, sandbox, self._networks, self._names, mtu_bytes)
 
     def _only_way_in(self, sandbox: Sandbox, version: int) -> tuple[str, IPNetwork] | None:
         """Its interface on the ingress network and the subnet there, if it has no way out."""

@@ -19,7 +19,6 @@ import struct
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
-from typing import TYPE_CHECKING
 
 from overlay import shaping
 from overlay.naming import Naming, holds_bridge, is_return_mark
@@ -457,15 +456,3 @@ def _address(packed: bytes) -> IPAddress:
 
 def _mac(value: bytes | None) -> str:
     return (value or b"").hex(":")
-
-
-if not TYPE_CHECKING:  # mypy would take any name for an attribute
-
-    def __getattr__(name: str) -> object:
-        """The first release had the functions of netlinkwrites.py here."""
-        if not name.startswith("_"):
-            from overlay import netlinkwrites
-
-            if name in vars(netlinkwrites):
-                return vars(netlinkwrites)[name]
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -46,9 +46,14 @@ from overlay.balancing import REFUSAL
 from overlay.forwarding import guard
 from overlay.loadbalancer import Virtual, single_chain
 from overlay.memo import Memo
-from overlay.mesh import CLAMP, HostRules, host_rules, node_chains, other_nodes
-from overlay.mesh import TCP_HEADERS_BYTES as TCP_HEADERS_BYTES
-from overlay.mesh import entry_chains as entry_chains
+from overlay.mesh import (
+    CLAMP,
+    HostRules,
+    entry_chains,
+    host_rules,
+    node_chains,
+    other_nodes,
+)
 from overlay.naming import DHCP_CLIENT_PORTS, HOST_PORT, STRANDED_MARK, Naming
 from overlay.publishing import (
     PortRange,

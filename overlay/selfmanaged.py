@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 
-from overlay.desired import MAIN_TABLE
+from overlay.egress import MAIN_TABLE
 from overlay.plan import Create, Operation, ends_of, link_of
 from overlay.resources import (
     InterfaceAddress,

@@ -39,6 +39,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Protocol
 
+lazy from pyroute2 import IPRoute, NetlinkError, WireGuard
+
 from overlay import netns
 from overlay.hostaddresses import read_local_routes
 from overlay.rtnetlink import NetlinkSocket
@@ -148,8 +150,6 @@ class Kernel:
     """To be used within the namespace of the device *link*."""
 
     def __init__(self, link: str) -> None:
-        from pyroute2 import WireGuard
-
         self._link = link
         self._socket = WireGuard()
 
@@ -370,8 +370,6 @@ def is_there(link: str) -> bool:
 
 def _create(link: str, namespace: str) -> None:
     """Make the device in the host's namespace and move it away: its socket stays."""
-    from pyroute2 import IPRoute, NetlinkError
-
     # Opened first: if its last network goes meanwhile, the device ends with it, not on the host.
     with open(namespace, "rb") as target, IPRoute() as routes:
         if not is_there(link):  # an earlier try may have been cut off
@@ -410,8 +408,6 @@ def _start_program(link: str) -> None:
 
 def _connect(tunnel: Tunnel) -> None:
     """Give the devices their addresses, and the namespace its one way out."""
-    from pyroute2 import IPRoute
-
     with IPRoute() as routes:
         routes.link("set", index=socket.if_nametoindex("lo"), state="up")
         for device in tunnel.devices:

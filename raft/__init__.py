@@ -31,7 +31,7 @@ The files, from the inside out
     outline log                                                  the log, as far as it is in memory
     comparing replication heartbeats elections core              the core: pure, no clock, no I/O
     distances                                                    ... and its timeout on long lines
-    frames records places                                        what the disk holds, and where
+    walframes records entryindex                                   what the disk holds, and where
     disk wal scan snapshots boot repair                          the disk, for one worker thread
     kernelsync                                                   ... or, to sync a file, for none
     patience proposals asking appending applying fetching        the shell, under Trio, ...
@@ -104,10 +104,6 @@ Example
         case Unknown(reason): ...                        # maybe: look at the state
 """
 
-import sys
-
-from raft import loglines as telling
-from raft import walframes as frames
 from raft.boot import bootstrap, create
 from raft.config import EDGE, LAN, WAN, Config
 from raft.disk import DirectoryLocked, DiskFull
@@ -173,6 +169,3 @@ __all__ = [
     "bootstrap",
     "create",
 ]
-
-# The names that these modules had in the first release.
-sys.modules.update({"raft.frames": frames, "raft.telling": telling})

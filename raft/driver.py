@@ -47,7 +47,7 @@ from raft.messages import (
 )
 from raft.offload import Inline, Offload, Threads
 from raft.proposals import Proposals, Waiter, pack_commands, resolve_all
-from raft.readrequests import Read, ReadRequests  # noqa: F401 (the first release had Read here)
+from raft.readrequests import ReadRequests
 from raft.snapshots import SnapshotHeader
 from raft.trace import ElectionStarted, Trace
 from raft.transfers import SENDING_MAX, Incoming, Transfers

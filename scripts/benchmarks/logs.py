@@ -18,7 +18,7 @@ import trio
 from scripts.benchmarks.accounts import MIB, account, fields_of
 from scripts.benchmarks.report import OURS, Report
 from scripts.benchmarks.sides import IMAGE, Side, Stopwatch
-from swarmlet.runtime.logs.follow import parse_time
+from swarmlet.runtime.logs.reader import parse_time
 from tests.lab import Lab, eventually
 
 #: Lines of 100 bytes, which are 180 in the file.

@@ -29,7 +29,8 @@ import sys
 import termios
 
 from swarmlet.runtime import channels, overlayfs, syscalls
-from swarmlet.runtime.launcher import EXIT_FAILED, Launcher, LaunchError
+from swarmlet.runtime.launcher import Launcher
+from swarmlet.runtime.linux import EXIT_FAILED, LaunchError
 from swarmlet.runtime.ministdlib import suppress
 from swarmlet.runtime.subpath import part_of
 from swarmlet.util.plainjson import dumps

@@ -17,7 +17,7 @@ import resource
 import time
 
 from swarmlet.runtime import channels, child, syscalls
-from swarmlet.runtime.launcher import EXIT_FAILED, Linux, rlimit_number
+from swarmlet.runtime.linux import EXIT_FAILED, Linux, rlimit_number
 from swarmlet.runtime.ministdlib import suppress
 from swarmlet.runtime.pids import start_ticks
 

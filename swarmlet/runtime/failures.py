@@ -197,3 +197,7 @@ def of_step(container_id: str, step: Step, code: int, text: str, path: str) -> R
         subject = f" {path}" if path and path not in text else ""
         text = f"{name.replace('_', ' ')}{subject}: {text or os.strerror(code)}"
     return RuntimeFailure(container_id, text, name, code, path, advice)
+
+
+class UsageError(ValueError):
+    """The command line of `swarmlet-oci` is invalid; the text says why."""

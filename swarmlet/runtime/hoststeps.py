@@ -12,6 +12,7 @@ import os
 import select
 import stat
 import time
+lazy from typing import assert_never
 
 from swarmlet.files.trees import remove_tree
 from swarmlet.runtime import cgroupfiles, syscalls
@@ -35,6 +36,7 @@ from swarmlet.runtime.steps import (
     WriteText,
 )
 from swarmlet.runtime.subpath import part_of
+lazy from swarmlet.runtime import quota  # few layers have a limit
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -89,8 +91,6 @@ def _execute(step: HostStep, trees: list[int]) -> None:
         case MakeDirectory(path, mode):
             make_directory(path, mode)
         case LimitFolders(paths, size_bytes):
-            from swarmlet.runtime import quota  # few layers have a limit
-
             quota.limit(paths, size_bytes)
         case MakeFifo(path, mode, uid, gid):
             os.mkfifo(path, mode)
@@ -125,8 +125,6 @@ def _execute(step: HostStep, trees: list[int]) -> None:
         case RemoveTree(path):
             remove_tree(path)
         case _:
-            from typing import assert_never
-
             assert_never(step)
 
 

@@ -77,6 +77,7 @@ from swarmlet.runtime.steps import (
     WriteText,
 )
 from swarmlet.runtime.values import changed, field, named_value, value
+lazy from swarmlet.runtime.initfilter import init_filter  # few containers have an init
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -403,8 +404,6 @@ def launch(
     if process.init:
         own = None
         if seccomp is not None:
-            from swarmlet.runtime.initfilter import init_filter  # few containers have an init
-
             own = init_filter(host.machine)
         steps.append(BecomeInit(own))
     has_path = any(entry.startswith("PATH=") for entry in process.env)

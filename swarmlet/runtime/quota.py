@@ -14,6 +14,7 @@ import fcntl
 import os
 import struct
 from collections.abc import Sequence
+lazy import zlib  # few containers have a limit
 
 from swarmlet.runtime import syscalls
 
@@ -95,8 +96,6 @@ def lift(folder: str) -> None:
 
 def _free_project(fd: int, path: str) -> int:
     """Return a project without files, searched from a hash of *path* on: no list need be kept."""
-    import zlib  # few containers have a limit
-
     first = zlib.crc32(path.encode()) >> (32 - PROJECT_BITS)
     for step in range(PROBES_MAX):
         project = PROJECT_MIN + (first + step) % (1 << PROJECT_BITS)

@@ -38,6 +38,10 @@ from swarmlet.runtime.validation import (
     validate_resources,
 )
 from swarmlet.runtime.values import changed, field, named_value
+lazy from swarmlet.fields.records import (
+    decode,  # swarmlet-oci has no such files
+    encode,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -119,16 +123,12 @@ class ContainerSpec:
 
         Not *strict*, it is taken as another release wrote it: `decode`, and no rule of today's.
         """
-        from swarmlet.fields.records import decode  # swarmlet-oci has no such files
-
         spec = decode(cls, value, strict=strict)
         if strict:
             validate(spec)
         return spec
 
     def to_json(self) -> Any:
-        from swarmlet.fields.records import encode
-
         return encode(self)
 
     @property

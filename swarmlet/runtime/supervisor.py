@@ -63,6 +63,8 @@ from swarmlet.runtime.table import ContainerTable, ExecEnd, Record, Subscription
 from swarmlet.runtime.validation import is_container_id
 from swarmlet.runtime.values import changed
 from swarmlet.util.waiting import Together, run_long
+lazy from swarmlet.runtime.external.maker import Other
+lazy from swarmlet.runtime.vm.planning import Machines
 
 logger = logging.getLogger(__name__)
 
@@ -292,11 +294,7 @@ class Supervisor:
             return self._own
         # Few hosts have such containers; the others need not have the modules in memory.
         if spec.is_machine:
-            from swarmlet.runtime.vm.planning import Machines
-
             return Machines(self.table, spec.runtime)
-        from swarmlet.runtime.external.maker import Other
-
         return Other(self.table, spec.runtime)
 
     async def _bear(

@@ -136,8 +136,6 @@ class Transport:
     ) -> None:
         self._credentials = credentials
         self._admission = admission
-        gate: typing.Any = admission  # one written for the first release has one floor for all
-        self._floor_for = getattr(gate, "floor_for", lambda _: gate.floor)
         self._codec = codec
         self._handshake_timeout = handshake_timeout
         self._stranger_lifetime = stranger_lifetime
@@ -480,7 +478,7 @@ class Transport:
         def check(certificate: NodeCertificate) -> None:
             accept(
                 certificate,
-                floor=self._floor_for(certificate),
+                floor=self._admission.floor_for(certificate),
                 cluster=own.cluster,
                 node=node,
                 role=RULES[protocol].served_by,

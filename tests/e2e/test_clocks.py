@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from swarmlet.runtime.logs.follow import parse_time
+from swarmlet.runtime.logs.reader import parse_time
 from tests.e2e.cluster import Swarm, a_few_at_once
 from tests.lab import Host, Lab, eventually
 

@@ -13,10 +13,11 @@ from hypothesis import strategies as st
 from overlay.balancing import Backend, spread, translation
 from overlay.loadbalancer import VirtualChains
 from overlay.memo import Memo
+from overlay.mesh import entry_chains
 from overlay.naming import Naming
 from overlay.portconflicts import Care
 from overlay.publishing import port_ranges
-from overlay.rulesets import entry_chains, host_ruleset, sandbox_ruleset, virtual_chains
+from overlay.rulesets import host_ruleset, sandbox_ruleset, virtual_chains
 from overlay.staleflows import survivors
 from overlay.tables import Chain, difference, whole
 from overlay.topology import (

@@ -11,7 +11,7 @@ from typing import Any
 
 from swarmlet.runtime import cgroups, child
 from swarmlet.runtime.host import Hierarchy, Host
-from swarmlet.runtime.launcher import Linux
+from swarmlet.runtime.linux import Linux
 from swarmlet.runtime.plan import Plan, plan
 from swarmlet.runtime.rootfs import Place
 from swarmlet.runtime.spec import ContainerSpec, Process, Root

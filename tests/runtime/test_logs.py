@@ -24,12 +24,12 @@ from swarmlet.runtime.failures import RuntimeFailure
 from swarmlet.runtime.logs import reader as logreader
 from swarmlet.runtime.logs.compression import Compressions
 from swarmlet.runtime.logs.entries import parse_entries, parse_entry
-from swarmlet.runtime.logs.follow import parse_time, read_pieces
+from swarmlet.runtime.logs.follow import read_pieces
 from swarmlet.runtime.logs.journald import JournalLog, field
 from swarmlet.runtime.logs.jsonfile import LINE_BYTES_MAX, JsonFileLog, LineSplitter, timestamp
 from swarmlet.runtime.logs.options import found_address
 from swarmlet.runtime.logs.pump import Poller
-from swarmlet.runtime.logs.reader import Reader
+from swarmlet.runtime.logs.reader import Reader, parse_time
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.util.waiting import Stopped
 from tests.lab import eventually

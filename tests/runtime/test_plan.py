@@ -14,7 +14,8 @@ from swarmlet.runtime import cgroups, child, hoststeps, steps
 from swarmlet.runtime import syscalls as linux
 from swarmlet.runtime.defaults import CAPABILITY_NUMBERS
 from swarmlet.runtime.host import Host
-from swarmlet.runtime.launcher import ACCOUNTS_BYTES_MAX, LaunchError
+from swarmlet.runtime.launcher import ACCOUNTS_BYTES_MAX
+from swarmlet.runtime.linux import LaunchError
 from swarmlet.runtime.plan import exec_plan, removal
 from swarmlet.runtime.spec import ContainerSpec, File, Mount, Namespaces, Process, Resources, Root
 from swarmlet.runtime.specparts import Rlimit

@@ -91,7 +91,7 @@ def started():
 pid = f"{sys.argv[1]}.pid"
 command = f"trap 'exit 9' USR1; seq 100000; echo $$ > {pid}"
 command += "; while :; do sleep 0.1; done"
-keeper_ = keeper.Keeper(ours.fileno(), monitor.fileno(), output, "")
+keeper_ = keeper.Monitor(ours.fileno(), monitor.fileno(), output, "")
 setup = {"address": "", "gateway": "", "steps": [], "udp_ports": ()}
 setup["sysctls"] = {"net.no_such_setting": "1"}
 sys.exit(keeper._serve(keeper_, setup, plan(command), started))

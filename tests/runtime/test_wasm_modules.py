@@ -12,7 +12,7 @@ from unittest.mock import Mock
 import pytest
 import wasmtime
 
-from swarmlet.runtime.launcher import LaunchError
+from swarmlet.runtime.linux import LaunchError
 from swarmlet.runtime.wasm import modules as modulefiles
 from swarmlet.runtime.wasm import wasmtimecli
 from swarmlet.runtime.wasm.modules import find, keep

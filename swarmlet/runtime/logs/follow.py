@@ -36,8 +36,6 @@ from swarmlet.runtime.logs.reader import (
     sortable_time,
     time_of,
 )
-from swarmlet.runtime.logs.reader import made_from as made_from
-from swarmlet.runtime.logs.reader import parse_time as parse_time
 from swarmlet.util.waiting import Rounds, run_stoppable, wait_in_crowd
 
 # Waiting for changes in folders, with one instance of inotify(7) for all who wait. Trio.

@@ -17,6 +17,7 @@ from swarmlet.runtime.logs.follow import read_pieces
 from swarmlet.runtime.spec import LogConfig, LogServer
 from swarmlet.runtime.state import ExitStatus
 from swarmlet.runtime.values import changed
+lazy from swarmlet.runtime.logs.journalreader import PROGRAM, read_journal  # few hosts need it
 
 
 def read_address(text: str) -> tuple[str, int] | str:
@@ -126,8 +127,6 @@ def read_log(
         return read_pieces(path, **chosen)
     advice = "its output was not kept: choose the driver json-file"
     if log.driver == "journald":
-        from swarmlet.runtime.logs.journalreader import PROGRAM, read_journal  # few hosts need it
-
         if shutil.which(PROGRAM):
             ended_at = end_of_run.finished_at if end_of_run else 0.0
             return read_journal(container_id, ended_at=ended_at, **chosen)

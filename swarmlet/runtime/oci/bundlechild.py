@@ -27,7 +27,7 @@ from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import defaults, syscalls
 from swarmlet.runtime.channels import Channel, pair, recv_fd, send_fds
 from swarmlet.runtime.child import READY, Child
-from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError
+from swarmlet.runtime.linux import EXIT_FAILED, LaunchError
 from swarmlet.runtime.ministdlib import signal, suppress
 from swarmlet.runtime.mounttable import mounts_in, read_mountinfo
 from swarmlet.runtime.oci.mounts import VIEWS

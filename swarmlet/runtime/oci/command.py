@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import sys
+lazy import json
 
 from swarmlet import VERSION as SWARMLET_VERSION
 from swarmlet.fields.errors import SpecError
@@ -18,7 +19,7 @@ from swarmlet.fields.reader import Field
 from swarmlet.fields.values import plain_path
 from swarmlet.files import trees
 from swarmlet.runtime import defaults, syscalls
-from swarmlet.runtime.failures import RuntimeFailure
+from swarmlet.runtime.failures import RuntimeFailure, UsageError
 from swarmlet.runtime.host import HostError
 from swarmlet.runtime.ministdlib import signal, suppress
 from swarmlet.runtime.oci.config import Config, read_process
@@ -29,22 +30,25 @@ from swarmlet.runtime.validation import is_container_id, signal_number, validate
 from swarmlet.runtime.values import changed
 from swarmlet.util.numerals import is_number
 from swarmlet.util.plainjson import dumps, loads
+lazy from swarmlet.docker.units import parse_size
+lazy from swarmlet.fields.reader import AnyCase
+lazy from swarmlet.runtime.host import probe
+lazy from swarmlet.runtime.oci import foreground
+lazy from swarmlet.runtime.oci.creation import Maker, Wishes
+lazy from swarmlet.runtime.oci.notifying import open_relay
+lazy from swarmlet.runtime.oci.reports import features, lines_of, template
+lazy from swarmlet.runtime.seccompprofile import ACTIONS, OPERATORS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from typing import Any, NoReturn
 
-    from swarmlet.runtime.oci.creation import Maker, Wishes
     from swarmlet.runtime.oci.notifying import Relay
 
 # The words of a command line, as runc's: flags with one or two dashes, values after "=" or next.
 #
 #  argparse would take a fifth of the time that a start may take.
-
-
-class UsageError(ValueError):
-    """The command line is invalid; the text says why."""
 
 
 class Options(dict[str, str]):
@@ -217,8 +221,6 @@ class Command:
 
     @property
     def maker(self) -> Maker:
-        from swarmlet.runtime.oci.creation import Maker
-
         return Maker(self.store)
 
     def do_create(self, words: list[str]) -> int:
@@ -243,8 +245,6 @@ class Command:
             raise
         if detach:
             return 0
-        from swarmlet.runtime.oci import foreground
-
         try:
             return foreground.wait(record.pid, pidfd, masters[0] if masters else -1, notices)
         finally:
@@ -258,8 +258,6 @@ class Command:
     def _open_relay(self, container_id: str) -> Relay | None:
         if not (address := os.environ.get("NOTIFY_SOCKET")):
             return None
-        from swarmlet.runtime.oci.notifying import open_relay
-
         return open_relay(self.store.folder(container_id), address)
 
     def do_state(self, words: list[str]) -> int:
@@ -301,8 +299,6 @@ class Command:
         made = runtime.execute(container_id, process, wishes, subgroups_of(options))
         if detach:
             return 0
-        from swarmlet.runtime.oci import foreground
-
         return foreground.wait(made.pid, made.pidfd, masters[0] if masters else -1)
 
     def do_ps(self, words: list[str]) -> int:
@@ -312,8 +308,6 @@ class Command:
         if options.get("format", "table") == "json":
             print(dumps(pids))
         elif rest[1:]:
-            from swarmlet.runtime.oci.reports import lines_of
-
             reader, writer = os.pipe()
             to_us = [(os.POSIX_SPAWN_DUP2, writer, 1)]
             child = os.posix_spawnp("ps", ["ps", *rest[1:]], os.environ, file_actions=to_us)
@@ -336,8 +330,6 @@ class Command:
         return 0
 
     def do_update(self, words: list[str]) -> int:
-        from swarmlet.fields.reader import AnyCase
-
         flags = {name: f"{name}=" for name in UPDATE}
         options, container_id = self._one(
             words, {**flags, "resources": "resources=", "r": "resources="}
@@ -361,20 +353,10 @@ class Command:
         return 0
 
     def do_features(self, words: list[str]) -> int:
-        import json
-
-        from swarmlet.runtime.host import probe
-        from swarmlet.runtime.oci.reports import features
-        from swarmlet.runtime.seccompprofile import ACTIONS, OPERATORS
-
         print(json.dumps(features(probe(), sorted(ACTIONS), sorted(OPERATORS)), indent=2))
         return 0
 
     def do_spec(self, words: list[str]) -> int:
-        import json
-
-        from swarmlet.runtime.oci.reports import template
-
         options, _ = parse(words, {"bundle": "bundle=", "b": "bundle="})
         path = f"{bundle_of(options)}/config.json"
         try:
@@ -434,8 +416,6 @@ def limit_of(options: Options, name: str) -> int | str:
         return options[name]
     if "memory" not in name or options[name] in ("", "-1"):
         return options.number(name, 0)
-    from swarmlet.docker.units import parse_size
-
     try:
         return parse_size(options[name])
     except ValueError as failure:
@@ -449,8 +429,6 @@ def bundle_of(options: Options) -> str:
 def wishes_of(
     options: Options, on_master: Callable[[int], None] | None = None, *, waits_alone: bool = False
 ) -> Wishes:
-    from swarmlet.runtime.oci.creation import Wishes
-
     preserved = options.number("preserve-fds", 0)
     count = os.environ.get("LISTEN_FDS", "")
     listening = int(count) if is_number(count) else 0

@@ -12,6 +12,8 @@ import os
 from swarmlet import VERSION
 from swarmlet.runtime.ministdlib import suppress
 from swarmlet.util.plainjson import dumps
+lazy from swarmlet.runtime.seccomp import compile_profile
+lazy from swarmlet.runtime.seccompprofile import read_profile
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,9 +40,6 @@ def filter_of(root: str, profile: str, host: Host, capabilities: Iterable[str]) 
         if found == made_from:
             return program
     # It and libseccomp take a third of the time that a call lives.
-    from swarmlet.runtime.seccomp import compile_profile
-    from swarmlet.runtime.seccompprofile import read_profile
-
     program = compile_profile(read_profile(profile, "linux.seccomp"), host, frozenset(held))
     with suppress(OSError):  # the next call makes it again
         _keep(root, path, made_from + b"\n" + program)

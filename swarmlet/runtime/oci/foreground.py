@@ -7,6 +7,7 @@ import fcntl
 import os
 import select
 import termios
+lazy import tty
 
 from swarmlet.runtime import syscalls
 from swarmlet.runtime.ministdlib import contextmanager, signal, suppress
@@ -105,8 +106,6 @@ def raw_terminal(master: int) -> Iterator[None]:
     if master < 0 or not os.isatty(0):
         yield
         return
-    import tty
-
     before: list[Any] = termios.tcgetattr(0)
     tty.setraw(0)
     copy_size(0, master)

@@ -10,6 +10,7 @@ import errno
 import os
 import sys
 import time
+lazy import select
 
 from swarmlet.files.trees import remove_tree
 from swarmlet.runtime import syscalls
@@ -19,6 +20,12 @@ from swarmlet.runtime.ministdlib import contextmanager, signal, suppress
 from swarmlet.runtime.oci.records import DEFAULT_PARENT, GO, START, Record, Store, state_of
 from swarmlet.runtime.steps import KillCgroup, RemoveCgroup, RemoveTree
 from swarmlet.util.plainjson import dumps, loads
+lazy from swarmlet.runtime import cgroupfiles, cgroups, hoststeps
+lazy from swarmlet.runtime.host import probe
+lazy from swarmlet.runtime.oci import bundleplan
+lazy from swarmlet.runtime.oci.bundlechild import HookFailure, call_quietly
+lazy from swarmlet.runtime.oci.reports import stats_event
+lazy from swarmlet.runtime.oci.updating import plan_update
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -42,14 +49,10 @@ class Runtime:
     @property
     def host(self) -> Host:
         if self._host is None:
-            from swarmlet.runtime.host import probe
-
             self._host = probe()
         return self._host
 
     def _prepare(self, record: Record, steps: Sequence[Any]) -> list[int]:
-        from swarmlet.runtime import hoststeps
-
         try:
             return hoststeps.execute(list(steps))
         except hoststeps.StepFailure as failed:
@@ -70,9 +73,6 @@ class Runtime:
     def _call(
         self, record: Record, kind: str, config: Config, state: bytes, pidfd: int = -1
     ) -> None:
-        from swarmlet.runtime.oci import bundleplan
-        from swarmlet.runtime.oci.bundlechild import HookFailure, call_quietly
-
         first: HookFailure | None = None
         for call in bundleplan.calls(config.hooks.get(kind, ())):
             try:
@@ -199,10 +199,6 @@ class Runtime:
 
     def events(self, container_id: str, seconds: float) -> Iterator[dict[str, Any]]:
         """Yield statistics every *seconds* and each kill for lack of memory, until its end."""
-        import select
-
-        from swarmlet.runtime.oci.reports import stats_event
-
         record = self.store.read(container_id)
         driver = record.driver(self.host)
         with open(self._pidfd(record), "rb") as first:
@@ -220,9 +216,6 @@ class Runtime:
 
     def update(self, container_id: str, asked: Field) -> None:
         """Change the limits that *asked* names, of the running container."""
-        from swarmlet.runtime import cgroupfiles, cgroups
-        from swarmlet.runtime.oci.updating import plan_update
-
         record = self.store.read(container_id)
         if not record.alive:
             raise RuntimeFailure(container_id, "container not running")

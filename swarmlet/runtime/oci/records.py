@@ -21,6 +21,9 @@ from swarmlet.runtime.ministdlib import contextmanager, suppress
 from swarmlet.runtime.pids import read_stat
 from swarmlet.runtime.values import named_value
 from swarmlet.util.plainjson import dumps, loads
+lazy from swarmlet.runtime.cgroups import driver
+lazy from swarmlet.runtime.hoststeps import make_directory
+lazy from swarmlet.runtime.oci.config import read_config
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -69,8 +72,6 @@ class Record:
         return False
 
     def driver(self, host: Host) -> Driver:
-        from swarmlet.runtime.cgroups import driver
-
         return driver(host, self.parent)
 
 
@@ -88,8 +89,6 @@ class Store:
 
     def make(self, container_id: str) -> str:
         """Make the folder of a new container; FileExistsError if there is one."""
-        from swarmlet.runtime.hoststeps import make_directory
-
         make_directory(self.root, 0o711)
         folder = self.folder(container_id)
         os.mkdir(folder)
@@ -127,8 +126,6 @@ class Store:
         return found
 
     def config(self, record: Record) -> Config:
-        from swarmlet.runtime.oci.config import read_config
-
         if record.id not in self._configs:
             self._configs[record.id] = read_config(self.document(record), record.bundle)
         return self._configs[record.id]

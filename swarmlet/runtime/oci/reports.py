@@ -6,9 +6,9 @@ from collections.abc import Collection
 from typing import Any
 
 from swarmlet.runtime import defaults
+from swarmlet.runtime.failures import UsageError
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.mounts import PROPAGATION, SETS, entry_of
-from swarmlet.runtime.oci.command import UsageError
 from swarmlet.runtime.oci.config import HOOKS
 from swarmlet.runtime.oci.mounts import CLEARS, RECURSIVE
 from swarmlet.runtime.oci.records import VERSION

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+lazy import re
+
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Field
 from swarmlet.runtime.ministdlib import fits
@@ -109,8 +111,6 @@ def check_resources(resources: Resources, path: str) -> None:
     try:
         validate_resources(resources, path)
     except SpecError as refused:
-        import re
-
         said = [refused.path, refused.reason]
         for ours, theirs in _NAMES.items():
             said = [re.sub(rf"\b{ours}\b", theirs, text) for text in said]

@@ -21,7 +21,7 @@ import time
 from swarmlet.runtime import channels, syscalls
 from swarmlet.runtime.child import MASTER, Child
 from swarmlet.runtime.defaults import MACHINE_IMAGE
-from swarmlet.runtime.launcher import Linux
+from swarmlet.runtime.linux import Linux
 from swarmlet.runtime.ministdlib import signal, suppress
 from swarmlet.runtime.vm import relay
 from swarmlet.runtime.vm.relay import Relay

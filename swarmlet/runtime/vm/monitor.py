@@ -21,7 +21,7 @@ import time
 
 from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import channels
-from swarmlet.runtime.launcher import ALL_SIGNALS, EXIT_FAILED, LaunchError
+from swarmlet.runtime.linux import ALL_SIGNALS, EXIT_FAILED, LaunchError
 from swarmlet.runtime.ministdlib import signal, suppress
 from swarmlet.runtime.vm import relay
 from swarmlet.runtime.vm.relay import Relay

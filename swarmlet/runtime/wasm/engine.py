@@ -23,7 +23,7 @@ import wasmtime
 
 from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import syscalls
-from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError, Linux
+from swarmlet.runtime.linux import EXIT_FAILED, LaunchError, Linux
 from swarmlet.runtime.wasm.modules import (
     ACCEPT,
     COMPONENT,

@@ -12,7 +12,7 @@ import sys
 from contextlib import suppress
 
 from swarmlet.files.checksums import sum_of, sum_of_file
-from swarmlet.runtime.launcher import LaunchError
+from swarmlet.runtime.linux import LaunchError
 from swarmlet.runtime.subpath import part_of
 
 TYPE_CHECKING = False

@@ -31,7 +31,7 @@ from swarmlet.files.bootid import boot_id
 from swarmlet.files.checksums import SUMS, is_whole, note_sums
 from swarmlet.files.memfd import memory_file
 from swarmlet.runtime import channels, syscalls
-from swarmlet.runtime.launcher import EXIT_FAILED, LaunchError, Linux, other_machine
+from swarmlet.runtime.linux import EXIT_FAILED, LaunchError, Linux, other_machine
 from swarmlet.runtime.wasm.modules import (
     ACCEPT,
     COMPONENT,
