@@ -527,8 +527,8 @@ def services() -> None:
     )
 
     def own_volumes() -> list[str]:
-        """Those of the mount without a name: a task's id and -1."""
-        return [v.name for v in client.volumes.list() if v.name.endswith("-1")]
+        """Those of the mount without a name, one for each replica."""
+        return [v.name for v in client.volumes.list() if "-own-" in v.name]
 
     def running(count: int) -> None:
         eventually(
@@ -559,8 +559,9 @@ def services() -> None:
     made = api.create_service(template, name="low", mode="global")
     assert api.inspect_service(made["ID"], insert_defaults=True)["Spec"]["Mode"] == {"Global": {}}
     api.remove_service(made["ID"])
-    # Tasks take theirs with them.
-    eventually(lambda: own_volumes() or status_of(net.remove), lambda left: not left)
+    eventually(lambda: status_of(net.remove), lambda left: not left)
+    assert len(own_volumes()) == 2  # they stay until a user removes them
+    eventually(lambda: client.volumes.prune() and own_volumes(), lambda left: not left)
     assert client.swarm.leave(force=True)
 
 
