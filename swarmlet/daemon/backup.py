@@ -44,7 +44,8 @@ from swarmlet.identity.rotation import Phase
 from swarmlet.identity.sealing import BadSeal, open_untrusted, seal
 from swarmlet.manager.errors import BadRequest, Conflicting
 from swarmlet.manager.rootrotation import authority_of, trust_of
-from swarmlet.model import Node, NodeId, Table
+from swarmlet.model import Node as NodeRow
+from swarmlet.model import NodeId, Table
 from swarmlet.model import Role as NodeRole
 from swarmlet.transport import Protocol
 from swarmlet.transport.dial import dial
@@ -223,7 +224,7 @@ async def _refuse_beside_managers(state: ClusterState) -> None:
     context = joining_context(Protocol.CA, trust_of(cluster))
     answering: list[str] = []
 
-    async def knock(row: Node) -> None:
+    async def knock(row: NodeRow) -> None:
         def check(certificate: NodeCertificate) -> None:
             accept(certificate, floor=0.0, cluster=cluster.id, role=Role.MANAGER)
             answering.append(f"{row.facts.hostname} ({row.facts.address})")
