@@ -90,8 +90,9 @@ class Child(Launcher):
             self.kernel, program, search, folder, layers, paths, pools
         )
 
-    def load_keeper(self) -> None:
-        pass
+    def load_monitor(self) -> None:
+        """Import it now: after pivot_root there is no library."""
+        from swarmlet.runtime.vm import monitor  # noqa: F401
 
     def enter_container(self, flags: int) -> None:
         self.kernel.setns(self.pidfd, flags)

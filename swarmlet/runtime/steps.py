@@ -88,7 +88,7 @@ class OpenNull:
 
 
 @value
-class LoadKeeper:
+class LoadMonitor:
     """Load what RunMachine and AskMachine need, while the host's files are there."""
 
 
@@ -618,7 +618,7 @@ HostStep: TypeAlias = (
 BirthStep: TypeAlias = (
     JoinCgroup
     | LoadModule
-    | LoadKeeper
+    | LoadMonitor
     | EnterContainer
     | Unshare
     | NewSession

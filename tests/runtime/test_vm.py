@@ -48,7 +48,7 @@ from swarmlet.runtime.spec import (
 from swarmlet.runtime.steps import RunMachine, SetDomainname, wire
 from swarmlet.runtime.values import changed
 from swarmlet.runtime.vm import boot, guest, planning, relay
-from swarmlet.runtime.vm import monitor as keeper
+from swarmlet.runtime.vm import monitor as vm_monitor
 from tests.runtime.lab import BUSYBOX, Lab, output, wait_for_output
 from tests.runtime.recorder import PLACE
 
@@ -60,13 +60,13 @@ KERNEL = Path(__file__).parents[2] / "build/machines/kernel"
 ENDS = """
 import os, socket, sys
 from swarmlet.runtime.host import Host
-from swarmlet.runtime.vm import guest, keeper, planning
+from swarmlet.runtime.vm import guest, planning, monitor as vm_monitor
 from swarmlet.runtime.spec import Process
 
 def plan(command):
     return planning.inner_plan(Process(args=("sh", "-c", command)), Host())
 
-keeper.SOCKET = sys.argv[1]
+vm_monitor.SOCKET = sys.argv[1]
 ours, theirs = socket.socketpair()
 if os.fork() == 0:
     ours.close()
@@ -81,20 +81,21 @@ output, _output = os.pipe()
 def started():
     if os.fork() == 0:
         for number in range(20):
-            assert keeper.ask(plan(f"exit {number}"), lambda: None) == number
+            assert vm_monitor.ask(plan(f"exit {number}"), lambda: None) == number
         # A file of its own: in a shared pipe its line could come in the middle of a number.
         os.dup2(os.open(f"{sys.argv[1]}.said", os.O_WRONLY | os.O_CREAT), 1)
-        keeper.ask(plan("echo exec"), str)
-        keeper.ask(plan(f"until [ -s {pid} ]; do sleep 0.1; done; kill -USR1 $(cat {pid})"), str)
+        vm_monitor.ask(plan("echo exec"), str)
+        signals = f"until [ -s {pid} ]; do sleep 0.1; done; kill -USR1 $(cat {pid})"
+        vm_monitor.ask(plan(signals), str)
         os._exit(0)
 
 pid = f"{sys.argv[1]}.pid"
 command = f"trap 'exit 9' USR1; seq 100000; echo $$ > {pid}"
 command += "; while :; do sleep 0.1; done"
-keeper_ = keeper.Monitor(ours.fileno(), monitor.fileno(), output, "")
+relay_end = vm_monitor.Monitor(ours.fileno(), monitor.fileno(), output, "")
 setup = {"address": "", "gateway": "", "steps": [], "udp_ports": ()}
 setup["sysctls"] = {"net.no_such_setting": "1"}
-sys.exit(keeper._serve(keeper_, setup, plan(command), started))
+sys.exit(vm_monitor._serve(relay_end, setup, plan(command), started))
 """
 
 
@@ -278,7 +279,7 @@ def test_sigwinch_is_a_signal_unless_the_terminal_has_another_size(
     reader, writer = os.pipe()
     with open(reader, "rb"), open(writer, "wb", buffering=0) as heard:
         heard.write(bytes([signal.SIGWINCH]))
-        assert list(keeper.signals_in(reader)) == [(relay.SIGNAL, bytes([signal.SIGWINCH]))]
+        assert list(vm_monitor.signals_in(reader)) == [(relay.SIGNAL, bytes([signal.SIGWINCH]))]
     killed: list[tuple[int, int]] = []
     monkeypatch.setattr(os, "kill", lambda *given: killed.append(given))
     machine = guest.Guest.__new__(guest.Guest)  # a whole one would take this process's signals
@@ -312,11 +313,11 @@ def test_an_exec_that_is_killed_at_its_start_does_not_end_the_machine(sent: int)
     (wire_, machine), (monitor, output_) = socket.socketpair(), socket.socketpair()
     ours, theirs = channels.pair()
     with wire_, machine, monitor, output_, ours, open(os.devnull, "r+b") as null:
-        end = keeper.Keeper(wire_.fileno(), monitor.fileno(), output_.fileno(), "")
+        end = vm_monitor.Monitor(wire_.fileno(), monitor.fileno(), output_.fileno(), "")
         for _ in range(sent):
             channels.send_fds(theirs, [b"fd"], [null.fileno()])
         theirs.shutdown(socket.SHUT_WR)
-        keeper._accept(end, ours)
+        vm_monitor._accept(end, ours)
         end.take(0, relay.STARTED, b"")  # which it never reads
         theirs.close()
         end.turn(0)
@@ -334,7 +335,7 @@ def test_qemu_has_as_little_of_proc_as_any_container_whatever_the_machine_may() 
 
 def test_a_machine_has_no_words_for_the_monitor() -> None:
     said = b"tcp:80 udp:53 tcp:1;quit quit tcp:81\nquit tcp: \xff:1 tcp:+5"
-    assert keeper.ports_in(said) == {"tcp:80", "udp:53", "tcp:81"}
+    assert vm_monitor.ports_in(said) == {"tcp:80", "udp:53", "tcp:81"}
 
 
 @pytest.mark.level4

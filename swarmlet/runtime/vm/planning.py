@@ -37,7 +37,7 @@ from swarmlet.runtime.steps import (
     EnsureDirectory,
     JoinCgroup,
     LaunchStep,
-    LoadKeeper,
+    LoadMonitor,
     LoopbackUp,
     MakeFolder,
     MakeLink,
@@ -152,7 +152,7 @@ def birth(
     """As plan.birth; but what lies in the image's root is only what the machine may see."""
     joined = tuple(driver.joins(place.id, spec.resources))
     steps: list[BirthStep] = [JoinCgroup(path) for path in joined]
-    steps += [LoadKeeper(), Unshare(linux.CLONE_NEWCGROUP), NewSession(host.keyrings)]
+    steps += [LoadMonitor(), Unshare(linux.CLONE_NEWCGROUP), NewSession(host.keyrings)]
     steps += [
         rootfs.stdio(spec, place),
         SetOomScore(spec.process.oom_score_adj),
@@ -247,7 +247,7 @@ def exec_plan(
         console_columns=process.console_columns,
     )
     joins = driver.joins(place.id, spec.resources)
-    birth = [LoadKeeper(), *own.entry(around, spec.namespaces, host, joins)]
+    birth = [LoadMonitor(), *own.entry(around, spec.namespaces, host, joins)]
     last = AskMachine(inner_plan(process, host), filter_)
     return birth, [*own.launch(around, host, filter_)[:-1], last]
 

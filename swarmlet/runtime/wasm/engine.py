@@ -98,6 +98,7 @@ def prepare(kernel: Linux, folder: str, layers: Sequence[str], paths: Sequence[s
 
 def _import_server() -> None:
     """Load what a component may need, while there are libraries to load from."""
+    from swarmlet.runtime.wasm import sockets, wasihttp  # noqa: F401
 
 
 def compile_apart(kernel: Linux, data: bytes) -> bytes:
