@@ -72,7 +72,7 @@ async def test_a_cache_that_takes_long_to_remove_holds_up_no_other(yard, monkeyp
             removed.append(may_end.wait(30))
         remove_tree(path)
 
-    for module in ("builder", "mounting"):
+    for module in ("builder", "mounts"):
         monkeypatch.setattr(f"swarmlet.build.{module}.remove_tree", slowly)
     async with trio.open_nursery() as nursery:
         anew = partial(yard.build, large, no_cache=True)

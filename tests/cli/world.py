@@ -58,7 +58,7 @@ class Shell:
 @contextmanager
 def open_shell(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
     clock = SimpleNamespace(time=lambda: LATER)
-    for module in ("service_show", "members", "image", "container", "payloads"):
+    for module in ("service_show", "members", "image", "container", "secret"):
         monkeypatch.setattr(f"swarmlet.cli.{module}.time", clock)
     monkeypatch.chdir(folder)
     ready, ended = threading.Event(), trio.Event()

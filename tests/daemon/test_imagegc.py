@@ -109,7 +109,7 @@ async def test_a_host_in_no_swarm_keeps_its_images_and_clears_its_registry(
         await store.shelf.put("shop", "1", image.manifest, OCI_MANIFEST)
     await store.fetch(fetched.digest, HostedManifests(fetched.blobs))
     await store.uploads.append(await store.uploads.begin(), stream(b"half a layer"))
-    for age in ("shelf.UNTAGGED_AGE", "store.ORPHAN_AGE", "uploads.IDLE_MAX"):
+    for age in ("hosted.UNTAGGED_AGE", "store.ORPHAN_AGE", "hosted.IDLE_MAX"):
         monkeypatch.setattr(f"swarmlet.images.{age}", -5.0)
     monkeypatch.setattr(imagegc, "LOOK_INTERVAL", 0.005)
     monkeypatch.setattr(imagegc, "COLLECT_INTERVAL", 0.0)
