@@ -102,8 +102,7 @@ def read_dockerfile(data: bytes, file: str = DOCKERFILE) -> Dockerfile:
     try:
         lines = decode(data).split("\n")
     except NotText as error:
-        text = "it is not UTF-8 text; save it as such"
-        raise DockerfileError(text, error.line, file=file) from None
+        raise DockerfileError(f"it {error.cause}", error.line, file=file) from None
     directives, warnings = _read_directives(lines, file)
     escape = directives.get("escape", "\\")
     found = []

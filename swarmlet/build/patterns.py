@@ -10,13 +10,14 @@ import posixpath
 import re
 from collections.abc import Iterable, Sequence
 
-from swarmlet.files.textfiles import decode
+from swarmlet.build.errors import BuildError
+from swarmlet.files.textfiles import NotText, decode
 
 WILD = frozenset("*?[")
 IGNORE_FILE = ".dockerignore"
 
 
-class BadPattern(ValueError):
+class BadPattern(BuildError, ValueError):
     """What is wrong with the pattern."""
 
 
@@ -154,7 +155,10 @@ def read_ignore_file(data: bytes) -> Ignored:
 
 def read_patterns(data: bytes) -> list[str]:
     """Return the patterns as BuildKit's clients take them, relative to the context."""
-    lines = decode(data, "surrogateescape").splitlines()
+    try:
+        lines = decode(data, "surrogateescape").splitlines()
+    except NotText as error:
+        raise BadPattern(f"the ignore file cannot be read: {error}") from None
     found = (_plain(line.strip()) for line in lines if not line.startswith("#"))
     return [pattern for pattern in found if pattern not in ("", "!", ".", "!.")]
 

@@ -1,52 +1,54 @@
-"""Text as people save it: Windows' editors and PowerShell write marks, other line ends, UTF-16.
+"""Decodes the text files that users give: UTF-8, or what a byte-order mark declares.
 
-Pure. Small, because `run` reads its --env-file with it.
+Nothing is guessed. Pure, and small, because `run` reads its --env-file with it.
 """
 
 from __future__ import annotations
 
-UTF_16 = (b"\xff\xfe", b"\xfe\xff")
 MARK = "\ufeff"
 
 
 class NotText(ValueError):
-    """Names the line that is not text, and what to do."""
+    """Names the line that cannot be read, the cause, and what to do."""
 
-    def __init__(self, line: int) -> None:
-        super().__init__(
-            f"line {line} is not in UTF-8; save the file as UTF-8, in Notepad by Save as, Encoding"
-        )
+    def __init__(self, line: int, cause: str) -> None:
+        super().__init__(f"line {line} {cause}")
         self.line = line
-
-
-def certificates(data: bytes) -> str | bytes:
-    """Return the file of a CA as the `cadata` of an SSLContext: PEM with what people add, or DER.
-
-    OpenSSL itself passes over a certificate in silence when a mark stands before it.
-    """
-    if data[:1] == b"0" and data[1:2] >= b"\x80":  # a SEQUENCE of more than 127 bytes
-        return data
-    text = data.decode("utf-16" if data.startswith(UTF_16) else "latin-1", "ignore")
-    return _with_lines_of_unix(text).encode("ascii", "ignore").decode()
+        self.cause = cause
 
 
 def decode(data: bytes, errors: str = "strict") -> str:
-    """Return *data* as text with line ends of Unix and without byte-order marks.
+    """Return *data* as text with LF for CRLF and without byte-order marks. Raises NotText.
 
-    Files that were joined have marks in the middle, at the beginning of a line. *errors* is as of
-    bytes.decode. Raises NotText.
+    Files that were concatenated have marks at the beginning of later lines, too. *errors* is as of
+    bytes.decode.
     """
-    if data.startswith(UTF_16):
-        encoding = "utf-16"
-    elif b"\0" in data[:2]:  # nothing that we read begins with another letter than ASCII's
-        encoding = "utf-16-le" if data[:1] != b"\0" else "utf-16-be"
-    else:
-        encoding = "utf-8"
+    advice = "save the file as UTF-8, in Notepad by Save as, Encoding"
     try:
-        text = data.decode(encoding, errors)
+        text = data.decode(_encoding_of(data), errors)
     except UnicodeDecodeError as exc:
-        raise NotText(data.count(b"\n", 0, exc.start) + 1) from None
-    return _with_lines_of_unix(text).replace(f"\n{MARK}", "\n").removeprefix(MARK)
+        raise NotText(data.count(b"\n", 0, exc.start) + 1, f"is not in UTF-8; {advice}") from None
+    if "\0" in text[:2]:
+        raise NotText(1, f"has NUL bytes, as UTF-16 without a byte-order mark has; {advice}")
+    if "\r" in text and "\n" not in text:
+        raise NotText(1, "ends with a carriage return alone; save the file with LF or CRLF")
+    return text.replace("\r\n", "\n").replace(f"\n{MARK}", "\n").removeprefix(MARK)
+
+
+def certificates(data: bytes) -> str | bytes:
+    """Return the file of a CA as the `cadata` of an SSLContext: PEM in plain ASCII, or DER.
+
+    OpenSSL itself silently skips a certificate that follows a byte-order mark.
+    """
+    if data[:1] == b"0" and data[1:2] >= b"\x80":  # a SEQUENCE of more than 127 bytes
+        return data
+    text = data.decode(_encoding_of(data), "ignore").encode("ascii", "ignore").decode()
+    return "".join(f"{line}\n" for line in text.splitlines())
+
+
+def _encoding_of(data: bytes) -> str:
+    """Windows PowerShell's `>` writes UTF-16, with a mark."""
+    return "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8"
 
 
 def slip_in(line: str) -> str:
@@ -56,8 +58,3 @@ def slip_in(line: str) -> str:
     if "\u00a0" in line:
         return "has a no-break space, which looks like a blank; write a blank instead"
     return ""
-
-
-def _with_lines_of_unix(text: str) -> str:
-    """Some programs still end lines as old Macs did, with a carriage return alone."""
-    return text.replace("\r\n", "\n") if "\n" in text else text.replace("\r", "\n")

@@ -125,5 +125,5 @@ def text_of(file: Path) -> str:
     """What can be read of a file of settings; "" if it is missing."""
     try:
         return decode(file.read_bytes(), "replace")
-    except OSError:
+    except OSError, ValueError:
         return ""

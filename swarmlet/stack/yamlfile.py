@@ -13,7 +13,7 @@ from typing import Any
 
 import yaml
 
-from swarmlet.files.textfiles import decode, slip_in
+from swarmlet.files.textfiles import NotText, decode, slip_in
 from swarmlet.stack.document import Items, Map, Place, Real, Unreadable, Whole
 
 #: Values after all aliases are followed: ten lines can ask for billions.
@@ -82,9 +82,8 @@ def read_documents(data: bytes, file: str) -> list[Any]:
     """The documents of a file, but for empty ones. Raises Unreadable."""
     try:
         text = decode(data)
-    except ValueError as exc:
-        where = re.match(r"line (\d+)", str(exc))
-        raise Unreadable(Place(file, int(where[1]) if where else 0), str(exc)) from None
+    except NotText as exc:
+        raise Unreadable(Place(file, exc.line), str(exc)) from None
     if text.lstrip().startswith("{"):
         text = PAIR.sub(_join_pair, NEXT.sub(r"\1--- ", text))
     try:

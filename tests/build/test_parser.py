@@ -113,7 +113,7 @@ def test_what_is_wrong_is_named_with_its_place(
 
 
 def test_bytes_that_are_no_text_are_named_by_their_line() -> None:
-    with pytest.raises(DockerfileError, match="Dockerfile:2:1: it is not UTF-8"):
+    with pytest.raises(DockerfileError, match="Dockerfile:2:1: it is not in UTF-8"):
         read_dockerfile(b"FROM a\nRUN \xff")
 
 

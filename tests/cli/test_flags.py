@@ -50,7 +50,12 @@ def test_every_flag_of_docker_is_known(line: str) -> None:
     # Else a client that finds the buildx plugin shows that one's flags for `build` and `builder`.
     environment = {**os.environ, "DOCKER_BUILDKIT": "0"}
     text = subprocess.run(
-        ["docker", *words, "--help"], env=environment, capture_output=True, text=True, check=True, timeout=30
+        ["docker", *words, "--help"],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=30,
     ).stdout
     known = {flag for param in find(words).params for flag in (*param.opts, *param.secondary_opts)}
     theirs = FLAG.findall(text.partition("Options:")[2])

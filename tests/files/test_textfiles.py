@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmlet.files.textfiles import certificates, decode
+from swarmlet.files.textfiles import NotText, certificates, decode
 from swarmlet.files.tlskeys import default_context, load_pair
 from tests.images.registries import make_certificate
 
@@ -19,18 +19,26 @@ from tests.images.registries import make_certificate
         b"A=1\r\nB=\xc3\xa9\r\n",
         b"\xef\xbb\xbfA=1\r\n\xef\xbb\xbfB=\xc3\xa9\r\n",  # two files of Windows, joined
         "A=1\r\nB=é\r\n".encode("utf-16"),
-        "A=1\r\nB=é\r\n".encode("utf-16-le"),
-        "A=1\nB=é\n".encode("utf-16-be"),
-        b"A=1\rB=\xc3\xa9\r",
+        "\ufeffA=1\nB=é\n".encode("utf-16-be"),
     ],
 )
 def test_marks_and_line_ends_do_not_count(data: bytes) -> None:
     assert decode(data) == "A=1\nB=é\n"
 
 
-def test_a_file_of_one_country_is_refused_with_the_line() -> None:
-    with pytest.raises(ValueError, match="line 2 is not in UTF-8; save the file as UTF-8"):
-        decode("A=1\nB=é\n".encode("latin-1"))
+@pytest.mark.parametrize(
+    ("data", "line", "cause"),
+    [
+        ("A=1\nB=é\n".encode("latin-1"), 2, "not in UTF-8"),
+        ("A=1\r\n".encode("utf-16-le"), 1, "UTF-16 without a byte-order mark"),
+        ("A=1\n".encode("utf-16-be"), 1, "UTF-16 without a byte-order mark"),
+        (b"A=1\rB=2\r", 1, "carriage return"),
+    ],
+)
+def test_other_files_are_refused_with_the_cause(data: bytes, line: int, cause: str) -> None:
+    with pytest.raises(NotText, match=cause) as raised:
+        decode(data)
+    assert raised.value.line == line
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -19,10 +19,9 @@ WEB = "services:\n  web:\n    image: nginx\n    environment:\n      A: yes\n"
         WEB.replace("\n", "\r\n").encode(),
         b"\xef\xbb\xbf" + WEB.encode(),
         WEB.encode("utf-16"),
-        WEB.encode("utf-16-le"),
         b'{"services": {"web": {"image": "nginx", "environment": ["A=yes"]}}}',
     ],
-    ids=["as it is", "CRLF", "BOM", "UTF-16", "UTF-16 without mark", "JSON"],
+    ids=["as it is", "CRLF", "BOM", "UTF-16", "JSON"],
 )
 def test_a_file_is_read_however_it_was_saved(data: bytes) -> None:
     stack, said = read(data)
