@@ -21,10 +21,9 @@ import trio
 from swarmlet.agent import taskvolumes
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.task import LocalTask
-from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.engine.health.checker import plain
 from swarmlet.engine.notes import Cause, leave_cause, leave_note, read_cause, read_note
-from swarmlet.engine.taskids import attempt_of
+from swarmlet.engine.taskids import TASK_ID, attempt_of
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import (
     ENDS_KEPT,

@@ -24,6 +24,8 @@ from swarmlet.engine.errors import Invalid
 from swarmlet.engine.health.probes import gate_of
 from swarmlet.engine.hostfiles import read_host_files
 from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
+from swarmlet.engine.spec import config_in
+from swarmlet.engine.taskids import DEVICES
 from swarmlet.engine.volumes.fileservers import touch, wait_for_servers, with_local_paths
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.config import ImageConfig
@@ -154,7 +156,7 @@ class ContainerFactory:
             # The image is gone, say: `inspect` shows less, and the container runs on.
             level = logging.WARNING if state.exit is None else logging.DEBUG
             logger.log(level, "configuration not recalled id=%s reason=%s", state.id, exc)
-            return containers.config_in(state.spec)
+            return config_in(state.spec)
 
     async def host_of(self, task: TaskAssignment, netns: str, partner: int = 0) -> containers.Host:
         """What the task's container learns of this host. *partner* is a process of its task."""
@@ -312,4 +314,4 @@ class ContainerFactory:
 
 
 def _devices_of(state: ContainerState) -> list[str]:
-    return [name for name in state.spec.annotations.get(containers.DEVICES, "").split(",") if name]
+    return [name for name in state.spec.annotations.get(DEVICES, "").split(",") if name]

@@ -26,10 +26,11 @@ from swarmlet.engine.records import (
     ContainerConfig,
     ContainerRecord,
     DeviceRequest,
-    Limits,
     MountKind,
     MountPoint,
 )
+from swarmlet.engine.spec import limits_of
+from swarmlet.engine.taskids import DEVICES, LABEL_PREFIX, TASK_ID, TASK_NAME
 from swarmlet.engine.volumes.options import check_driver, read_options
 from swarmlet.fields.values import plain_path, split_user
 from swarmlet.images.config import ImageConfig
@@ -55,13 +56,6 @@ from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
 
 Users: TypeAlias = Literal["private", "host"]
-
-LABEL_PREFIX = "com.docker.swarm."
-#: The annotation by which a container is a task's.
-TASK_ID = f"{LABEL_PREFIX}task.id"
-TASK_NAME = f"{LABEL_PREFIX}task.name"
-#: The annotation with the names of the devices that it has for itself.
-DEVICES = "swarmlet.devices"
 
 
 #: Fields that a task's container has by the same name, but that need more than to be handed on.
@@ -130,27 +124,6 @@ def recall(
     task = fill_in(task, place, lenient=True)
     image = find_image(task.template.container.image)
     return building.merge(config_of(task, users), image)
-
-
-def config_in(spec: runtime.ContainerSpec) -> ContainerConfig:
-    """Return as much of a configuration as the container itself tells."""
-    process = spec.process
-    return ContainerConfig(
-        image="",
-        command=process.args,
-        env=process.env,
-        labels=spec.annotations,
-        hostname=spec.hostname,
-        domainname=spec.domainname,
-        user=process.user.user,
-        directory=process.cwd,
-        tty=process.terminal,
-        open_stdin=process.stdin,
-        stop_signal=spec.stop_signal,
-        stop_grace=spec.stop_grace,
-        network=spec.namespaces.network if spec.namespaces.network == HOST_NETWORK else "",
-        log_driver=spec.log.driver,
-    )
 
 
 def build(
@@ -383,23 +356,6 @@ def _host_entry(line: str) -> str:
 def resources_of(template: TaskTemplate) -> runtime.Resources:
     """The limits that the runtime keeps, at the start and when they change."""
     return building.resources_of(limits_of(template))
-
-
-def limits_of(template: TaskTemplate) -> Limits:
-    """A service's limits in the words of `run`."""
-    limits, swap = template.limits, template.limits.swap_bytes
-    reserved = template.reservations.memory_bytes
-    return Limits(
-        memory_bytes=limits.memory_bytes,
-        # `run` counts memory and swap together, and takes 0 for "not said".
-        memory_swap_bytes=swap if swap == -1 else 0 if swap is None else limits.memory_bytes + swap,
-        # A service may reserve more, to keep others off its node; runc and `update` refuse that.
-        memory_reservation_bytes=min(reserved, limits.memory_bytes or reserved),
-        nano_cpus=limits.nano_cpus,
-        pids=limits.pids,
-        network_in=limits.network_in,
-        network_out=limits.network_out,
-    )
 
 
 def secret_texts(container: ContainerTemplate, host: Host) -> dict[str, str]:

@@ -15,19 +15,20 @@ from itertools import chain
 from typing import Any
 
 from swarmlet.cluster.session import PayloadView, TaskAssignment
-from swarmlet.docker.template import FUNCTIONS, Budget, Template, TemplateError, join
+from swarmlet.docker.template import Budget, Template, TemplateError
 from swarmlet.docker.templateparser import Functions
+from swarmlet.engine.templates import (
+    CHARACTERS_MAX,
+    SERVICE_FUNCTIONS,
+    WORK_MAX,
+    expand,
+    task_words,
+)
 from swarmlet.model import TEMPLATED, ContainerTemplate, Mount, TaskTemplate
 from swarmlet.model.secretenv import PLACEHOLDER
 from swarmlet.model.validation import path_of
 from swarmlet.util.records import dataclass
 from swarmlet.util.unusable import UnusableTemplate
-
-#: What a secret, a config, or all templates in a task's spec together may make, and the work that
-#: they may take: some 200,000 steps.
-CHARACTERS_MAX, WORK_MAX = 1 << 21, 1 << 22
-#: What a function in a template is given at most.
-ARGUMENT_CHARACTERS_MAX = 100_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,30 +145,6 @@ def _expand_payload(
         raise UnusableTemplate(f"{field} cannot be filled in: {reason}") from None
 
 
-def expand(
-    text: str,
-    words: Mapping[str, Any],
-    field: str,
-    *,
-    functions: Functions | None = None,
-    lenient: bool = False,
-    budget: Budget | None = None,
-) -> str:
-    """Return *text* filled in with *words*; *field* has the text. Raises UnusableTemplate."""
-    if "{{" not in text:
-        return text
-    try:
-        template = Template(text, SERVICE_FUNCTIONS if functions is None else functions)
-    except TemplateError as exc:
-        if lenient:
-            return text
-        raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be read: {exc}") from None
-    try:
-        return template.render(words, budget or Budget(CHARACTERS_MAX, WORK_MAX))
-    except TemplateError as exc:
-        raise UnusableTemplate(f"{field}: {text[:60]!r} cannot be filled in: {exc}") from None
-
-
 def check_content(data: bytes) -> None:
     """Raise UnusableTemplate for a secret or config that is not a template."""
     try:
@@ -207,36 +184,6 @@ def _words(task: TaskAssignment, place: Place, address: str = "") -> dict[str, A
         },
         "Task": {**task_words(task.id, task.name, task.slot, task.node), "Address": address},
     }
-
-
-def task_words(id_: str, name: str, slot: int, node: str) -> dict[str, str]:
-    """What `.Task` has that every node knows."""
-    return {"ID": id_, "Name": name, "Slot": str(slot or node), "Ordinal": str(max(slot - 1, 0))}
-
-
-def _bounded(function: Callable[..., Any]) -> Callable[..., Any]:
-    """*function* for texts of users: they could have it double its own answer again and again."""
-
-    def call(*arguments: Any) -> Any:
-        if sum(len(a) for a in arguments if isinstance(a, str)) > ARGUMENT_CHARACTERS_MAX:
-            raise ValueError("the text is too long")
-        return function(*arguments)
-
-    return call
-
-
-#: Go's own, as in Docker's services.
-_BUILT_IN = "and or not eq ne lt le gt ge index len slice print println printf html js urlquery"
-SERVICE_FUNCTIONS: Functions = {
-    **{name: _bounded(FUNCTIONS[name]) for name in _BUILT_IN.split()},
-    "join": _bounded(lambda separator, *texts: join(texts, separator)),
-}
-#: As in Docker's tags of logs.
-_FOR_TAGS = "join json lower split title truncate upper"
-TAG_FUNCTIONS: Functions = {
-    **SERVICE_FUNCTIONS,
-    **{name: _bounded(FUNCTIONS[name]) for name in _FOR_TAGS.split()},
-}
 
 
 def _payload_functions(

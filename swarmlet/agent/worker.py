@@ -336,7 +336,7 @@ async def adjust_limits(
     """Give the container the limits that the task has now; False if its entry now says why not."""
     wanted = resources_of(task.template)
     if amendments is not None:
-        wanted = await amendments.resources_of(task) or wanted
+        wanted = await amendments.resources_of(task.id, task.template) or wanted
     state = supervisor.state_of(entry.container)
     if state is None or not state.status.alive or wanted in (state.spec.resources, entry.refused):
         return True

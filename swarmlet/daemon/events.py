@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, TypeAlias
 
 import trio
 
-from swarmlet.agent.taskconfig import TASK_NAME
 from swarmlet.api.backend import Event
 from swarmlet.engine.health.checker import OF_CHECK
 from swarmlet.engine.records import event_attributes
 from swarmlet.engine.spec import MARK
+from swarmlet.engine.taskids import TASK_NAME
 from swarmlet.runtime.state import ContainerState, Status
 from swarmlet.runtime.supervisor import Supervisor
 from swarmlet.util.boundary import UNMARKED, Boundary

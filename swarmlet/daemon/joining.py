@@ -19,7 +19,6 @@ import trio
 
 from swarmlet import VERSION
 from swarmlet.agent.journal import Journal, files_of
-from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import JoinRequest
 from swarmlet.cluster.state import SCHEMA
 from swarmlet.daemon.config import (
@@ -36,6 +35,7 @@ from swarmlet.daemon.config import (
 )
 from swarmlet.daemon.listeners import open_doors
 from swarmlet.engine.host import advice_for
+from swarmlet.engine.taskids import TASK_ID
 from swarmlet.files.trees import remove_all
 from swarmlet.identity import (
     Credentials,

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.task import LocalTask
-from swarmlet.agent.taskconfig import TASK_NAME, limits_of, part_of
+from swarmlet.agent.taskconfig import part_of
 from swarmlet.api.backend import TaskContainer
 from swarmlet.cluster.session import NetworkView, TaskAssignment
 from swarmlet.engine.notes import Cause
@@ -18,7 +18,8 @@ from swarmlet.engine.records import (
     PortRequest,
     PublishedPort,
 )
-from swarmlet.engine.taskids import task_of
+from swarmlet.engine.spec import limits_of
+from swarmlet.engine.taskids import TASK_NAME, task_of
 from swarmlet.model import HOST_NETWORK, Endpoint, TaskId
 from swarmlet.model.identifiers import row_id
 from swarmlet.model.subnets import length_of

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Literal
 
-from swarmlet.agent.templates import TAG_FUNCTIONS, expand
 from swarmlet.docker.regexps import BadExpression, matching
 from swarmlet.docker.times import timestamp
 from swarmlet.docker.units import NO, YES, parse_size
+from swarmlet.engine.templates import TAG_FUNCTIONS, expand
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.validation import LOG_BYTES_MIN, ROTATED_MAX
 from swarmlet.util.numerals import is_number

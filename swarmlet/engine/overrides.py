@@ -15,8 +15,6 @@ from pathlib import Path
 
 import trio
 
-from swarmlet.agent.taskconfig import limits_of
-from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.devices import check_cpus, io_limits
 from swarmlet.engine.errors import Conflict, Forbidden, Invalid, LocalError
 from swarmlet.engine.networks import addressing as nets
@@ -30,9 +28,10 @@ from swarmlet.engine.records import (
     ContainerRecord,
     Limits,
 )
-from swarmlet.engine.spec import resources_of
+from swarmlet.engine.spec import limits_of, resources_of
 from swarmlet.engine.taskids import attempt_of, companion_of, task_of
-from swarmlet.model import Desired
+from swarmlet.model import Desired, TaskTemplate
+from swarmlet.network.assigned import AssignedTask, assigned_task
 from swarmlet.network.controller import HostNetwork
 from swarmlet.runtime.spec import Resources
 from swarmlet.runtime.state import Status
@@ -169,15 +168,15 @@ class Overrides:
         found = self._table.get(task)
         return found.record.config.limits if found and found.instead_of == of_service else None
 
-    async def resources_of(self, task: TaskAssignment) -> Resources | None:
+    async def resources_of(self, task: str, template: TaskTemplate) -> Resources | None:
         """The same for the runtime."""
-        limits = self.limits_of(task.id, limits_of(task.template))
+        limits = self.limits_of(task, limits_of(template))
         if limits is None:
             return None
         try:
             return await _resources_here(limits)
         except LocalError as exc:  # a disk that they name is gone
-            logger.warning("task has its service's limits again id=%s reason=%s", task.id, exc)
+            logger.warning("task has its service's limits again id=%s reason=%s", task, exc)
             return None
 
     def networks_of(self, task: str) -> tuple[Attachment, ...]:
@@ -187,12 +186,12 @@ class Overrides:
 
     def is_ending(self, task: str) -> bool:
         """Whether the swarm does not want *task* to run any more."""
-        assigned = self._host.assignment.find(Kind.TASK, task, TaskAssignment)
+        assigned = assigned_task(self._host.assignment, task)
         return assigned is None or assigned.desired > Desired.RUNNING
 
     def is_over(self, task: str) -> bool:
         """Whether that is certain: a locked manager knows no task, and goes on with all later."""
-        assigned = self._host.assignment.find(Kind.TASK, task, TaskAssignment)
+        assigned = assigned_task(self._host.assignment, task)
         return assigned is not None and assigned.desired > Desired.RUNNING
 
     async def update(self, task: str, container: ContainerRecord, limits: Limits) -> None:
@@ -295,7 +294,7 @@ class Overrides:
         states = self._supervisor.containers.values()
         running = {task_of(state.id) for state in states if state.status.running}
         for id_, one in self._table.items():
-            task = self._host.assignment.find(Kind.TASK, id_, TaskAssignment)
+            task = assigned_task(self._host.assignment, id_)
             if task is not None and task.desired <= Desired.RUNNING:
                 is_current = one.instead_of == limits_of(task.template)
                 kept[id_] = one if is_current else replace(one, instead_of=None)
@@ -309,8 +308,8 @@ class Overrides:
             except OSError as exc:
                 logger.warning("changes of ended tasks stay on the disk reason=%s", exc)
 
-    def _task(self, id_: str, container: ContainerRecord) -> TaskAssignment:
-        task = self._host.assignment.find(Kind.TASK, id_, TaskAssignment)
+    def _task(self, id_: str, container: ContainerRecord) -> AssignedTask:
+        task = assigned_task(self._host.assignment, id_)
         state = self._supervisor.state_of(container.id)
         if task is None or state is None or not state.status.running:
             raise Conflict(f"container {container.name} is a task of a service, and has ended")

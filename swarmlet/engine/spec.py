@@ -30,7 +30,7 @@ from swarmlet.engine.records import (
 )
 from swarmlet.fields.values import plain_path
 from swarmlet.images.config import Healthcheck, ImageConfig
-from swarmlet.model import HOST_GATEWAY, PortConfig, Ulimit
+from swarmlet.model import HOST_GATEWAY, PortConfig, TaskTemplate, Ulimit
 from swarmlet.model.networkoptions import takes_ipv6
 from swarmlet.model.podnames import DOMAIN
 from swarmlet.model.specs import IMAGE_USER
@@ -505,3 +505,41 @@ def seccomp_of(text: str) -> runtime.Seccomp:
 def _dotted(sysctl: str) -> str:
     """sysctl(8) takes `net/core/somaxconn`, too."""
     return sysctl if "." in sysctl else sysctl.replace("/", ".")
+
+
+def limits_of(template: TaskTemplate) -> Limits:
+    """A service's limits in the words of `run`."""
+    limits, swap = template.limits, template.limits.swap_bytes
+    reserved = template.reservations.memory_bytes
+    return Limits(
+        memory_bytes=limits.memory_bytes,
+        # `run` counts memory and swap together, and takes 0 for "not said".
+        memory_swap_bytes=swap if swap == -1 else 0 if swap is None else limits.memory_bytes + swap,
+        # A service may reserve more, to keep others off its node; runc and `update` refuse that.
+        memory_reservation_bytes=min(reserved, limits.memory_bytes or reserved),
+        nano_cpus=limits.nano_cpus,
+        pids=limits.pids,
+        network_in=limits.network_in,
+        network_out=limits.network_out,
+    )
+
+
+def config_in(spec: runtime.ContainerSpec) -> ContainerConfig:
+    """Return as much of a configuration as the container itself tells."""
+    process = spec.process
+    return ContainerConfig(
+        image="",
+        command=process.args,
+        env=process.env,
+        labels=spec.annotations,
+        hostname=spec.hostname,
+        domainname=spec.domainname,
+        user=process.user.user,
+        directory=process.cwd,
+        tty=process.terminal,
+        open_stdin=process.stdin,
+        stop_signal=spec.stop_signal,
+        stop_grace=spec.stop_grace,
+        network=spec.namespaces.network if spec.namespaces.network == HOST_NETWORK else "",
+        log_driver=spec.log.driver,
+    )

@@ -16,8 +16,6 @@ from pathlib import Path
 import trio
 
 from overlay.topology import IPNetwork
-from swarmlet.agent.taskconfig import DEVICES
-from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.container import Container
 from swarmlet.engine.errors import Invalid, name_in_use
 from swarmlet.engine.files.rootfs import has_runtimes_mtab
@@ -42,6 +40,7 @@ from swarmlet.engine.records import (
 from swarmlet.engine.spec import MARK
 from swarmlet.engine.start import Starter
 from swarmlet.engine.table import Table, VolumeUsers
+from swarmlet.engine.taskids import DEVICES
 from swarmlet.engine.volumes.mounts import remove_anonymous
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.files.spares import Spares
@@ -50,6 +49,7 @@ from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.model import Desired
 from swarmlet.model.networkoptions import takes_ipv6
+from swarmlet.network.assigned import assigned_task
 from swarmlet.network.controller import HostNetwork
 from swarmlet.runtime.diskusage import measure_usage
 from swarmlet.runtime.rootfs import MOUNTS
@@ -297,7 +297,7 @@ class EngineState:
         if other := self.holder_of(name):
             raise name_in_use(name, other)
         # A task comes back by its name, also after `rm`.
-        found = self.network.assignment.find(Kind.TASK, name.rpartition(".")[2], TaskAssignment)
+        found = assigned_task(self.network.assignment, name.rpartition(".")[2])
         if found and found.name == name and found.desired is Desired.RUNNING and found.id != task:
             raise name_in_use(name, found.id)
 

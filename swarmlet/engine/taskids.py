@@ -1,4 +1,4 @@
-"""The ids of tasks' containers, and what can be read from them. Pure.
+"""The ids and annotations of tasks' containers, and what can be read from them. Pure.
 
 The id of a task's container is the task's, filled up with zeros, and then the attempt: 64
 hexadecimal digits, as tools expect. Where the task's id has other letters, or an older release
@@ -14,6 +14,20 @@ import re
 from swarmlet.model import TaskId
 from swarmlet.model.identifiers import ID_CHARACTERS
 from swarmlet.util.numerals import SHORT_ID, is_number
+
+LABEL_PREFIX = "com.docker.swarm."
+
+
+#: The annotation by which a container is a task's.
+TASK_ID = f"{LABEL_PREFIX}task.id"
+
+
+TASK_NAME = f"{LABEL_PREFIX}task.name"
+
+
+#: The annotation with the names of the devices that it has for itself.
+DEVICES = "swarmlet.devices"
+
 
 _DIGITS = 64
 _TASK = re.compile(f"[0-9a-f]{{{ID_CHARACTERS}}}")

@@ -42,7 +42,6 @@ from overlay.topology import (
     Underlay,
     is_name,
 )
-from swarmlet.agent.templates import expand, task_words
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import (
     ClusterView,
@@ -54,6 +53,7 @@ from swarmlet.cluster.session import (
     TaskAssignment,
 )
 from swarmlet.docker.template import Budget
+from swarmlet.engine.templates import expand, task_words
 from swarmlet.model import (
     NAMESPACE,
     Desired,

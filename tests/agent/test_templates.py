@@ -9,8 +9,9 @@ import pytest
 
 from swarmlet.agent import templates
 from swarmlet.agent.factory import ContainerFactory
-from swarmlet.agent.templates import Place, check_content, contents, expand, fill_in
+from swarmlet.agent.templates import Place, check_content, contents, fill_in
 from swarmlet.cluster.session import PayloadView, TaskAssignment
+from swarmlet.engine.templates import expand
 from swarmlet.model import (
     TEMPLATED,
     ContainerTemplate,

@@ -19,7 +19,6 @@ from typing import Any
 import trio
 import trio.testing
 
-from swarmlet.agent.taskconfig import config_in
 from swarmlet.api.backend import (
     InitRequest,
     JoinRequest,
@@ -40,6 +39,7 @@ from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import NodeView
 from swarmlet.daemon.events import EventBus
 from swarmlet.engine.engine import Engine
+from swarmlet.engine.spec import config_in
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.host.removedtasks import GONE_WITHIN
 from swarmlet.api.host.volumes import remove_volume
+from swarmlet.engine.taskids import TASK_ID
 
 
 @pytest.mark.parametrize(("users", "waited"), [([], 0), (["stuck"], GONE_WITHIN)])

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from swarmlet.agent.taskconfig import limits_of
 from swarmlet.api.convert.build import read_build
 from swarmlet.api.convert.service import read_service_spec
 from swarmlet.build.request import BuildRequest
 from swarmlet.cli.app import Failure
+from swarmlet.engine.spec import limits_of
 from swarmlet.images.manifest import Platform
 from swarmlet.model.validation import check_service
 from tests.cli.world import Shell, open_shell

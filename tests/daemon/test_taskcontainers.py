@@ -5,11 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarmlet.agent.task import LocalTask, Part
-from swarmlet.agent.taskconfig import TASK_NAME
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.daemon.taskcontainers import containers_of
 from swarmlet.engine.records import ContainerConfig
-from swarmlet.engine.taskids import companion_id
+from swarmlet.engine.taskids import TASK_NAME, companion_id
 from swarmlet.model import (
     ContainerTemplate,
     Desired,

@@ -17,6 +17,7 @@ from swarmlet.engine.devices import handed_to
 from swarmlet.engine.records import ContainerConfig, DeviceRequest
 from swarmlet.model import RestartCondition, Sidecar
 from swarmlet.model.devices import has, task_counts
+from tests.agent.conftest import host  # noqa: F401 (a fixture)
 from tests.agent.test_next_daemon import KEY, PLAIN, with_one
 from tests.agent.test_worker_faults import until
 
@@ -159,7 +160,12 @@ def test_a_device_that_has_vanished_is_passed_over(
     ("restart", "count"), [(RestartCondition.ON_FAILURE, 1), (RestartCondition.ANY, 2)]
 )
 async def test_only_what_ends_first_borrows_the_device_of_its_task(
-    autojump_clock, host, registry, monkeypatch, restart, count
+    autojump_clock,
+    host,  # noqa: F811
+    registry,
+    monkeypatch,
+    restart,
+    count,
 ):
     monkeypatch.setattr("swarmlet.engine.devices.read_registry", lambda: registry)
     monkeypatch.setattr("swarmlet.agent.factory.touch", AsyncMock(side_effect=lambda _, do: do()))

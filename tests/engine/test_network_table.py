@@ -129,7 +129,7 @@ async def test_the_ingress_network_keeps_clear_of_a_nodes_bridges(
     world, joined_later = World(1), World(1)
     ingress = joined_later.add_network("ingress", ingress=True)
     (node,) = world.state.nodes
-    world.hosts[node] = joined_later.hosts[node] = await table.look_around()
+    world.hosts[node] = joined_later.hosts[node] = await table._host.surroundings.look()
     assert address_faults(joined_later.view, ingress)
     with pytest.raises(SpecError, match="a bridge network"):
         world.add_network("ingress", ingress=True, subnet=yard.subnet)

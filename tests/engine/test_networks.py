@@ -14,7 +14,7 @@ import pytest
 import trio
 from dnslib import QTYPE, RR, A, DNSRecord
 
-from overlay.memo import Drafts
+from overlay.memo import Memo
 from overlay.sockets import has_sctp
 from overlay.sublinks import knows
 from overlay.topology import IPNetwork
@@ -99,7 +99,7 @@ def test_only_what_a_host_can_have_is_an_address_outside(text: str, is_taken: bo
 
 
 def test_one_network_more_outdates_nothing_of_the_others(monkeypatch) -> None:
-    table, drafts = {YARD.id: YARD}, Drafts()
+    table, drafts = {YARD.id: YARD}, Memo()
     on = nets.attach(record(Attachment(network=YARD.id)), table, ())
     before = nets.topology_of([on], table, drafts)
     for kind in "Network", "LocalSandbox", "Name":

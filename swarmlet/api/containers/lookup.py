@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import field, replace
 
-from swarmlet.agent.taskconfig import TASK_ID, TASK_NAME, config_in
 from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
 from swarmlet.api.host.batches import in_turns
 from swarmlet.cluster.session import Kind, TaskAssignment
@@ -21,8 +20,16 @@ from swarmlet.engine.records import (
     PublishedPort,
     event_attributes,
 )
-from swarmlet.engine.spec import MARK
-from swarmlet.engine.taskids import attempt_of, companion_of, task_of, undotted, with_key
+from swarmlet.engine.spec import MARK, config_in
+from swarmlet.engine.taskids import (
+    TASK_ID,
+    TASK_NAME,
+    attempt_of,
+    companion_of,
+    task_of,
+    undotted,
+    with_key,
+)
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous

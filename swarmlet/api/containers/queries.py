@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
-from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.logagents import LineTimes, chunks_for
 from swarmlet.api.containers.logoptions import (
@@ -59,15 +58,15 @@ from swarmlet.api.http.filters import (
 from swarmlet.api.http.rights import Right
 from swarmlet.docker.multiplexing import content_type
 from swarmlet.engine.errors import NoSuch
-from swarmlet.engine.networks.overlays import is_off_network
 from swarmlet.engine.networks.ports import parse_exposed
 from swarmlet.engine.records import BUILT_IN_IDS, Attachment
-from swarmlet.engine.taskids import attempt_of, companion_of, is_by_key, undotted, with_key
+from swarmlet.engine.taskids import TASK_ID, attempt_of, companion_of, is_by_key, undotted, with_key
 from swarmlet.images.catalog import ImageRecord
 from swarmlet.images.errors import ImageError
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import NotFound
+from swarmlet.network.assigned import is_off_network
 from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.logs.follow import LogCut
 from swarmlet.runtime.rootfs import Place, upper_of

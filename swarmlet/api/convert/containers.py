@@ -9,7 +9,6 @@ from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmlet.agent.taskconfig import TASK_NAME
 from swarmlet.api.containers.lookup import Found
 from swarmlet.api.convert.devices import write_devices
 from swarmlet.api.convert.hostconfigspelling import DISABLED, as_of_task, write_bindings
@@ -32,7 +31,7 @@ from swarmlet.engine.records import (
     ContainerRecord,
     LocalNetwork,
 )
-from swarmlet.engine.taskids import companion_of
+from swarmlet.engine.taskids import TASK_NAME, companion_of
 from swarmlet.fields.reader import without_empty
 from swarmlet.model.networkoptions import IPVLAN
 from swarmlet.model.subnets import length_of

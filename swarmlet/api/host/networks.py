@@ -14,7 +14,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode, LocalState
 from swarmlet.api.containers.lookup import Found, connected_containers, find_container
 from swarmlet.api.containers.recreate import forget_given_macs
@@ -67,7 +66,7 @@ from swarmlet.api.http.router import answer_as
 from swarmlet.cluster.session import Kind, NetworkView
 from swarmlet.engine.errors import Forbidden, NoSuch, not_connected
 from swarmlet.engine.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
-from swarmlet.engine.taskids import task_of
+from swarmlet.engine.taskids import TASK_ID, task_of
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import Conflicting, ControlError, NotFound, Unavailable
 from swarmlet.model import Role
@@ -112,7 +111,7 @@ async def list_networks(call: Call) -> Answer:
 
 async def _look_around(node: LocalNode) -> None:
     """Notice a new network interface; a host without containers checks at no other time."""
-    host = await node.standalone.networks.look_around()
+    host = await node.standalone.network.surroundings.look()
     if node.control is not None:
         node.control.see_own_host(host)
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 
 import trio
 
-from swarmlet.agent.taskconfig import TASK_ID
 from swarmlet.api.backend import LocalNode
 from swarmlet.cluster.session import Kind, TaskAssignment
+from swarmlet.engine.taskids import TASK_ID
 from swarmlet.model import Desired
 from swarmlet.runtime.state import ContainerState
 

@@ -12,7 +12,6 @@ from typing import Any
 
 import trio
 
-from swarmlet.agent.taskconfig import LABEL_PREFIX, TASK_ID
 from swarmlet.api.backend import Event, LocalNode, LocalState
 from swarmlet.api.containers.queries import container_counts
 from swarmlet.api.convert.plugins import PLUGINS
@@ -41,7 +40,7 @@ from swarmlet.engine.cdifiles import FOLDERS as CDI_FOLDERS
 from swarmlet.engine.cdifiles import read_registry
 from swarmlet.engine.host import advice_for, disk_fault
 from swarmlet.engine.networks.addressing import POOLS
-from swarmlet.engine.taskids import dotted, is_by_key
+from swarmlet.engine.taskids import LABEL_PREFIX, TASK_ID, dotted, is_by_key
 from swarmlet.images import proxies
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import DEFAULT_REGISTRY

@@ -23,8 +23,6 @@ from typing import Protocol, TypeAlias
 import trio
 
 from overlay.topology import is_name
-from swarmlet.cluster.assignment import Assignment
-from swarmlet.cluster.session import EndpointView
 from swarmlet.engine.container import Container
 from swarmlet.engine.errors import LocalError, NoSuch, Refused
 from swarmlet.engine.lifecycle import Stage
@@ -54,6 +52,28 @@ UNANSWERED = 500
 Reconnect: TypeAlias = Callable[[Container, ContainerRecord], Awaitable[None]]
 #: The same for a guest, of which it gets the present record and the new one.
 Readdress: TypeAlias = Callable[[ContainerRecord, ContainerRecord], Awaitable[None]]
+
+
+class Lease(Protocol):
+    """The addresses and names that the managers have given a container on one network."""
+
+    @property
+    def task(self) -> str: ...
+
+    @property
+    def network(self) -> str: ...
+
+    @property
+    def address(self) -> str: ...
+
+    @property
+    def address_ipv6(self) -> str: ...
+
+    @property
+    def mac(self) -> str: ...
+
+    @property
+    def names(self) -> tuple[str, ...]: ...
 
 
 class Swarm(Protocol):
@@ -302,16 +322,10 @@ class Overlays:
             yield id_
 
     @property
-    def _told(self) -> Mapping[str, EndpointView]:
+    def _told(self) -> Mapping[str, Lease]:
         """What this node was told of its own containers, without what was given back since."""
         own, told = self._host.node, self._host.assignment.endpoints_by_hand
         return {id_: e for id_, e in told.items() if e.node == own and id_ not in self._left}
-
-
-def is_off_network(assignment: Assignment, container: str, has: Attachment) -> bool:
-    """Whether a *container* run by hand *has* an address that the managers do not give it."""
-    is_held = has.swarm is not None and bool(has.address) and not assignment.remembered
-    return is_held and endpoint_id(container, has.network) not in assignment.endpoints_by_hand
 
 
 def _owner(id_: str) -> str:
@@ -330,7 +344,7 @@ def _without_address(record: ContainerRecord, lost: Attachment) -> ContainerReco
     return record.changed(config=replace(record.config, attachments=attachments))
 
 
-def _grants(told: EndpointView, asked: Attachment) -> bool:
+def _grants(told: Lease, asked: Attachment) -> bool:
     """Whether it has the addresses that were chosen. It may be left over from an earlier wish."""
     return (
         asked.asked_address in ("", told.address)
@@ -339,7 +353,7 @@ def _grants(told: EndpointView, asked: Attachment) -> bool:
     )
 
 
-def _with_address(asked: Attachment, told: EndpointView) -> Attachment:
+def _with_address(asked: Attachment, told: Lease) -> Attachment:
     """Raises Refused."""
     has = replace(asked, address=told.address, mac=told.mac)
     if asked.asked_ipv6 not in ("", asked.asked_address) and not told.address_ipv6:

@@ -12,8 +12,6 @@ from contextlib import suppress
 from dataclasses import replace
 
 from overlay.topology import HostPort, IPNetwork, Listener, Opening, Protocol, SandboxId
-from swarmlet.cluster.assignment import Assignment
-from swarmlet.cluster.session import ClusterView, Kind, ServiceView, TaskAssignment
 from swarmlet.engine.errors import Taken
 from swarmlet.engine.networks import routing
 from swarmlet.engine.records import (
@@ -22,7 +20,6 @@ from swarmlet.engine.records import (
     PortRequest,
     PublishedPort,
 )
-from swarmlet.model import Desired
 from swarmlet.util.records import dataclass
 
 ANY_IPV4, ANY_IPV6 = routing.ANY[4], routing.ANY[6]
@@ -291,26 +288,6 @@ def _within(address: str) -> IPNetwork | None:
 
 
 # Which ports of this host the cluster, and programs beside us, use already.
-
-
-def uses_of_assignment(
-    assignment: Assignment, attached: Container[str] = (), kept: Container[tuple[str, int]] = ()
-) -> Iterator[Use]:
-    """The mesh's ports, which every node answers, those of tasks of this node, and the swarm's.
-
-    A task that is to stop has its ports while it is *attached*. It stays assigned for its log.
-    The mesh leaves out what a container has *kept* from before: (protocol, port).
-    """
-    for service in assignment.all(Kind.SERVICE, ServiceView):
-        for port in service.ports:
-            if (port.protocol.value, port.published) not in kept:
-                yield Use(port.protocol.value, "", port.published, f"service {service.name}")
-    for task in assignment.all(Kind.TASK, TaskAssignment):
-        if task.desired <= Desired.RUNNING or task.id in attached:
-            for port in task.ports:
-                yield Use(port.protocol.value, "", port.published, f"task {task.name}")
-    for cluster in assignment.all(Kind.CLUSTER, ClusterView):
-        yield Use("udp", "", cluster.data_path_port, "the swarm, for its networks")
 
 
 def uses_of_programs(listeners: Iterable[Listener]) -> Iterator[Use]:

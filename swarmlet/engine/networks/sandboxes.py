@@ -23,12 +23,13 @@ from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks import ports
 from swarmlet.engine.networks.links import links_of
 from swarmlet.engine.networks.overlays import Overlays
-from swarmlet.engine.networks.ports import uses_of_assignment, uses_of_programs
+from swarmlet.engine.networks.ports import Use, uses_of_programs
 from swarmlet.engine.networks.table import NetworkTable
 from swarmlet.engine.notes import WITH_HOST, read_cause
 from swarmlet.engine.records import DEFAULT_NETWORK, HOST_NETWORK, ContainerRecord
 from swarmlet.engine.start import check_address
 from swarmlet.engine.table import Table
+from swarmlet.network.assigned import assigned_ports
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import check_protocols
 from swarmlet.network.local import manages_network
@@ -180,7 +181,8 @@ class Sandboxes:
         uses = [use for other in self._networks.others(record.id) for use in ports.uses_of(other)]
         had = container.had_ports if (container := self._table.get(record.id)) else ()
         kept = {(port.protocol, port.port) for port in had}
-        uses += uses_of_assignment(self._host.assignment, self._host.attached, kept)
+        of_swarm = assigned_ports(self._host.assignment, self._host.attached, kept)
+        uses += (Use(protocol, "", port, user) for protocol, port, user in of_swarm)
         uses += uses_of_programs(self._host.surroundings.programs_now())
         coming = [one.record for one in self._table.values() if one.stage in COMING]
         wished = [

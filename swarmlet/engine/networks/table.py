@@ -22,7 +22,6 @@ import trio
 from overlay.hostaddresses import HostPrefix
 from overlay.sublinks import knows
 from overlay.topology import IPNetwork
-from swarmlet.cluster.session import HostView, Kind, NetworkView
 from swarmlet.engine.errors import (
     Conflict,
     Forbidden,
@@ -54,6 +53,7 @@ from swarmlet.files.durable import is_disk_full
 from swarmlet.files.spares import Spares
 from swarmlet.model.networkoptions import IPVLAN, LAN_MODES, PARENT_OPTION
 from swarmlet.model.subnets import BySubnet, gateway_fault, hides, size_in, usual_gateway
+from swarmlet.network.assigned import assigned_subnets, networks_configured_by
 from swarmlet.network.controller import HostNetwork
 from swarmlet.util.recordfile import DamagedRecord, read_record, write_record
 
@@ -286,8 +286,7 @@ class NetworkTable:
         users = [
             network.name for network in self.table.values() if network.config_from == config.name
         ]
-        of_swarm = self._host.assignment.all(Kind.NETWORK, NetworkView)
-        users += [view.name for view in of_swarm if view.lan and view.lan.config == config.name]
+        users += networks_configured_by(self._host.assignment, config.name)
         if users:
             raise Forbidden(
                 f'configuration network "{config.name}" is in use by {", ".join(users)}'
@@ -423,11 +422,8 @@ class NetworkTable:
 
     def _of_swarm(self) -> dict[IPNetwork, str]:
         """The subnets of the swarm's networks that this host knows, with their names."""
-        return {
-            ipaddress.ip_network(text): view.name
-            for view in self._host.assignment.all(Kind.NETWORK, NetworkView)
-            for text in filter(None, (view.subnet, view.subnet_ipv6, *view.more_subnets))
-        }
+        subnets = assigned_subnets(self._host.assignment)
+        return {ipaddress.ip_network(text): name for text, name in subnets.items()}
 
     def _subnet(self, asked: str, beside: Mapping[IPNetwork, str], *, is_lan: bool) -> IPNetwork:
         """Of a LAN they are the addresses that the host and others have there."""
@@ -450,10 +446,6 @@ class NetworkTable:
                     "containers would not reach; choose another"
                 )
         return subnet
-
-    async def look_around(self) -> HostView:
-        """Return what this host has of its own at this moment."""
-        return await self._host.surroundings.look()
 
     def faults(self, references: Iterable[str]) -> dict[str, list[str]]:
         """Return what this host uses of each network's addresses: a card may have come later."""

@@ -21,8 +21,8 @@ from overlay.sockets import read_listeners
 from overlay.topology import HostPort, IPAddress, Listener, Network, Protocol, Topology
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.cluster.session import EndpointView, Kind, TaskAssignment
-from swarmlet.engine.networks.overlays import is_off_network
 from swarmlet.engine.records import DEFAULT_NETWORK, ContainerRecord
+from swarmlet.network.assigned import is_off_network
 from swarmlet.network.check.probes import Fault, answers_arp, connect, in_short, misrouted, ping
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.interfaces import source_toward
