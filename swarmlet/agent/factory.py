@@ -30,7 +30,7 @@ from swarmlet.engine.volumes.fileservers import touch, wait_for_servers, with_lo
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.errors import ImageError
-from swarmlet.model import ACCESS, HOST_NETWORK, Desired, Mount, MountType, PortConfig
+from swarmlet.model import ACCESS, HOST_NETWORK, Desired, PortConfig
 from swarmlet.model.localvolumes import is_of_one_node
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.host import check_protocols
@@ -223,13 +223,11 @@ class ContainerFactory:
         config = containers.configure(task, image.config, host)
         own, declared = task.template.container, image.config.volumes
         secret_texts = containers.secret_texts(own, host)
-        asked = list(own.mounts)
         more: list[MountPoint] = []
         if declared:
             view = await trio.to_thread.run_sync(taskvolumes.view_of, image.layers, self._volumes)
             more = await trio.to_thread.run_sync(taskvolumes.plan, id_, task, declared, view)
             config = replace(config, mounts=(*config.mounts, *more))
-            asked += [Mount(type=MountType.VOLUME, target=point.target) for point in more]
         if config.devices or config.privileged:
             paths = device_paths(config)
             await wait_for_servers(paths)
@@ -246,8 +244,10 @@ class ContainerFactory:
         try:
             whole = host.handed.added_to(config)
             spec = containers.build(task, whole, image.layers, host, id_=id_, image_id=image.id)
-            if asked:
-                await taskvolumes.fill_volumes(asked, spec, self._volumes, id_)
+            if config.mounts:
+                await taskvolumes.prepare_task_mounts(
+                    self._volumes, id_, own.mounts, config, image.layers
+                )
             spec = await with_local_paths(spec, self._supervisor.run_dir)
             await self._supervisor.create(id_, spec, secret_texts=secret_texts)
         except Exception:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path, PurePosixPath
@@ -12,66 +12,46 @@ from pathlib import Path, PurePosixPath
 import trio
 
 from swarmlet.agent.replicavolumes import name_of
+from swarmlet.agent.taskconfig import points_of
 from swarmlet.cluster.session import TaskAssignment
-from swarmlet.docker.wellknown import is_docker_socket
-from swarmlet.engine.errors import LocalError
+from swarmlet.engine.errors import Invalid, LocalError, MissingSource
 from swarmlet.engine.files.rootfs import PATH_DIRECTORY, Stored, look, open_in, real_path
-from swarmlet.engine.records import MountKind, MountPoint
+from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.engine.spec import volume_path
 from swarmlet.engine.taskids import dotted, task_of
 from swarmlet.engine.volumes.fileservers import (
     servers_of,
     shared_mountinfo,
-    threads_for,
     touch,
     wait_for_servers,
 )
 from swarmlet.engine.volumes.mounts import (
-    mount_volumes,
-    paths_behind,
+    check_sources,
     remove_volume,
-    sharing_refused,
-    wait_for_disks,
 )
 from swarmlet.engine.volumes.options import read_options
-from swarmlet.engine.volumes.populate import (
-    fill_volume,
-    is_empty,
-    refusing_to_be_filled,
-    settle,
-    with_directory,
-)
+from swarmlet.engine.volumes.prepare import prepare_mounts, wait_for_sources
 from swarmlet.engine.volumes.store import Volumes
-from swarmlet.model import ACCESS, ALL, Mount, MountType, TaskTemplate
+from swarmlet.fields.values import plain_path
+from swarmlet.model import Mount, MountType
 from swarmlet.model.validation import path_of
 from swarmlet.runtime import spec as runtime
 from swarmlet.runtime.host import Host
 from swarmlet.runtime.idranges import mount_refusal
-from swarmlet.runtime.spec import ContainerSpec
 from swarmlet.runtime.state import ContainerState
-from swarmlet.runtime.subpath import make_part
-from swarmlet.util.numerals import is_number
 from swarmlet.util.unusable import UnusableTemplate
-from swarmlet.util.waiting import run_stoppable
 
 #: An empty folder beside the volumes, to look at an image in. No volume's name begins with a dot.
 VIEW_FOLDER = ".view"
 
 
 async def wait_for_mounts(
-    template: TaskTemplate, volumes: Volumes, tell: Callable[[str], None]
+    task: TaskAssignment, volumes: Volumes, tell: Callable[[str], None]
 ) -> None:
     """Return once all that a task mounts has its disk, and the servers of its own binds answer."""
-    asked = [mount for container in template.containers for mount in container.mounts]
-    paths = [mount.source for mount in asked if mount.type is MountType.BIND]
-    if named := [mount for mount in asked if mount.type is MountType.VOLUME]:
-        # A volume is made with the task's options, unless the node has it already.
-        devices = (mount.driver_options.get("device", "") for mount in named)
-        paths += [device for device in devices if device.startswith("/")]
-        paths += await trio.to_thread.run_sync(paths_behind, volumes, [m.source for m in named])
-    await wait_for_disks(paths, tell)
-    sources = [mount.source for mount in template.container.mounts if mount.type is MountType.BIND]
-    await wait_for_servers(sources, tell)
+    await wait_for_sources(volumes, points_of(task), tell)
+    own = task.template.container.mounts
+    await wait_for_servers([mount.source for mount in own if mount.type is MountType.BIND], tell)
 
 
 async def clear_volumes(volumes: Volumes, task: str) -> None:
@@ -93,90 +73,38 @@ async def remove_unused(volumes: Volumes, names: Iterable[str]) -> None:
                 await remove_volume(volumes, name, partial(volumes.keepers, name))
 
 
-async def fill_volumes(
-    asked: Sequence[Mount], spec: ContainerSpec, volumes: Volumes, user: str
+async def prepare_task_mounts(
+    volumes: Volumes,
+    container: str,
+    asked: Sequence[Mount],
+    config: ContainerConfig,
+    layers: tuple[str, ...],
 ) -> None:
-    """Have the volumes of *spec* in their places, and fill those that are empty.
-
-    *asked* are the mounts that they were made from. The volumes are those of *user*, a container of
-    a task, until it leaves them. Those whose names begin with the id of the task go with it.
+    """Have the engine prepare the mounts of *config*, which begin with those *asked* for.
 
     Raises:
         UnusableTemplate: the source of a bind is not on this host, or a volume cannot be mounted.
-        OSError: the disk said no.
+        OSError: the disk refused.
     """
-    mounts = spec.mounts[: len(asked)]
-    binds = [mount.source for mount in mounts if mount.type == "bind"]
-    await touch(binds, partial(_check_sources, asked, mounts))
-    names = await trio.to_thread.run_sync(_make, asked, mounts, volumes, task_of(user))
-    is_mounted = await mount_volumes(volumes, names, user)
-    fill = partial(_fill, asked, spec, volumes)
-    paths = [str(Path(mount.source, mount.subpath)) for mount in mounts if mount.type == "volume"]
-    await wait_for_servers(volumes.without_mounted(paths))
-    await run_stoppable(fill, await threads_for(paths, mounted=is_mounted))
-
-
-def _check_sources(asked: Iterable[Mount], mounts: Iterable[runtime.Mount]) -> None:
-    """Have the sources of the binds among *mounts* there, if they may be made."""
-    for wish, mount in zip(asked, mounts, strict=True):
-        if is_docker_socket(mount.source):
-            continue  # see runtime/supervisor.py
-        if mount.type == "bind" and not Path(mount.source).exists():
-            if not wish.make_source:
-                raise UnusableTemplate(
-                    f'invalid mount config for type "bind": bind source path does not exist: '
-                    f"{mount.source}; make it on this node, keep the service to nodes that have it "
-                    "with a constraint, or use a volume"
-                )
-            Path(mount.source).mkdir(parents=True, exist_ok=True)
-        if refused := sharing_refused(mount.source, wish.propagation):
-            raise UnusableTemplate(refused)
-
-
-def _make(
-    asked: Iterable[Mount], mounts: Iterable[runtime.Mount], volumes: Volumes, task: str
-) -> list[str]:
-    """Make the volumes among *mounts*, and return their names."""
-    names = []
-    for wish, mount in zip(asked, mounts, strict=True):
-        if mount.type == "volume":
-            name = Path(mount.source).parent.name
-            volumes.create(
-                name,
-                labels=wish.labels,
-                options=wish.driver_options,
-                anonymous=not wish.source or name.startswith(f"{task}-"),
-            )
-            names.append(name)
-    return names
-
-
-def _fill(
-    asked: Iterable[Mount], spec: ContainerSpec, volumes: Volumes, go_on: Callable[[], None]
-) -> None:
-    for wish, mount in zip(asked, spec.mounts, strict=False):
-        if mount.type != "volume":
-            continue
-        data = Path(mount.source)
-        access = wish.labels.get(ACCESS, "")
-        # The part of a pod's volume that is made here begins empty, as in Kubernetes.
-        no_copy = wish.no_copy or bool(access and wish.subpath)
-        is_kept = access == ALL and _is_used(data)  # its programs have chosen its mode
-        if no_copy:
-            settle(data, wish.subpath)
-        if access and not is_kept:
-            _open_to(data, access)
-        if access and wish.subpath:
-            make_part(str(data), wish.subpath)
-        if no_copy:
-            continue
-        stored = view_of(spec.root.layers, volumes)
-        stored = with_directory(stored, spec.process.cwd, mount.target)
-        is_mounted = volumes.is_mounted(data.parent.name)
-        with refusing_to_be_filled(data.parent.name) if is_mounted else nullcontext():
-            fill_volume(stored, mount.target, data, go_on, wish.subpath)
-        if access and not is_kept:  # the image has a say in it, too
-            _open_to(data, access)
+    points = list(config.mounts)
+    for index, (mount, point) in enumerate(zip(asked, config.mounts, strict=False)):
+        if point.kind is MountKind.BIND:
+            points[index] = replace(point, source=plain_path(point.source))
+        elif not mount.source or point.source.startswith(f"{task_of(container)}-"):
+            points[index] = replace(point, anonymous=True)
+    image = partial(view_of, layers, volumes)
+    try:
+        await check_sources(points)  # first, so that a task that is rejected creates no volume
+        await prepare_mounts(
+            volumes, points, user=container, image=image, directory=config.directory
+        )
+    except MissingSource as exc:
+        raise UnusableTemplate(
+            f"{exc}; make it on this node, keep the service to nodes that have it with a "
+            "constraint, or use a volume"
+        ) from None
+    except Invalid as exc:
+        raise UnusableTemplate(str(exc)) from None
 
 
 def view_of(layers: tuple[str, ...], volumes: Volumes) -> Stored:
@@ -185,25 +113,6 @@ def view_of(layers: tuple[str, ...], volumes: Volumes) -> Stored:
     place = volumes.folder / VIEW_FOLDER
     place.mkdir(mode=0o700, exist_ok=True)
     return Stored(layers=layers, place=str(place))
-
-
-def _is_used(data: Path) -> bool:
-    with refusing_to_be_filled():
-        return not is_empty(data)
-    return True
-
-
-def _open_to(data: Path, access: str) -> None:
-    """Let others than root write to a volume: all, or a group."""
-    found = data.stat()
-    if access == ALL and not found.st_mode & 0o007:
-        return  # closed on purpose: PostgreSQL does not start in a folder that is open to all
-    mode = 0o777 if access == ALL else found.st_mode & 0o7777 | 0o2070
-    with suppress(OSError):  # of a server that knows better
-        if is_number(access) and found.st_gid != int(access):
-            os.chown(data, -1, int(access))
-        if found.st_mode & 0o7777 != mode:
-            data.chmod(mode)
 
 
 async def users_refused_by(

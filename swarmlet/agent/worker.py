@@ -793,7 +793,7 @@ class Worker:
         tell = partial(self._reach, entry, TaskState.PREPARING)
         entry.image = await self._making.image_of(task, tell)
         await self._wait_for_secrets(task, tell)
-        await taskvolumes.wait_for_mounts(task.template, self._volumes, tell)
+        await taskvolumes.wait_for_mounts(task, self._volumes, tell)
         host = await self._making.host_of(task, "private")
         await self._making.announce(task, entry.image)
         entry.netns = await self._making.attach(task, host)
@@ -822,7 +822,7 @@ class Worker:
         async def make() -> None:
             if entry.progress.attempt:  # a server may have gone since it was prepared
                 tell = partial(self._reach, entry, TaskState.PREPARING)
-                await taskvolumes.wait_for_mounts(task.template, self._volumes, tell)
+                await taskvolumes.wait_for_mounts(task, self._volumes, tell)
             host = await self._making.host_of(task, entry.netns)
             entry.config = await self._making.make(container, task, image, host)
             entry.container = container

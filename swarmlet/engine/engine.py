@@ -40,6 +40,7 @@ from swarmlet.engine.records import (
 from swarmlet.engine.spec import log_of, merge, resources_of
 from swarmlet.engine.state import EngineState
 from swarmlet.engine.volumes.mounts import check_sources, has_binds_to_fill, mounted, remove_volume
+from swarmlet.engine.volumes.prepare import create_volumes
 from swarmlet.fields.errors import SpecError
 from swarmlet.images.config import ImageConfig
 from swarmlet.images.manifest import Platform
@@ -183,7 +184,7 @@ class Engine(EngineState):
             # Until the container is whole, only this record says whose the volumes are.
             begun = record.changed(removing=True, removing_volumes=True)
             recordfiles.keep(self.starter.place(record), begun)
-        return self.starter.make_volumes(record)
+        return create_volumes(self.volumes, record.config.mounts)
 
     # Starting.
 

@@ -70,6 +70,10 @@ class Invalid(LocalError):
     status = 400
 
 
+class MissingSource(Invalid):
+    """The source of a bind mount does not exist."""
+
+
 class Forbidden(LocalError):
     status = 403
 

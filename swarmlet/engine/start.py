@@ -12,9 +12,8 @@ import os
 import shutil
 import socket
 import stat
-import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -62,21 +61,10 @@ from swarmlet.engine.table import Table, Unstored
 from swarmlet.engine.volumes.fileservers import threads_for, touch, wait_for_servers
 from swarmlet.engine.volumes.mounts import (
     awaits_image,
-    check_source,
     host_paths,
-    mount_volumes,
-    paths_behind,
-    require_disks,
     takes_image,
-    volumes_of,
-    wait_for_disks,
 )
-from swarmlet.engine.volumes.populate import (
-    fill_volume,
-    refusing_to_be_filled,
-    settle,
-    with_directory,
-)
+from swarmlet.engine.volumes.prepare import prepare_mounts, prepare_volume, wait_for_sources
 from swarmlet.engine.volumes.store import Volumes, check_name
 from swarmlet.fields.values import plain_path
 from swarmlet.files.spares import Spares
@@ -365,17 +353,18 @@ class Starter:
         if may_be_needed() and record.config.userns != "private":
             await trio.to_thread.run_sync(lambda: make_whole(self._disk(record, layers)))
         await wait_for_servers(device_paths(record.config), tell)
-        if record.config.mounts:
-            await trio.to_thread.run_sync(self.make_volumes, record)
-            names, paths = volumes_of(record), host_paths(self._volumes, record.config.mounts)
+        if points := record.config.mounts:
             if record.wanted:  # it comes back by itself, and no client waits for an answer
-                behind = await trio.to_thread.run_sync(paths_behind, self._volumes, names)
-                await wait_for_disks([*paths, *behind], tell)
-            await require_disks(paths)
-            is_mounted = await mount_volumes(self._volumes, names, record.id)
-            await wait_for_servers(self._volumes.without_mounted(paths), tell)
-            work = partial(self._prepare, record, layers)
-            await run_stoppable(work, await threads_for(paths, mounted=is_mounted))
+                await wait_for_sources(self._volumes, points, tell)
+            await prepare_mounts(
+                self._volumes,
+                points,
+                user=record.id,
+                image=partial(self._image, record, layers),
+                directory=record.config.directory,
+                awaits_image=partial(awaits_image, self._volumes, record),
+                tell=tell,
+            )
 
     async def fill_volumes(self, record: ContainerRecord, *, mounted: bool = False) -> bool:
         """Fill its empty volumes from the image: the plain ones, or those that are *mounted* now.
@@ -389,54 +378,16 @@ class Starter:
                 source = await trio.to_thread.run_sync(self._volumes.file_system, point.source)
                 if (source is not None) == mounted:
                     layers = await self.layers(record.image)
-                    work = partial(self._fill_volume, record, point, layers)
+                    image, directory = partial(self._image, record, layers), record.config.directory
+                    work = partial(prepare_volume, self._volumes, point, image, directory)
                     paths = host_paths(self._volumes, [point])
                     await wait_for_servers(self._volumes.without_mounted(paths))
                     await run_stoppable(work, await threads_for(paths, mounted=mounted))
                 left.remove(point)
         return not left
 
-    def make_volumes(self, record: ContainerRecord) -> list[str]:
-        """Make those of its volumes that are not there, and return them. Sync.
-
-        Raises BadVolume, OSError.
-        """
-        made, now = [], time.time()
-        for point in record.config.mounts:
-            if point.kind is MountKind.VOLUME:
-                volume = self._volumes.create(
-                    point.source,
-                    labels=point.labels,
-                    options=point.volume_options,
-                    anonymous=point.anonymous,
-                )
-                if volume.created_at >= now:
-                    made.append(volume.name)
-        return made
-
-    def _prepare(
-        self, record: ContainerRecord, layers: tuple[str, ...], go_on: Callable[[], None]
-    ) -> None:
-        for point in record.config.mounts:
-            if takes_image(point) and awaits_image(self._volumes, record, point.source):
-                self._fill_volume(record, point, layers, go_on)
-            elif point.kind is MountKind.VOLUME:
-                settle(self._volumes.data(point.source), point.subpath)
-            elif point.kind is MountKind.BIND:
-                check_source(point)
-
-    def _fill_volume(
-        self,
-        record: ContainerRecord,
-        point: MountPoint,
-        layers: tuple[str, ...],
-        go_on: Callable[[], None],
-    ) -> None:
-        view = Stored(layers=layers, place=self.view_place(record))
-        view = with_directory(view, record.config.directory, point.target)
-        is_mounted = self._volumes.is_mounted(point.source)
-        with refusing_to_be_filled(point.source) if is_mounted else nullcontext():
-            fill_volume(view, point.target, self._volumes.data(point.source), go_on, point.subpath)
+    def _image(self, record: ContainerRecord, layers: tuple[str, ...]) -> Stored:
+        return Stored(layers=layers, place=self.view_place(record))
 
     async def spec(
         self, record: ContainerRecord, layers: tuple[str, ...], points: Iterable[MountPoint]

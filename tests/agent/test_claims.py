@@ -31,7 +31,7 @@ def with_volumes(desired: Desired) -> Assignment:
 async def test_a_task_that_waits_for_its_restart_keeps_its_volumes(
     autojump_clock: MockClock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, after: Assignment
 ) -> None:
-    monkeypatch.setattr(taskvolumes, "fill_volumes", AsyncMock())
+    monkeypatch.setattr(taskvolumes, "prepare_task_mounts", AsyncMock())
     host = Host(tmp_path)
     async with host.daemon(with_volumes(Desired.RUNNING)) as worker:
         await until(lambda: bool(host.runtime.starts))

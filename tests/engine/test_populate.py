@@ -15,14 +15,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.taskvolumes import clear_volumes, fill_volumes
+from swarmlet.agent.taskconfig import point_of
+from swarmlet.agent.taskvolumes import clear_volumes, prepare_task_mounts
 from swarmlet.engine.files import rootfs
+from swarmlet.engine.records import ContainerConfig
 from swarmlet.engine.volumes import populate
 from swarmlet.engine.volumes.mounts import volume_in_place
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import ACCESS, ALL, Mount, MountType
-from swarmlet.runtime import spec as runtime
-from swarmlet.runtime.spec import ContainerSpec, Process, Root
 from swarmlet.util.unusable import UnusableTemplate
 
 POWER_CUT = 9  # an exit code
@@ -56,6 +56,11 @@ def fill(image: Path, data: Path, *, cut_at: str = "") -> None:
         populate.fill_volume(rootfs.Stored(layers=(str(image),), place=""), "/srv", data)
 
 
+async def prepare(asked: list[Mount], volumes: Volumes, image: str = "/") -> None:
+    config = ContainerConfig(image="box", mounts=tuple(map(point_of, asked)))
+    await prepare_task_mounts(volumes, "t1.0", asked, config, (image,))
+
+
 def test_a_file_with_several_names_is_one_file_in_the_volume_too(tmp_path: Path) -> None:
     served, data = tmp_path / "image/srv", tmp_path / "data"
     (served / "a/b").mkdir(parents=True)
@@ -71,17 +76,9 @@ def test_a_file_with_several_names_is_one_file_in_the_volume_too(tmp_path: Path)
 
 
 async def test_a_bind_whose_source_is_not_here_is_named(tmp_path: Path) -> None:
-    spec = ContainerSpec(
-        process=Process(args=("true",)),
-        root=Root(layers=("/",)),
-        mounts=(
-            runtime.Mount(target="/x", source=str(tmp_path)),
-            runtime.Mount(target="/y", source="/no"),
-        ),
-    )
-    asked = [Mount(type=MountType.BIND, target=m.target, source=m.source) for m in spec.mounts]
+    asked = [Mount(type=MountType.BIND, target="/x", source=one) for one in (str(tmp_path), "/no")]
     with pytest.raises(UnusableTemplate, match="bind source path does not exist: /no;"):
-        await fill_volumes(asked, spec, Volumes(tmp_path), "task")
+        await prepare(asked, Volumes(tmp_path))
 
 
 async def test_a_part_of_a_volume_of_a_pod_is_made_but_never_outside(tmp_path: Path) -> None:
@@ -90,14 +87,9 @@ async def test_a_part_of_a_volume_of_a_pod_is_made_but_never_outside(tmp_path: P
     outside.mkdir()
 
     async def mount(part: str, access: str) -> None:
-        spec = ContainerSpec(
-            process=Process(args=("true",)),
-            root=Root(layers=("/",)),
-            mounts=(runtime.Mount(target="/x", source=str(data), type="volume", subpath=part),),
-        )
         options: dict[str, Any] = {"labels": {ACCESS: access}, "subpath": part, "no_copy": True}
         asked = [Mount(type=MountType.VOLUME, target="/x", source="t1-files", **options)]
-        await fill_volumes(asked, spec, volumes, "t1.0")
+        await prepare(asked, volumes)
 
     await mount("a/b", ALL)
     assert (data / "a" / "b").stat().st_mode & 0o777 == 0o777
@@ -274,13 +266,8 @@ async def test_a_move_that_was_cut_off_is_finished_for_a_mount_without_copy(tmp_
     volumes.create("files", labels={}, options={})
     data = volumes.data("files")
     (data / populate.COPIED / "restored").mkdir(parents=True)
-    spec = ContainerSpec(
-        process=Process(args=("true",)),
-        root=Root(layers=("/",)),
-        mounts=(runtime.Mount(target="/x", source=str(data), type="volume"),),
-    )
     asked = [Mount(type=MountType.VOLUME, target="/x", source="files", no_copy=True)]
-    await fill_volumes(asked, spec, volumes, "t1.0")
+    await prepare(asked, volumes)
     assert os.listdir(data) == ["restored"]
 
 
@@ -309,13 +296,8 @@ async def test_an_empty_part_of_a_volume_is_filled(
     (tmp_path / "image/srv/page").touch()
     image = rootfs.Folder(str(tmp_path / "image"))
     monkeypatch.setattr(populate, "look", lambda _, work: rootfs.look(image, work))
-    spec = ContainerSpec(
-        process=Process(args=("true",)),
-        root=Root(layers=(image.path,)),
-        mounts=(runtime.Mount(target="/srv", source=str(data), type="volume", subpath=part),),
-    )
     asked = [Mount(type=MountType.VOLUME, target="/srv", source="files", subpath=part, **options)]
-    await fill_volumes(asked, spec, volumes, "t1.0")
+    await prepare(asked, volumes, image.path)
     assert (sorted(os.listdir(data)), os.listdir(data / "empty")) == (["empty", "file"], found)
 
 

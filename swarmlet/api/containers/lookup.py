@@ -100,12 +100,6 @@ class Found:
         return self.state.spec.annotations.get(TASK_ID, "") if self.state is not None else ""
 
     @property
-    def network_limits(self) -> tuple[int, int]:
-        """Bits a second that each interface takes in and sends at most; 0: any."""
-        limits = self.config.limits
-        return max(limits.network_in, 0), max(limits.network_out, 0)
-
-    @property
     def pid(self) -> int:
         return self.state.pid if self.runs and self.state is not None else 0
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import pwd
 import time
-from collections.abc import Callable, Iterable, Sequence
-from functools import cache, lru_cache
+from collections.abc import Callable, Iterable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,7 @@ import trio
 from swarmlet.api.containers.lookup import Found, containers_in_turns, find_container, tell
 from swarmlet.api.containers.queries import listed_ids
 from swarmlet.api.containers.remote import on_any_node
-from swarmlet.api.convert.stats import Reading, write_stats
+from swarmlet.api.convert.stats import write_stats
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.exchange import (
     Answer,
@@ -29,7 +29,7 @@ from swarmlet.api.http.exchange import (
 )
 from swarmlet.api.http.rights import Right
 from swarmlet.engine.errors import NoSuch, not_running
-from swarmlet.util.hostmemory import memory_bytes
+from swarmlet.engine.usage import Reading, sample
 
 # The processes of a container as `ps -ef` shows them, without ps: small hosts have none.
 #
@@ -151,7 +151,7 @@ async def all_stats(call: Call) -> Answer:
     wants_all = call.request.query.flag("all")
     candidates = await containers_in_turns(call.node, stopped=wants_all)
     containers = [found for found in candidates if wants_all or found.runs]
-    readings = await _read_all(call, containers)
+    readings = await sample(call.node.supervisor, [one.record for one in containers])
     ids = listed_ids(call) if wants_all else {}
     return await json_list_response(
         write_stats(ids.get(one.id, one.id), one.name, None, readings[one.id], brief=True)
@@ -160,30 +160,7 @@ async def all_stats(call: Call) -> Answer:
 
 
 async def _read(call: Call, found: Found) -> Reading:
-    return (await _read_all(call, [found]))[found.id]
-
-
-@lru_cache(1)
-def _size_of_host(_second: int) -> tuple[int, int]:
-    """Its processors and its memory: read once a second, not for each of hundreds of streams."""
-    # Clients multiply by it a share of the time of all processors, wherever the daemon may run.
-    return os.cpu_count() or 1, memory_bytes()
-
-
-async def _read_all(call: Call, containers: Sequence[Found]) -> dict[str, Reading]:
-    running = [found.id for found in containers if found.runs]
-    stats = {s.id: s for s in await call.node.supervisor.stats(running)} if running else {}
-    cpus, memory = _size_of_host(int(time.monotonic()))
-    return {
-        found.id: Reading(
-            at=time.time(),
-            stats=stats.get(found.id),
-            cpus=cpus,
-            memory_bytes=memory,
-            network_limits=found.network_limits,
-        )
-        for found in containers
-    }
+    return (await sample(call.node.supervisor, [found.record]))[found.id]
 
 
 #: Lists of processes that are read at once. More threads only fight for the interpreter, and would

@@ -5,21 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from swarmlet.docker.times import timestamp
-from swarmlet.runtime.statistics import ContainerStats
-from swarmlet.util.records import dataclass
+from swarmlet.engine.usage import Reading
 
 MICROSECOND_NS = 1000
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Reading:
-    """One look: *stats* is None of a container that does not run."""
-
-    at: float
-    stats: ContainerStats | None
-    cpus: int
-    memory_bytes: int  # of the host
-    network_limits: tuple[int, int] = (0, 0)  # bits a second, in and out; 0: any
 
 
 def write_stats(

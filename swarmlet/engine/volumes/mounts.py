@@ -27,7 +27,7 @@ import trio
 
 from swarmlet.docker.wellknown import is_docker_socket
 from swarmlet.engine.devices import device_paths
-from swarmlet.engine.errors import Conflict, Invalid, NoSuch
+from swarmlet.engine.errors import Conflict, Invalid, MissingSource, NoSuch
 from swarmlet.engine.host import is_booting
 from swarmlet.engine.records import BY_OTHERS, ContainerRecord, MountKind, MountPoint
 from swarmlet.engine.volumes import filesystems
@@ -413,7 +413,7 @@ def _make_source(point: MountPoint) -> None:
     if source.exists() or is_docker_socket(point.source):  # see runtime/supervisor.py
         return
     if not point.make_source:
-        raise Invalid(
+        raise MissingSource(
             f'invalid mount config for type "bind": bind source path does not exist: {point.source}'
         )
     try:
