@@ -18,12 +18,12 @@ from typing import NamedTuple
 
 import trio
 
-from swarmlet.agent import taskvolumes
 from swarmlet.agent.lifecycle import LOCAL_WINDOW, Exit, Phase
 from swarmlet.agent.task import LocalTask
 from swarmlet.engine.health.checker import plain
 from swarmlet.engine.notes import Cause, leave_cause, leave_note, read_cause, read_note
 from swarmlet.engine.taskids import TASK_ID, attempt_of
+from swarmlet.engine.tasks import image_volumes_of, remove_unused
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.model import (
     ENDS_KEPT,
@@ -266,8 +266,8 @@ class ExitedContainers:
             logger.warning("container not removed id=%s reason=%s", container, reason)
 
     async def _remove_volumes(self, state: ContainerState) -> None:
-        names = (point.source for point in taskvolumes.of_container(state))
-        await taskvolumes.remove_unused(self._volumes, names)
+        names = image_volumes_of(state)
+        await remove_unused(self._volumes, names)
 
     async def tail(self, container: str) -> tuple[str, ...]:
         """The last lines that a container wrote."""

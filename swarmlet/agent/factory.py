@@ -26,6 +26,7 @@ from swarmlet.engine.hostfiles import read_host_files
 from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.engine.spec import config_in
 from swarmlet.engine.taskids import DEVICES
+from swarmlet.engine.tasks import remove_unused
 from swarmlet.engine.volumes.fileservers import touch, wait_for_servers, with_local_paths
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.images.config import ImageConfig
@@ -254,7 +255,7 @@ class ContainerFactory:
             # Without a manager the task is tried again and again, each time with new volumes.
             self._volumes.leave(id_)
             if not task.keeps_volumes:
-                await taskvolumes.remove_unused(self._volumes, (p.source for p in more))
+                await remove_unused(self._volumes, (p.source for p in more))
             raise
         finally:
             self._chosen.pop(id_, None)

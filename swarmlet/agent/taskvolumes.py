@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path, PurePosixPath
@@ -14,11 +13,12 @@ import trio
 from swarmlet.agent.replicavolumes import name_of
 from swarmlet.agent.taskconfig import points_of
 from swarmlet.cluster.session import TaskAssignment
-from swarmlet.engine.errors import Invalid, LocalError, MissingSource
+from swarmlet.engine.errors import Invalid, MissingSource
 from swarmlet.engine.files.rootfs import PATH_DIRECTORY, Stored, look, open_in, real_path
 from swarmlet.engine.records import ContainerConfig, MountKind, MountPoint
 from swarmlet.engine.spec import volume_path
-from swarmlet.engine.taskids import dotted, task_of
+from swarmlet.engine.taskids import task_of
+from swarmlet.engine.tasks import anonymous_of, image_volume_prefix, remove_unused
 from swarmlet.engine.volumes.fileservers import (
     servers_of,
     shared_mountinfo,
@@ -27,7 +27,6 @@ from swarmlet.engine.volumes.fileservers import (
 )
 from swarmlet.engine.volumes.mounts import (
     check_sources,
-    remove_volume,
 )
 from swarmlet.engine.volumes.options import read_options
 from swarmlet.engine.volumes.prepare import prepare_mounts, wait_for_sources
@@ -58,19 +57,6 @@ async def clear_volumes(volumes: Volumes, task: str) -> None:
     """Leave the volumes of a task that is gone, and remove those that were its alone."""
     volumes.leave(task)
     await remove_unused(volumes, anonymous_of(volumes, task))
-
-
-def anonymous_of(volumes: Volumes, task: str) -> list[str]:
-    return [name for name, one in volumes.all(prefix=f"{task}-").items() if one.anonymous]
-
-
-async def remove_unused(volumes: Volumes, names: Iterable[str]) -> None:
-    """Not from under a container that has them by `--volumes-from`, whether it runs or not."""
-    for name in names:
-        with suppress(OSError, LocalError):  # `volume prune` takes what is left
-            # Most are asked for twice: with their container's files, and with its log.
-            if volumes.find(name) is not None:
-                await remove_volume(volumes, name, partial(volumes.keepers, name))
 
 
 async def prepare_task_mounts(
@@ -183,7 +169,7 @@ def plan(
     places = look(image, find)
     if task.keeps_volumes:
         return [_point(name_of(task, path), path) for path in places]
-    return [_point(f"{_beginning(container)}{n}", path) for n, path in enumerate(places)]
+    return [_point(f"{image_volume_prefix(container)}{n}", path) for n, path in enumerate(places)]
 
 
 def free_places(declared: Mapping[str, str], taken: Mapping[str, str]) -> list[str]:
@@ -210,11 +196,6 @@ def free_places(declared: Mapping[str, str], taken: Mapping[str, str]) -> list[s
     )
 
 
-def of_container(state: ContainerState) -> list[MountPoint]:
-    """Return those that are a container's alone, and go with its files."""
-    return [point for point in _volumes(state) if point.source.startswith(_beginning(state.id))]
-
-
 def as_mounted(asked: Sequence[MountPoint], state: ContainerState) -> tuple[MountPoint, ...]:
     """Return the mounts of a container: those *asked* for, then the volumes of its image.
 
@@ -233,14 +214,6 @@ def as_mounted(asked: Sequence[MountPoint], state: ContainerState) -> tuple[Moun
 def _volumes(state: ContainerState) -> Iterator[MountPoint]:
     volumes = (mount for mount in state.spec.mounts if mount.type == "volume")
     return (_point(PurePosixPath(mount.source).parent.name, mount.target) for mount in volumes)
-
-
-def _beginning(container: str) -> str:
-    """Of their names. What begins with `TASK-` goes with the task at the latest
-    (taskvolumes.py).
-    """
-    task = task_of(container)
-    return f"{task}-{dotted(container).partition(f'{task}.')[2]}.image-"
 
 
 def _point(name: str, target: str) -> MountPoint:

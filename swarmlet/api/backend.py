@@ -17,8 +17,6 @@ import trio
 
 from swarmlet.api.raftstate import Recovery
 from swarmlet.cluster.session import NodeView
-from swarmlet.engine.health.checker import HealthLog
-from swarmlet.engine.records import ContainerConfig, PublishedPort
 from swarmlet.images.reference import is_digest
 from swarmlet.model import (
     AUTOMATIC,
@@ -40,7 +38,6 @@ from swarmlet.model import (
     Service,
     ServiceId,
     ServiceSpec,
-    TaskId,
 )
 from swarmlet.streams.addresses import format_address
 from swarmlet.util.records import dataclass
@@ -319,23 +316,6 @@ class JoinRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TaskContainer:
-    """A container of a task, as `run` would have made it, and what only this node's agent knows."""
-
-    container: str  # the supervisor's id
-    name: str  # web.1.<task id>
-    config: ContainerConfig  # its attachments are the swarm's networks; addresses have a prefix
-    health: HealthLog = field(default_factory=HealthLog)
-    restarts: int = 0  # on this node
-    ports: tuple[PublishedPort, ...] = ()  # of the host
-    is_log_only: bool = False  # it has ended, and its files are not kept
-
-    @property
-    def image(self) -> str:
-        return self.config.image
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
     """One line of `docker events`."""
 
@@ -592,14 +572,6 @@ class LocalNode(Protocol):
         """What containers of this host, its tasks, or any spec of the cluster need: those of now
         and those that a roll-back would bring back."""
         ...
-
-    def task_containers(self) -> Mapping[TaskId, TaskContainer]: ...
-
-    def task_container(self, container: str) -> TaskContainer | None:
-        """Describe the task's container with that id."""
-
-    def note_end_by_hand(self, container: str) -> None:
-        """A user is about to end the task's container: that is not a failure of the task."""
 
     @property
     def gossip_state(self) -> GossipState: ...

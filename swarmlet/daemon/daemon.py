@@ -19,13 +19,7 @@ import trio
 
 from overlay.savedsettings import SavedSettings
 from swarmlet import VERSION
-from swarmlet.api.backend import (
-    InitRequest,
-    JoinRequest,
-    LocalState,
-    LocalStatus,
-    TaskContainer,
-)
+from swarmlet.api.backend import InitRequest, JoinRequest, LocalState, LocalStatus
 from swarmlet.api.http.listeners import clear_way, open_to_group, serve_local, unix_listener
 from swarmlet.api.server import client_context, make_router, serve_tcp
 from swarmlet.daemon import hostshutdown
@@ -39,12 +33,13 @@ from swarmlet.daemon.swarmnetworks import SwarmNetworks
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.networks.addressing import pools_of
 from swarmlet.engine.resolvconf import ResolvConfWatcher
+from swarmlet.engine.tasks import TaskController, TaskDetails
 from swarmlet.files.trees import remove_all
 from swarmlet.images.policy import RegistryPolicy
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import Unavailable
-from swarmlet.model import NodeId, TaskId
+from swarmlet.model import NodeId
 from swarmlet.network.controller import HostNetwork
 from swarmlet.network.interfaces import can_listen_at
 from swarmlet.network.sysctls import make_room
@@ -153,6 +148,11 @@ class Daemon:
             rng=random.SystemRandom(),
             boundary=boundary,
             swarm=SwarmNetworks(lambda: self._respond, lambda: self.node is not None),
+            controller=TaskController(
+                describe=self.task_container,
+                note_end_by_hand=self.note_end_by_hand,
+                is_in_swarm=lambda: self.status.in_swarm,
+            ),
             pools=pools_of(settings.address_pools),
         )
         self.local = self.standalone  # its name in the first release
@@ -379,10 +379,7 @@ class Daemon:
         needed = images_of_tasks(assignment, containers, self.images, log_only)
         return {Digest(digest) for digest in needed.union(self.standalone.images_in_use) if digest}
 
-    def task_containers(self) -> Mapping[TaskId, TaskContainer]:
-        return self._belonging.containers.all() if self._belonging is not None else {}
-
-    def task_container(self, container: str) -> TaskContainer | None:
+    def task_container(self, container: str) -> TaskDetails | None:
         return self._belonging.containers.find(container) if self._belonging is not None else None
 
     def note_end_by_hand(self, container: str) -> None:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from swarmlet.agent.agent import Agent
 from swarmlet.agent.task import LocalTask
 from swarmlet.agent.taskconfig import part_of
-from swarmlet.api.backend import TaskContainer
 from swarmlet.cluster.session import NetworkView, TaskAssignment
 from swarmlet.engine.notes import Cause
 from swarmlet.engine.records import (
@@ -20,6 +19,7 @@ from swarmlet.engine.records import (
 )
 from swarmlet.engine.spec import limits_of
 from swarmlet.engine.taskids import TASK_NAME, task_of
+from swarmlet.engine.tasks import TaskDetails
 from swarmlet.model import HOST_NETWORK, Endpoint, TaskId
 from swarmlet.model.identifiers import row_id
 from swarmlet.model.subnets import length_of
@@ -32,13 +32,7 @@ class TaskContainers:
     def __init__(self, agent: Callable[[], Agent | None]) -> None:
         self._agent = agent
 
-    def all(self) -> Mapping[TaskId, TaskContainer]:
-        if (agent := self._agent()) is None:
-            return {}
-        tasks = agent.worker.tasks.values()
-        return dict(row for entry in tasks for row in containers_of(entry, agent.find_network))
-
-    def find(self, container: str) -> TaskContainer | None:
+    def find(self, container: str) -> TaskDetails | None:
         agent, entry = self._agent(), self._entry_of(container)
         found = containers_of(entry, agent.find_network) if agent and entry else ()
         return next((known for _, known in found if known.container == container), None)
@@ -54,7 +48,7 @@ class TaskContainers:
 
 def containers_of(
     entry: LocalTask, find_network: Callable[[str], NetworkView | None]
-) -> Iterator[tuple[TaskId, TaskContainer]]:
+) -> Iterator[tuple[TaskId, TaskDetails]]:
     """Return each container by the id of its row."""
     task, made_from = entry.task, entry.config
     if task is None or made_from is None:
@@ -67,14 +61,14 @@ def containers_of(
         name = f"{own_name.removesuffix(entry.id)}{row}"
         yield (
             row,
-            TaskContainer(container=end.container, name=name, config=config, is_log_only=True),
+            TaskDetails(container=end.container, name=name, config=config, is_log_only=True),
         )
     yield from _companions_of(entry, task, find_network)
     if not entry.container:
         return
     yield (
         entry.id,
-        TaskContainer(
+        TaskDetails(
             container=entry.container,
             name=own_name,
             config=_as_it_is_now(config, task, find_network),
@@ -113,7 +107,7 @@ def _as_assigned(config: ContainerConfig, task: TaskAssignment) -> ContainerConf
 
 def _companions_of(
     entry: LocalTask, task: TaskAssignment, find_network: Callable[[str], NetworkView | None]
-) -> Iterator[tuple[TaskId, TaskContainer]]:
+) -> Iterator[tuple[TaskId, TaskDetails]]:
     for companion in task.template.companions:
         part = entry.parts.get(companion.name)
         if part is None or part.config is None:
@@ -124,13 +118,11 @@ def _companions_of(
         name = part.config.labels.get(TASK_NAME, view.name)
         for older in part.made:
             if older != part.container:
-                ended = TaskContainer(
-                    container=older, name=name, config=made_from, is_log_only=True
-                )
+                ended = TaskDetails(container=older, name=name, config=made_from, is_log_only=True)
                 yield row_id(older), ended
         yield (
             row_id(part.container),
-            TaskContainer(
+            TaskDetails(
                 container=part.container,
                 name=name,
                 config=config,

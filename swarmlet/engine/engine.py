@@ -11,7 +11,7 @@ import logging
 import signal as signals
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
@@ -21,7 +21,7 @@ import trio
 from swarmlet.engine import recordfiles
 from swarmlet.engine.container import Attacher, Container, Exit, Phase
 from swarmlet.engine.devices import check_cpus, io_limits
-from swarmlet.engine.errors import Conflict, Invalid, LocalError, NoSuch, not_running
+from swarmlet.engine.errors import Conflict, Invalid, LocalError, NoSuch, name_in_use, not_running
 from swarmlet.engine.files.rootfs import Subject
 from swarmlet.engine.images import choose_image, with_images_found
 from swarmlet.engine.lifecycle import Stage, Streak
@@ -29,6 +29,7 @@ from swarmlet.engine.monitor import Monitor
 from swarmlet.engine.names import generate, new_id
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.records import (
+    HOST_NETWORK,
     Attachment,
     ContainerConfig,
     ContainerRecord,
@@ -39,6 +40,13 @@ from swarmlet.engine.records import (
 )
 from swarmlet.engine.spec import log_of, merge, resources_of
 from swarmlet.engine.state import EngineState
+from swarmlet.engine.tasks import (
+    AnyContainer,
+    TaskContainer,
+    require_files,
+    require_volumes,
+    require_writable,
+)
 from swarmlet.engine.volumes.mounts import check_sources, has_binds_to_fill, mounted, remove_volume
 from swarmlet.engine.volumes.prepare import create_volumes
 from swarmlet.fields.errors import SpecError
@@ -52,7 +60,6 @@ from swarmlet.runtime.logs.entries import Entries
 from swarmlet.runtime.logs.options import read_log
 from swarmlet.runtime.sessions import Session
 from swarmlet.runtime.spec import signal_number, validate_resources
-from swarmlet.runtime.state import ContainerState
 from swarmlet.util.unusable import BadVolume
 
 logger = logging.getLogger(__name__)
@@ -188,13 +195,17 @@ class Engine(EngineState):
 
     # Starting.
 
-    async def start(self, container: Container) -> bool:
+    async def start(self, container: AnyContainer) -> bool:
         """Start it; False if it runs already.
 
         Raises:
             StartFailed: with the reason, and a shell's exit code for it.
             LocalError: it cannot be started as things are.
         """
+        if isinstance(container, TaskContainer):
+            if container.phase is Phase.RUNNING:
+                return False
+            raise container.refusal(": it cannot start; scale its service")
         async with self.loops.hold(container, at_rest=True):
             if container.phase is Phase.PAUSED:
                 raise Conflict("cannot start a paused container, try unpause instead")
@@ -214,9 +225,13 @@ class Engine(EngineState):
     # Stopping.
 
     async def stop(
-        self, container: Container, *, signal: str = "", grace: float | None = None
+        self, container: AnyContainer, *, signal: str = "", grace: float | None = None
     ) -> bool:
         """End it, and let it rest; False if it rested already."""
+        if isinstance(container, TaskContainer):
+            if container.runs:
+                await self.tasks.stop(container, signal, grace)
+            return container.runs
         if not await self._let_rest(container):
             return False
         state, exits = container.state, container.exits  # only now: it may be a later run
@@ -248,9 +263,12 @@ class Engine(EngineState):
                 return True
 
     async def restart(
-        self, container: Container, *, signal: str = "", grace: float | None = None
+        self, container: AnyContainer, *, signal: str = "", grace: float | None = None
     ) -> None:
         """Stop it if it runs, and start it."""
+        if isinstance(container, TaskContainer):
+            await self.tasks.stop(container, signal, grace)
+            return
         self.loops.refuse_if_halted()  # stopped by hand, it might not come back after the boot
         with container.restarted():
             had = container.record.ports or container.had_ports
@@ -263,17 +281,20 @@ class Engine(EngineState):
                 container.had_ports = ()
         self.tell(container, "restart")
 
-    async def kill(self, container: Container, signal: str) -> None:
+    async def kill(self, container: AnyContainer, signal: str) -> None:
         """Send *signal*. One that means the end lets the container rest. Raises Conflict.
 
         What waits for its next restart has no process to be told, and rests as well.
         """
+        if isinstance(container, TaskContainer):
+            if not container.runs:
+                raise _cannot_kill(container)
+            await self.tasks.kill(container, signal)
+            return
         name, own = _signal_name(signal), container.record.config.stop_signal
         ends = name in (("SIGKILL", _signal_name(own)) if own else ENDING)
         if not (await self._let_rest(container) if ends else container.runs):
-            raise Conflict(
-                f"cannot kill container: {container.name}: container {container.id} is not running"
-            )
+            raise _cannot_kill(container)
         if not container.runs:
             return
         exits = container.exits
@@ -288,30 +309,35 @@ class Engine(EngineState):
                 if container.phase is Phase.PAUSED:  # else it has ended, or another call was first
                     raise
 
-    async def pause(self, container: Container) -> None:
+    async def pause(self, container: AnyContainer) -> None:
         if container.phase is not Phase.RUNNING:
             raise not_running(container.name, container.phase)
         await self.supervisor.pause(container.id)
-        container.bell.ring()
-        self.tell(container, "pause")
+        self._tell_frozen(container, "pause")
 
-    async def unpause(self, container: Container) -> None:
+    async def unpause(self, container: AnyContainer) -> None:
         if container.phase is not Phase.PAUSED:
             raise Conflict(f"container {container.name} is not paused")
         await self.supervisor.unpause(container.id)
-        container.bell.ring()
-        self.tell(container, "unpause")
+        self._tell_frozen(container, "unpause")
+
+    def _tell_frozen(self, container: AnyContainer, action: str) -> None:
+        if isinstance(container, Container):  # the events of tasks come from the runtime's changes
+            container.bell.ring()
+            self.tell(container, action)
 
     # Waiting and attaching.
 
     def waiter(
-        self, container: Container, condition: str = "not-running"
+        self, container: AnyContainer, condition: str = "not-running"
     ) -> Callable[[], Awaitable[int]]:
         """Return what waits for *condition*, seen from now, and returns the exit code.
 
         The conditions are not-running, next-exit and removed. As with Docker, the first also holds
         at an end after which the container is started again.
         """
+        if isinstance(container, TaskContainer):
+            return partial(self.tasks.wait, container, condition)
         end = container.next_exit
         if condition == "not-running" and container.rests:
             end = Exit(container.code)
@@ -328,12 +354,14 @@ class Engine(EngineState):
         return wait
 
     async def logs(
-        self, container: Container, *, follow: bool = False, **chosen: Any
+        self, container: AnyContainer, *, follow: bool = False, **chosen: Any
     ) -> AsyncGenerator[list[Entries]]:
         """Return what its runs have written; with *follow*, also what the present one will.
 
         *chosen* is read_pieces'. Raises NoSuch, Conflict, RuntimeFailure when nothing is kept.
         """
+        if isinstance(container, TaskContainer):
+            return self.supervisor.log_pieces(container.id, follow=follow, **chosen)
         # A start moves the log from the last run to the next.
         await container.wait_until(lambda: container.stage is not Stage.STARTING)
         if container.stage is Stage.GONE:
@@ -360,15 +388,51 @@ class Engine(EngineState):
             await attacher.aclose()
             raise
 
+    def attach_ahead(self, container: AnyContainer) -> Attacher | None:
+        """Reserve the streams of its next start. None for a task's, which starts only once."""
+        return Attacher(container, for_one_start=True) if isinstance(container, Container) else None
+
+    def is_launching(self, container: AnyContainer) -> bool:
+        """Whether a start has made its process, which may write before an Attacher is served."""
+        state = container.state
+        return isinstance(container, Container) and state is not None and state.status.alive
+
+    def is_awaited(self, container: AnyContainer) -> bool:
+        """Whether a client has attached to it and waits for its start."""
+        return isinstance(container, Container) and bool(container.attachers)
+
     # Files.
 
+    def check_files(self, container: AnyContainer, path: str = "") -> None:
+        """Raise LocalError if its files, or those at *path*, cannot be read.
+
+        A reader does not hold the files of a task, since a slow one would hold up the task. So it
+        asks again while it reads.
+        """
+        if isinstance(container, Container):
+            container.require_record()
+        elif (state := self.supervisor.state_of(container.id)) is None:
+            raise NoSuch("container", container.id)
+        else:
+            require_files(state, self.upper_of(container))
+            if path:
+                require_volumes(state, path, self.volumes)
+
     @asynccontextmanager
-    async def files(self, container: Container, *, writes: bool = False) -> AsyncIterator[Subject]:
+    async def files(
+        self, container: AnyContainer, *, writes: bool = False, reads: str = ""
+    ) -> AsyncIterator[Subject]:
         """Give access to the container's files. A removal does not wait, but ends it with NoSuch.
 
         A container at rest is not started while a call writes, and only one call writes at a time.
+        *reads* is a path whose volumes must still be there.
         """
-        container.require_record()
+        self.check_files(container, reads)
+        if isinstance(container, TaskContainer):
+            if writes:
+                require_writable(container.state)
+            yield self.starter.subject_of_task(container.state)
+            return
         layers = await self.starter.layers(container.record.image)
         async with self.image_mounts.in_place(container.record.config.mounts) as points:
             async with self.loops.hold(container, at_rest=writes):
@@ -387,14 +451,13 @@ class Engine(EngineState):
             raise NoSuch("container", container.name)
 
     @asynccontextmanager
-    async def still(self, container: Container) -> AsyncIterator[None]:
+    async def still(self, container: AnyContainer) -> AsyncIterator[None]:
         """Within the block its processes stand still, if it runs: a copy is of one moment."""
+        if isinstance(container, TaskContainer):
+            yield  # a task is not paused: the swarm would take it for one that hangs
+            return
         async with standing_still(self.supervisor, container.id, partial(self.tell, container)):
             yield
-
-    def files_of_task(self, state: ContainerState) -> Subject:
-        """The files of a container that is a task's, if tasks.py finds them to be there."""
-        return self.starter.subject_of_task(state)
 
     async def commit(
         self,
@@ -455,24 +518,41 @@ class Engine(EngineState):
 
     # Changing.
 
-    async def rename(self, container: Container, name: str) -> None:
-        name = name.removeprefix("/")
-        async with self.loops.hold(container):
-            before = container.name
-            self.check_name(name, before=before)
-            self.table.rename(container, name)
-            await self.starter.store(container.record, asked=True)
-            if container.is_up:
-                await self.overlays.rename(container.record)
-            self.sandboxes.show()
-            if container.is_up and nets.has_sandbox(container.record):
-                with suppress(NetworkFailed):  # it has its new name all the same
-                    await self.network.wait_attached(container.id)
-        await self.loops.relink(before, name)
-        self.tell(container, "rename", oldName=f"/{before}")
+    def _changing(self, container: AnyContainer) -> AbstractAsyncContextManager[None]:
+        """The lock under which its record is changed."""
+        if isinstance(container, TaskContainer):
+            return self.amendments.changing
+        return self.loops.hold(container)
 
-    async def unlink(self, container: Container, alias: str) -> None:
+    async def rename(self, container: AnyContainer, name: str) -> None:
+        name = name.removeprefix("/")
+        async with self._changing(container):
+            before = container.name
+            self.check_name(name, before=before, task=container.record.task)
+            await self._store_name(container, name)
+        if isinstance(container, Container):  # links do not lead to tasks
+            await self.loops.relink(before, name)
+        self.tell(container, "rename", name=name, oldName=f"/{before}")
+
+    async def _store_name(self, container: AnyContainer, name: str) -> None:
+        if isinstance(container, TaskContainer):
+            if other := self.tasks.holder_of(name):
+                raise name_in_use(name, other)
+            await self.amendments.store_name(container.id, name)
+            return
+        self.table.rename(container, name)
+        await self.starter.store(container.record, asked=True)
+        if container.is_up:
+            await self.overlays.rename(container.record)
+        self.sandboxes.show()
+        if container.is_up and nets.has_sandbox(container.record):
+            with suppress(NetworkFailed):  # it has its new name all the same
+                await self.network.wait_attached(container.id)
+
+    async def unlink(self, container: AnyContainer, alias: str) -> None:
         """Take a link of the default bridge away. Raises NoSuch."""
+        if isinstance(container, TaskContainer):
+            raise NoSuch("container", f"{container.name}/{alias}")
         async with self.loops.hold(container):
             config = container.record.config
             links = tuple(link for link in config.links if link.partition(":")[2] != alias)
@@ -482,28 +562,44 @@ class Engine(EngineState):
             await self.starter.store(container.record, asked=True)
 
     async def update(
-        self, container: Container, *, limits: Limits | None, restart: RestartPolicy | None
+        self, container: AnyContainer, *, limits: Limits | None, restart: RestartPolicy | None
     ) -> None:
         """Change limits, also of a running container, and the restart policy."""
-        async with self.loops.hold(container):
-            config = container.record.config
-            if restart is not None:
-                if config.auto_remove and restart.name is not Restart.NO:
-                    raise Invalid("Restart policy cannot be updated because AutoRemove is enabled")
-                config = replace(config, restart=restart)
-            if limits is not None and limits != config.limits:
-                check_cpus(limits)
-                validate_resources(resources_of(limits))  # or its next start would refuse them
-                await self._limit(container, limits)
-                config = replace(config, limits=limits)
-            container.record = container.record.changed(config=config)
-            await self.starter.store(container.record, asked=True)
-            if container.is_up and nets.has_sandbox(container.record):
-                self.sandboxes.show()
-                await self.network.wait_attached(container.id)
+        async with self._changing(container):
+            before = container.record.config
+            config = replace(
+                before, limits=limits or before.limits, restart=restart or before.restart
+            )
+            if restart is not None and config.auto_remove and restart.name is not Restart.NO:
+                raise Invalid("Restart policy cannot be updated because AutoRemove is enabled")
+            if changes_limits := config.limits != before.limits:
+                check_cpus(config.limits)
+                validate_resources(
+                    resources_of(config.limits)
+                )  # or its next start would refuse them
+            async with self._storing(container, config):
+                if changes_limits:
+                    await self._limit(container, config.limits)
         self.tell(container, "update")
 
-    async def _limit(self, container: Container, limits: Limits) -> None:
+    @asynccontextmanager
+    async def _storing(
+        self, container: AnyContainer, config: ContainerConfig
+    ) -> AsyncIterator[None]:
+        """Store *config* if the block, which applies it, succeeds."""
+        if isinstance(container, TaskContainer):
+            self.tasks.check_update(container, config)
+            async with self.amendments.limiting(container.record, config.limits):
+                yield
+            return
+        yield
+        container.record = container.record.changed(config=config)
+        await self.starter.store(container.record, asked=True)
+        if container.is_up and nets.has_sandbox(container.record):
+            self.sandboxes.show()
+            await self.network.wait_attached(container.id)
+
+    async def _limit(self, container: AnyContainer, limits: Limits) -> None:
         """Give its processes other limits, if it runs."""
         state = container.state
         if not container.runs or state is None:
@@ -520,12 +616,15 @@ class Engine(EngineState):
     # Removing.
 
     async def remove(
-        self, container: Container, *, force: bool = False, volumes: bool = False
+        self, container: AnyContainer, *, force: bool = False, volumes: bool = False
     ) -> None:
         """Remove it for good; with *volumes* its anonymous ones as well. Raises Conflict.
 
         With *force* whatever else is done to it is cut off.
         """
+        if isinstance(container, TaskContainer):
+            await self.tasks.remove(container, force=force, volumes=volumes)
+            return
         if not force:
             await container.wait_for_start()
         with container.condemned() if force else nullcontext():
@@ -555,8 +654,11 @@ class Engine(EngineState):
 
     # Networks of a container.
 
-    async def connect(self, container: Container, network: str, asked: Attachment) -> None:
+    async def connect(self, container: AnyContainer, network: str, asked: Attachment) -> None:
         """Put the container on another network, also while it runs."""
+        if isinstance(container, TaskContainer):
+            await self.tasks.connect(container, network, asked)
+            return
         swarm = await self.overlays.find(self.networks.strangers([network]))
         async with self.loops.hold(container):
             before = container.record
@@ -572,7 +674,12 @@ class Engine(EngineState):
         if container.stage is Stage.RUNNING:  # else it joins when it starts
             self.networks.tell("connect", network, record)
 
-    async def disconnect(self, container: Container, network: str) -> None:
+    async def disconnect(self, container: AnyContainer, network: str) -> None:
+        if isinstance(container, TaskContainer):
+            await self.tasks.disconnect(container, network)
+            return
+        if network == container.record.config.network == HOST_NETWORK and not container.is_up:
+            return  # Portainer asks before it replaces a container; a start goes by the mode anyway
         async with self.loops.hold(container):
             before = container.record
             record = self.networks.disconnected(before, network, is_up=container.is_up)
@@ -580,6 +687,12 @@ class Engine(EngineState):
             await self.overlays.leave(container)
         if container.stage is Stage.RUNNING:
             self.networks.tell("disconnect", network, before)
+
+
+def _cannot_kill(container: AnyContainer) -> Conflict:
+    return Conflict(
+        f"cannot kill container: {container.name}: container {container.id} is not running"
+    )
 
 
 def _endless(grace: float) -> float:

@@ -8,14 +8,14 @@ service change. A name (`rename`) is one container's, until that is removed.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import nullcontext
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import field, replace
 from pathlib import Path
 
 import trio
 
-from swarmlet.engine.devices import check_cpus, io_limits
+from swarmlet.engine.devices import io_limits
 from swarmlet.engine.errors import Conflict, Forbidden, Invalid, LocalError
 from swarmlet.engine.networks import addressing as nets
 from swarmlet.engine.networks.overlays import Overlays
@@ -94,7 +94,7 @@ class Overrides:
         self._overlays = overlays
         self._supervisor = supervisor
         self._show = show
-        self._changing = trio.Lock()
+        self.changing = trio.Lock()
         self._table: Mapping[str, Override] = {}
         # Also of removed containers, until the next rename: their last events have the name.
         self._names: Mapping[str, str] = {}
@@ -194,41 +194,41 @@ class Overrides:
         assigned = assigned_task(self._host.assignment, task)
         return assigned is not None and assigned.desired > Desired.RUNNING
 
-    async def update(self, task: str, container: ContainerRecord, limits: Limits) -> None:
-        """Give the *container* of *task* other limits. Raises LocalError, RuntimeFailure."""
-        check_cpus(limits)
-        resources = await _resources_here(limits)
-        async with self._changing:
-            before, of_service = self._table, limits_of(self._task(task, container).template)
-            record = self._amendment(task, container).record
-            record = record.changed(config=replace(record.config, limits=limits))
-            # At once: else the task's worker, when it looks meanwhile, puts the old ones back.
-            self._table = {**before, task: Override(record, of_service)}
-            try:
-                await self._supervisor.update(container.id, resources)
-                await self._store()
-            except BaseException:
-                self._table = before
-                raise
+    @asynccontextmanager
+    async def limiting(self, container: ContainerRecord, limits: Limits) -> AsyncIterator[None]:
+        """Store the *limits* that the block gives a task's container. The caller has the lock.
 
-    async def rename(self, container: str, name: str, check: Callable[[str], None]) -> None:
-        """*check* raises for a name that cannot be had. Raises OSError besides."""
-        async with self._changing:
-            check(name)
-            before, self._names = self._names, {**self.names(), container: name}
-            try:
-                await self._store()
-            except BaseException:
-                self._names = before
-                raise
+        Raises Conflict if the container has exited, OSError.
+        """
+        task = task_of(container.id)
+        before, of_service = self._table, limits_of(self._task(task, container).template)
+        record = self._override(task, container).record
+        record = record.changed(config=replace(record.config, limits=limits))
+        # Before the block: else the task's controller may put the old limits back meanwhile.
+        self._table = {**before, task: Override(record, of_service)}
+        try:
+            yield
+            await self._store()
+        except BaseException:
+            self._table = before
+            raise
+
+    async def store_name(self, container: str, name: str) -> None:
+        """The caller has the lock. Raises OSError."""
+        before, self._names = self._names, {**self.names(), container: name}
+        try:
+            await self._store()
+        except BaseException:
+            self._names = before
+            raise
 
     async def connect(
         self, task: str, container: ContainerRecord, network: str, asked: Attachment
     ) -> None:
         """Put *task* on one more network. Raises LocalError, NetworkFailed."""
         swarm = await self._overlays.find(self._networks.strangers([network]))
-        async with self._overlays.admitting if swarm else nullcontext(), self._changing:
-            assigned, before = self._task(task, container), self._amendment(task, container)
+        async with self._overlays.admitting if swarm else nullcontext(), self.changing:
+            assigned, before = self._task(task, container), self._override(task, container)
             if {e.network for e in assigned.endpoints} & {a.network for a in swarm.values()}:
                 text = f"endpoint with name {container.name} already exists in network {network}"
                 raise Forbidden(text)
@@ -264,7 +264,7 @@ class Overrides:
 
         Raises LocalError, NetworkFailed.
         """
-        async with self._changing:
+        async with self.changing:
             found = self._table.get(record.id)
             if found is not None and found.record == before:
                 joined = await self._overlays.join(record, only_new=True)
@@ -272,8 +272,8 @@ class Overrides:
 
     async def disconnect(self, task: str, container: ContainerRecord, network: str) -> None:
         """Raises LocalError, NetworkFailed."""
-        async with self._changing:
-            before = self._amendment(task, container)
+        async with self.changing:
+            before = self._override(task, container)
             record = self._networks.disconnected(before.record, network)
             await self._reconnect(replace(before, record=record))
             await self._overlays.keep(task, self.networks_of(task))
@@ -285,7 +285,7 @@ class Overrides:
             await self._host.wait_open()
             wish = self._host.wished
             if self._table:
-                async with self._changing:
+                async with self.changing:
                     await self._forget()
             await self._host.wait_wished(wish)
 
@@ -315,7 +315,7 @@ class Overrides:
             raise Conflict(f"container {container.name} is a task of a service, and has ended")
         return task
 
-    def _amendment(self, task: str, container: ContainerRecord) -> Override:
+    def _override(self, task: str, container: ContainerRecord) -> Override:
         own = container.config
         config = ContainerConfig(image="", hostname=own.hostname, sysctls=own.sysctls)
         record = ContainerRecord(
@@ -323,10 +323,10 @@ class Overrides:
         )
         return self._table.get(task) or Override(record)
 
-    async def _reconnect(self, amendment: Override) -> None:
+    async def _reconnect(self, override: Override) -> None:
         """If the kernel refuses it, the task is as before: nobody could mend it but its user."""
-        before, task = self._table, amendment.record.id
-        self._table = {**before, task: amendment}
+        before, task = self._table, override.record.id
+        self._table = {**before, task: override}
         try:
             self._show()
             await self._host.wait_attached(task)

@@ -344,6 +344,14 @@ class Ended:
     error: str = ""  # why it could not be started
 
 
+class Owner(enum.StrEnum):
+    """Who decides when a container starts, and when it is removed."""
+
+    USER = "user"
+    TASK = "task"
+    BUILD = "build"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContainerRecord:
     """One container. *wanted*: it is to run; *stopped*: a user ended it."""
@@ -364,6 +372,13 @@ class ContainerRecord:
     removing: bool = False
     removing_volumes: bool = False  # the anonymous ones go with it
     filled: bool = False  # its plain volumes got the image's files when it was created
+    task: str = ""  # the id of the task that it belongs to
+
+    @property
+    def owner(self) -> Owner:
+        if self.task:
+            return Owner.TASK
+        return Owner.BUILD if self.config.of_build else Owner.USER
 
     @property
     def images(self) -> set[str]:

@@ -41,6 +41,7 @@ from swarmlet.engine.spec import MARK
 from swarmlet.engine.start import Starter
 from swarmlet.engine.table import Table, VolumeUsers
 from swarmlet.engine.taskids import DEVICES
+from swarmlet.engine.tasks import AnyContainer, TaskContainer, TaskContainers, TaskController
 from swarmlet.engine.volumes.mounts import remove_anonymous
 from swarmlet.engine.volumes.store import Volumes
 from swarmlet.files.spares import Spares
@@ -76,6 +77,7 @@ class EngineState:
         rng: random.Random,
         boundary: Boundary = UNMARKED,
         swarm: Swarm | None = None,
+        controller: TaskController | None = None,
         pools: Sequence[SubnetPool] = POOLS,
     ) -> None:
         """*pools* are for networks whose addresses nobody chooses."""
@@ -112,6 +114,15 @@ class EngineState:
             self.overlays,
             supervisor,
             lambda: self.sandboxes.show(),
+        )
+        self.tasks = TaskContainers(
+            controller or TaskController(),
+            supervisor,
+            images,
+            self.volumes,
+            self.networks,
+            self.amendments,
+            self.bridge_address_of,
         )
         self.sandboxes: Sandboxes = Sandboxes(
             self.table, self.networks, self.overlays, network, supervisor, self.amendments.records
@@ -234,16 +245,17 @@ class EngineState:
 
     async def size_of(self, container: Container) -> tuple[int, int]:
         """Bytes of the container's own layer, and of its image."""
-        return (await self.sizes_of([(container.record, None)]))[0][:2]
+        return (await self.sizes_of([container]))[0][:2]
 
-    async def sizes_of(
-        self, containers: Sequence[tuple[ContainerRecord, ContainerState | None]]
-    ) -> list[tuple[int, int, int]]:
-        """The same of several, and inodes of the layer. That of a task comes with its state."""
-        uppers = [
-            self.starter.upper_of_task(state) if state else self.starter.upper(record)
-            for record, state in containers
-        ]
+    def upper_of(self, container: AnyContainer) -> str:
+        """The directory of its writable layer."""
+        if isinstance(container, TaskContainer):
+            return self.starter.upper_of_task(container.state)
+        return self.starter.upper(container.record)
+
+    async def sizes_of(self, containers: Sequence[AnyContainer]) -> list[tuple[int, int, int]]:
+        """The same of several, and the inodes of the layer."""
+        uppers = [self.upper_of(container) for container in containers]
         measured = zip(uppers, await measure_usage(uppers), containers, strict=True)
         # Each look may wait for the disk.
         linked = await trio.to_thread.run_sync(lambda: set(filter(has_runtimes_mtab, uppers)))
@@ -251,10 +263,10 @@ class EngineState:
         return [
             (
                 max(0, own - len(MOUNTS)) if upper in linked else own,
-                image_size(record.image),
+                image_size(container.record.image),
                 inodes,
             )
-            for upper, (own, inodes), (record, _) in measured
+            for upper, (own, inodes), container in measured
         ]
 
     def _image_size(self, digest: str) -> int:
@@ -328,7 +340,7 @@ class EngineState:
                     }
                 self.publish("volume", "mount" if began else "unmount", point.source, attributes)
 
-    def tell(self, container: Container, action: str, **more: str) -> None:
+    def tell(self, container: AnyContainer, action: str, **more: str) -> None:
         """Publish an event about what was done to the container."""
         record = container.record
         names = {"image": record.config.image, "name": record.name}

@@ -8,10 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from swarmlet.agent.taskvolumes import clear_volumes, free_places, plan, remove_unused
+from swarmlet.agent.taskvolumes import clear_volumes, free_places, plan
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.files.rootfs import Folder
 from swarmlet.engine.taskids import companion_id
+from swarmlet.engine.tasks import remove_unused
 from swarmlet.engine.volumes.store import Volumes
 from tests.agent.test_worker_faults import VICTIM, assigned
 

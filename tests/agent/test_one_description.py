@@ -26,7 +26,7 @@ from swarmlet.api.convert.service import read_service_spec
 from swarmlet.cli.entry import run
 from swarmlet.cluster.session import TaskAssignment
 from swarmlet.engine import spec as building
-from swarmlet.engine.container import Phase
+from swarmlet.engine.container import Container, Phase
 from swarmlet.engine.devices import HostDevices
 from swarmlet.engine.hostfiles import HostFiles
 from swarmlet.engine.records import Attachment, ContainerConfig, ContainerRecord
@@ -104,7 +104,14 @@ def shown(config: ContainerConfig) -> Any:
     record = ContainerRecord(
         id="0123456789abcdef", name="web", created_at=0, config=config, image="box", image_id=""
     )
-    found = Found(record=record, phase=Phase.CREATED, runs=False, is_up=False, state=None)
+    found = Found(
+        container=Container(record, lambda _: None),
+        record=record,
+        phase=Phase.CREATED,
+        runs=False,
+        is_up=False,
+        state=None,
+    )
     around = Around(
         networks={}, gateway=ip_network("192.0.2.0/24"), volumes=VOLUMES, now=0, image_of=str
     )
@@ -223,7 +230,13 @@ def test_whatever_an_image_exposes_its_container_can_be_listed() -> None:
     config = ContainerConfig(image="box", exposed=exposed, attachments=(Attachment(network="n"),))
     record = ContainerRecord(id="0", name="web", created_at=0, config=config, image="", image_id="")
     found = Found(
-        record=record, phase=Phase.RUNNING, runs=True, state=None, is_up=True, address="192.0.2.2"
+        container=Container(record, lambda _: None),
+        record=record,
+        phase=Phase.RUNNING,
+        runs=True,
+        state=None,
+        is_up=True,
+        address="192.0.2.2",
     )
     around = Around(
         networks={}, gateway=ip_network("192.0.2.0/24"), volumes=VOLUMES, now=0, image_of=str

@@ -8,7 +8,7 @@ placed. The nodes reach each other through memory streams served by the real HTT
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from ipaddress import ip_network
@@ -26,7 +26,6 @@ from swarmlet.api.backend import (
     LocalStatus,
     ManagerAddress,
     Shared,
-    TaskContainer,
 )
 from swarmlet.api.convert.task import task_name
 from swarmlet.api.http.call import Route
@@ -40,6 +39,7 @@ from swarmlet.cluster.session import NodeView
 from swarmlet.daemon.events import EventBus
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.spec import config_in
+from swarmlet.engine.tasks import TaskController, TaskDetails
 from swarmlet.images.reference import Digest
 from swarmlet.images.store import ImageStore
 from swarmlet.manager.errors import BadRequest, Conflicting, Unavailable
@@ -260,11 +260,17 @@ class FakeNode:
         self.left: list[bool] = []
         self.joined: list[JoinRequest] = []
         self.initialised: list[InitRequest] = []
-        self.containers: dict[TaskId, TaskContainer] = {}
+        self.containers: dict[TaskId, TaskDetails] = {}
         self.status = status_of(id_, active=active)
         self.events = EventBus(Boundary(fake.folder))
         self.gossip_state, self.recovery = fake.gossip_state, fake.recovery
         self.sharing = FakeSharing()
+        self.standalone.publish = self.events.tell
+        self.standalone.tasks.controller = TaskController(
+            describe=self.task_container,
+            note_end_by_hand=self.note_end_by_hand,
+            is_in_swarm=lambda: self.status.in_swarm,
+        )
 
     @property
     def control(self) -> FakeCluster | None:
@@ -346,13 +352,10 @@ class FakeNode:
             names += [spec.task.container.image for spec in specs if spec is not None]
         return {Digest(name.partition("@")[2]) for name in names if "@" in name}
 
-    def task_containers(self) -> Mapping[TaskId, TaskContainer]:
-        return self.containers
-
     def note_end_by_hand(self, container: str) -> None:
         self.ended_by_hand = container
 
-    def task_container(self, container: str) -> TaskContainer | None:
+    def task_container(self, container: str) -> TaskDetails | None:
         return next((c for c in self.containers.values() if c.container == container), None)
 
 
@@ -398,4 +401,4 @@ class Fake:
             state = node.supervisor.add(task.id, name)
             image = service.spec.task.container.image if service is not None else ""
             config = replace(config_in(state.spec), image=image)
-            node.containers[task.id] = TaskContainer(container=state.id, name=name, config=config)
+            node.containers[task.id] = TaskDetails(container=state.id, name=name, config=config)

@@ -9,12 +9,12 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from swarmlet.api.backend import TaskContainer
 from swarmlet.api.containers import lookup
 from swarmlet.api.host import batches
 from swarmlet.cluster.assignment import Assignment
 from swarmlet.daemon.imagegc import images_of_tasks
 from swarmlet.engine.records import ContainerConfig
+from swarmlet.engine.tasks import TaskDetails
 from swarmlet.runtime.spec import Root
 from swarmlet.runtime.state import Status
 from tests.api.fake import H1
@@ -33,7 +33,7 @@ async def node(api):
 
 
 async def test_a_short_id_is_compared_with_ids_alone(node, monkeypatch):
-    looks = [count(monkeypatch, lookup, name) for name in ("_name_of", "_is_of_task")]
+    looks = [count(monkeypatch, node.standalone.tasks, name) for name in ("get", "has")]
     assert lookup.find_container(node, "task3").id == "task3.0"
     assert [one.call_count for one in looks] == [1, 1]
 
@@ -41,7 +41,7 @@ async def test_a_short_id_is_compared_with_ids_alone(node, monkeypatch):
 @pytest.mark.parametrize("path", ["/containers/json", "/images/json", "/networks/bridge"])
 async def test_containers_may_go_while_they_are_described(api, node, monkeypatch, path):
     monkeypatch.setattr(batches, "ROWS_AT_ONCE", 1)
-    described = count(monkeypatch, lookup, "_of_task")
+    described = count(monkeypatch, node.standalone.tasks, "get")
 
     async def remove_all():
         while not described.called:
@@ -63,7 +63,7 @@ async def test_inspecting_a_network_describes_only_its_members(api, node, monkey
         return Mock(endpoints=[Mock(network=made.json["Id"] if id_ == "task3" else "other")])
 
     monkeypatch.setattr(Assignment, "find", find)
-    described = count(monkeypatch, lookup, "_of_task")
+    described = count(monkeypatch, node.standalone.tasks, "get")
     assert (await api.call("GET", "/networks/shop")).status == 200
     assert described.call_count == 1
 
@@ -75,7 +75,7 @@ async def test_rmi_of_a_spare_tag_or_an_unused_image_describes_no_container(api,
         )
     await api.call("POST", "/images/used/tag?repo=spare")
     monkeypatch.setattr(node, "needed_images", lambda: {node.images.resolve("used").digest})
-    described = count(monkeypatch, lookup, "_of_task")
+    described = count(monkeypatch, node.standalone.tasks, "get")
     for name in "spare", "unused":
         assert (await api.call("DELETE", f"/images/{name}")).status == 200
     assert not described.called
@@ -87,7 +87,7 @@ async def test_a_task_that_runs_but_is_assigned_no_more_keeps_its_image(api, nod
     await api.call("POST", "/images/create?fromSrc=-&repo=used", body=rootfs())
     image = node.images.resolve("used")
     config = ContainerConfig(image=f"used@{image.digest}", network="host")
-    node.containers["task0"] = TaskContainer(container="task0.0", name="web", config=config)
+    node.containers["task0"] = TaskDetails(container="task0.0", name="web", config=config)
     states = node.supervisor.containers
     root = Root(layers=tuple(map(str, await node.images.unpack(image.digest))))
     states["task0.0"] = states["task0.0"].changed(spec=replace(states["task0.0"].spec, root=root))

@@ -51,7 +51,7 @@ async def test_all_processors_count_when_the_daemon_is_pinned_to_some(
     monkeypatch.setattr(supervisor, "stats", stats, raising=False)
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0})
     monkeypatch.setattr(os, "cpu_count", lambda: 8)
-    monkeypatch.setattr(usage, "_size_of_host", _size_of_host.__wrapped__)
+    monkeypatch.setattr("swarmlet.engine.usage._size_of_host", _size_of_host.__wrapped__)
     monkeypatch.setattr(usage, "write_stats", lambda id_, name, before, now: now.cpus)
     state = supervisor.add("task", "web.1.task")
     assert (await api.call("GET", f"/containers/{state.id}/stats?stream=0")).json == 8

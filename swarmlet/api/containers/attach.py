@@ -69,11 +69,11 @@ async def attach_container(call: Call, *, framed: bool = True, everything: bool 
         only_watches=found.runs,
     )
     session = attacher = end = None
-    if wants_stream and (found.runs or _is_launching(found)):
+    if wants_stream and (found.runs or call.node.standalone.is_launching(found.container)):
         session = await _attach(call, found, after_log=wants_logs)
-    elif wants_stream and found.standalone is not None:
+    elif wants_stream:
         # Before the head of the answer is out: the client starts the container when it has that.
-        attacher = Attacher(found.standalone, for_one_start=True)
+        attacher = call.node.standalone.attach_ahead(found.container)
     if session is not None:
         end = session.log_end
     elif wants_logs and wants_stream:
@@ -108,11 +108,6 @@ async def attach_container(call: Call, *, framed: bool = True, everything: bool 
             await held.aclose()
 
     return Upgraded(run, content_type(call.request.version, terminal=found.config.tty), close)
-
-
-def _is_launching(found: Found) -> bool:
-    """Whether a start has made its process, which may write before an Attacher is served."""
-    return found.standalone is not None and found.state is not None and found.state.status.alive
 
 
 async def _attach(call: Call, found: Found, *, after_log: bool) -> Session | None:

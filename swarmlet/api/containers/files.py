@@ -34,11 +34,10 @@ from swarmlet.api.http.exchange import (
 )
 from swarmlet.api.http.rights import Right
 from swarmlet.api.http.serving import BODY_SECONDS
-from swarmlet.engine.container import Container
 from swarmlet.engine.errors import NoSuch
 from swarmlet.engine.files.rootfs import Subject
 from swarmlet.engine.spec import as_image
-from swarmlet.engine.tasks import require_files, require_volumes, require_writable
+from swarmlet.engine.tasks import AnyContainer
 from swarmlet.images.peers import complete_image
 from swarmlet.images.reference import parse_reference
 from swarmlet.util.waiting import Stopped, run_unless
@@ -58,15 +57,10 @@ async def _files(
 ) -> AsyncIterator[Subject]:
     """*reads* is a path whose volumes must still be there."""
     try:
-        if found.standalone is not None:
-            async with call.node.standalone.files(found.standalone, writes=writes) as subject:
-                yield subject
-        else:
-            assert found.state is not None
-            _check(call.node, found, reads)
-            if writes:
-                require_writable(found.state)
-            yield call.node.standalone.files_of_task(found.state)
+        async with call.node.standalone.files(
+            found.container, writes=writes, reads=reads
+        ) as subject:
+            yield subject
     except NoSuch as exc:
         if exc.kind != "path":
             raise
@@ -75,16 +69,7 @@ async def _files(
 
 
 def _check(node: LocalNode, found: Found, path: str = "") -> None:
-    """Raise if a task's files, or those at *path*, are gone.
-
-    A reader does not hold them, since a slow one would hold up the task: it asks again at its end.
-    """
-    if found.standalone is None:
-        if (state := node.supervisor.state_of(found.id)) is None:
-            raise NoSuch("container", found.id)
-        require_files(state, node.standalone.starter.upper_of_task(state))
-        if path:
-            require_volumes(state, path, node.standalone.volumes)
+    node.standalone.check_files(found.container, path)
 
 
 def _checked(send: Send, check: Callable[[], None]) -> Send:
@@ -149,7 +134,7 @@ async def _put_archive(call: Call) -> Response:
         await archives.receive_path(
             subject.view,
             path,
-            partial(_receive_giving_way, call.request.body, container.standalone),
+            partial(_receive_giving_way, call.request.body, container.container),
             keep_kinds=query.flag("noOverwriteDirNonDir"),
             user=user,
         )
@@ -157,9 +142,9 @@ async def _put_archive(call: Call) -> Response:
     return Response(200)
 
 
-async def _receive_giving_way(body: Body, container: Container | None) -> bytes:
+async def _receive_giving_way(body: Body, container: AnyContainer) -> bytes:
     """The next piece of a copy, which may pause for long only while nothing waits for it."""
-    if container is None or container.runs:
+    if container.runs:
         return await body.receive()
     try:
         return await run_unless(
@@ -177,10 +162,8 @@ async def export_container(call: Call) -> Answer:
     from swarmlet.engine.files import archives
 
     container = find_container(call.node, call.params["id"])
-    if container.standalone is not None:
-        container.standalone.require_record()  # while a refusal can still be told
     check = partial(_check, call.node, container)
-    check()
+    check()  # while a refusal can still be told
 
     async def produce(send: Send) -> None:
         async with _files(call, container) as subject:
@@ -219,9 +202,8 @@ async def _commit(call: Call) -> Response:
     _check(call.node, container)  # before its image is asked for
     await complete_image(call.node.images, container.record.image)
     async with AsyncExitStack() as stack:
-        # A task is not paused: the swarm would take it for one that hangs.
-        if container.standalone is not None and query.flag("pause", True):
-            await stack.enter_async_context(engine.still(container.standalone))
+        if query.flag("pause", True):
+            await stack.enter_async_context(engine.still(container.container))
         subject = await stack.enter_async_context(_files(call, container))
         id_ = await engine.commit(
             container.record.image,

@@ -7,18 +7,15 @@ the rest is refused with the command that does it.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from signal import SIGKILL
 
 import trio
 
-from swarmlet.agent import taskvolumes
 from swarmlet.api.backend import LocalNode
 from swarmlet.api.containers.execs import terminal_size
-from swarmlet.api.containers.lookup import Found, all_containers, find_container, tell
+from swarmlet.api.containers.lookup import Found, find_container, tell
 from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.containers.remote import on_any_node
 from swarmlet.api.convert.containers import write_host_config
@@ -36,8 +33,7 @@ from swarmlet.api.host.images import read_asked_platform
 from swarmlet.api.http.call import Call, Route
 from swarmlet.api.http.exchange import Answer, ApiError, Response, Send, Streamed, json_response
 from swarmlet.api.http.rights import Right
-from swarmlet.engine.container import Container
-from swarmlet.engine.errors import NoSuch, name_in_use, not_running
+from swarmlet.engine.errors import NoSuch, not_running
 from swarmlet.engine.images import choose_image, platform_notices
 from swarmlet.engine.logoptions import SCHEMES
 from swarmlet.engine.records import (
@@ -45,11 +41,10 @@ from swarmlet.engine.records import (
     NO_NETWORK,
     OF_CONTAINER,
     ContainerConfig,
-    Limits,
     MountKind,
 )
 from swarmlet.engine.start import lent
-from swarmlet.engine.taskids import companion_of, task_of
+from swarmlet.engine.tasks import AnyContainer
 from swarmlet.engine.volumes.mounts import pinning_notices, propagation_notices
 from swarmlet.fields.errors import SpecError
 from swarmlet.fields.reader import Fields
@@ -101,7 +96,7 @@ def with_tasks_found(node: LocalNode, config: ContainerConfig) -> ContainerConfi
 def _task(node: LocalNode, reference: str) -> Found | None:
     with suppress(NoSuch):
         found = find_container(node, reference)
-        return found if found.standalone is None else None
+        return found if found.task else None
     return None
 
 
@@ -193,38 +188,22 @@ async def start_container(call: Call) -> Answer:
     if call.request.query.text("checkpoint"):
         raise ApiError(501, "checkpoint: checkpoints are not supported")
     await call.request.body.read()
-    found = find_container(call.node, call.params["id"])
-    if found.standalone is None and found.status == "running":
-        return Response(304)
-    container = _by_hand(call, "start", "scale its service")
-    if container.attachers:
+    engine, container = call.node.standalone, _named(call)
+    if engine.is_awaited(container):
         agent = call.request.headers.get("user-agent", "")
-        await call.projects.wait_for_listener(agent, found.config.labels)
-    return Response(204 if await call.node.standalone.start(container) else 304)
+        await call.projects.wait_for_listener(agent, container.record.config.labels)
+    return Response(204 if await engine.start(container) else 304)
 
 
 async def stop_container(call: Call) -> Answer:
-    found = find_container(call.node, call.params["id"])
-    signal, grace = _end(call)
-    if found.standalone is not None:
-        done = await call.node.standalone.stop(found.standalone, signal=signal, grace=grace)
-        return Response(204 if done else 304)
-    if not found.runs:
-        return Response(304)
-    call.node.note_end_by_hand(found.id)
-    await call.node.supervisor.stop(found.id, signal=signal or None, grace=grace)
-    return Response(204)
+    container, (signal, grace) = _named(call), _end(call)
+    done = await call.node.standalone.stop(container, signal=signal, grace=grace)
+    return Response(204 if done else 304)
 
 
 async def restart_container(call: Call) -> Answer:
-    found = find_container(call.node, call.params["id"])
-    signal, grace = _end(call)
-    if found.standalone is not None:
-        await call.node.standalone.restart(found.standalone, signal=signal, grace=grace)
-    else:
-        # Its service starts another one in its place.
-        call.node.note_end_by_hand(found.id)
-        await call.node.supervisor.stop(found.id, signal=signal or None, grace=grace)
+    container, (signal, grace) = _named(call), _end(call)
+    await call.node.standalone.restart(container, signal=signal, grace=grace)
     return Response(204)
 
 
@@ -248,40 +227,19 @@ def _check_signal(text: str) -> None:
 
 
 async def kill_container(call: Call) -> Answer:
-    found = find_container(call.node, call.params["id"])
-    signal = call.request.query.text("signal") or "SIGKILL"
+    container, signal = _named(call), call.request.query.text("signal") or "SIGKILL"
     _check_signal(signal)
-    if found.standalone is not None:
-        await call.node.standalone.kill(found.standalone, signal)
-    elif found.runs:
-        if signal_number(signal) == SIGKILL:
-            call.node.note_end_by_hand(found.id)
-        await call.node.supervisor.kill(found.id, signal)
-    else:
-        name = call.params["id"]
-        raise ApiError(409, f"cannot kill container: {name}: container {found.id} is not running")
+    await call.node.standalone.kill(container, signal)
     return Response(204)
 
 
 async def pause_container(call: Call) -> Answer:
-    return await _freeze(call, call.node.standalone.pause, call.node.supervisor.pause)
+    await call.node.standalone.pause(_named(call))
+    return Response(204)
 
 
 async def unpause_container(call: Call) -> Answer:
-    return await _freeze(call, call.node.standalone.unpause, call.node.supervisor.unpause)
-
-
-async def _freeze(
-    call: Call,
-    local: Callable[[Container], Awaitable[None]],
-    task: Callable[[str], Awaitable[None]],
-) -> Answer:
-    """Do *local* to a container made by hand, *task* to one of a service."""
-    found = find_container(call.node, call.params["id"])
-    if found.standalone is not None:
-        await local(found.standalone)
-    else:
-        await task(found.id)
+    await call.node.standalone.unpause(_named(call))
     return Response(204)
 
 
@@ -293,11 +251,7 @@ async def wait_container(call: Call) -> Answer:
 
     # Where it stands now is noted before the head of the answer is out: the client starts the
     # container as soon as it has that.
-    waiting = (
-        call.node.standalone.waiter(found.standalone, condition)
-        if found.standalone is not None
-        else partial(_wait_for_task, call, found, condition)
-    )
+    waiting = call.node.standalone.waiter(found.container, condition)
 
     async def produce(send: Send) -> None:
         await send(b'{"StatusCode":%d}\n' % await waiting())
@@ -305,26 +259,13 @@ async def wait_container(call: Call) -> Answer:
     return Streamed(200, produce, (("Content-Type", "application/json"),))
 
 
-async def _wait_for_task(call: Call, found: Found, condition: str) -> int:
-    """A task's container runs once: after that run only its removal ends a wait for the next."""
-    supervisor, ended = call.node.supervisor, found.record.ended
-    code = ended.code if ended is not None else (await supervisor.wait(found.id)).code
-    needs_removal = condition == "removed" or (condition == "next-exit" and ended is not None)
-    if needs_removal:
-        is_removed = call.node.standalone.amendments.is_removed
-        async with supervisor.subscribe() as changes:
-            while supervisor.state_of(found.id) is not None and not is_removed(found.id):
-                await anext(changes)
-    return code
-
-
 async def remove_link(call: Call) -> Answer:
     """`docker rm --link web/db`. The container keeps the name until its next start."""
     name, alias = call.params["id"], call.params["alias"]
     found = find_container(call.node, name)
-    if found.standalone is None or not call.request.query.flag("link"):
+    if not call.request.query.flag("link"):
         raise NoSuch("container", f"{name}/{alias}")
-    await call.node.standalone.unlink(found.standalone, alias)
+    await call.node.standalone.unlink(found.container, alias)
     return Response(204)
 
 
@@ -332,72 +273,17 @@ async def remove_container(call: Call) -> Answer:
     query = call.request.query
     if query.flag("link"):
         raise ApiError(400, "link: name it as CONTAINER/ALIAS")
-    found, force = find_container(call.node, call.params["id"]), query.flag("force")
-    if found.standalone is not None:
-        await call.node.standalone.remove(found.standalone, force=force, volumes=query.flag("v"))
-    else:
-        await _remove_of_task(call.node, found, force=force)
-        if query.flag("v"):
-            await taskvolumes.remove_unused(
-                call.node.standalone.volumes, _left_by(call.node, found)
-            )
+    force, volumes = query.flag("force"), query.flag("v")
+    await call.node.standalone.remove(_named(call), force=force, volumes=volumes)
     return Response(204)
-
-
-async def _remove_of_task(node: LocalNode, found: Found, *, force: bool) -> None:
-    amendments, supervisor = node.standalone.amendments, node.supervisor
-    if force and found.runs and node.status.in_swarm:
-        # Its service starts another one in its place, and the agent removes this one then.
-        node.note_end_by_hand(found.id)
-        amendments.note_removed(found.id)
-        await supervisor.kill(found.id, "SIGKILL")
-        await amendments.store_removed(found.id)
-        if supervisor.state_of(found.id):
-            await supervisor.wait(found.id)
-    elif node.status.in_swarm and amendments.is_needed(found.id):
-        amendments.note_removed(found.id)
-        await supervisor.keep_log(found.id)  # its files and volumes are free at once
-        await amendments.store_removed(found.id)
-    else:
-        # Replaced, or of a task that is over, or left over from a swarm that this host has left.
-        await supervisor.remove(found.id, force=force)
-
-
-def _left_by(node: LocalNode, removed: Found) -> list[str]:
-    """The anonymous volumes that nothing of its task needs, now that a container is *removed*.
-
-    Those of its image were its own. The others pass from one container of the task to the next.
-    """
-    task, engine = task_of(removed.id), node.standalone
-    others = (id_ for id_ in node.supervisor.containers if task_of(id_) == task)
-    is_over = engine.amendments.is_over(task) or not node.status.in_swarm
-    if is_over and all(map(engine.amendments.is_removed, others)):
-        return taskvolumes.anonymous_of(engine.volumes, task)
-    assert removed.state is not None, "a task's container is found by its state"
-    return [point.source for point in taskvolumes.of_container(removed.state)]
 
 
 async def rename_container(call: Call) -> Answer:
     name = call.request.query.text("name")
     if not name:
         raise ApiError(400, "Neither old nor new names may be empty")
-    found = find_container(call.node, call.params["id"])
-    if found.standalone is not None:
-        await call.node.standalone.rename(found.standalone, name)
-    else:
-        await _rename_task(call, found, name.removeprefix("/"))
+    await call.node.standalone.rename(_named(call), name)
     return Response(204)
-
-
-async def _rename_task(call: Call, found: Found, name: str) -> None:
-    def check(name: str) -> None:
-        call.node.standalone.check_name(name, before=found.name, task=found.task)
-        for other in all_containers(call.node):  # with the names that services give
-            if other.name == name:
-                raise name_in_use(name, other.id)
-
-    await call.node.standalone.amendments.rename(found.id, name, check)
-    tell(call.node, found, "rename", name=name, oldName=f"/{found.name}")
 
 
 async def update_container(call: Call) -> Answer:
@@ -433,29 +319,11 @@ async def _update(call: Call, found: Found, body: object) -> Answer:
         # Programs change one limit in what `inspect` shows, and send all of it back.
         if sent.take(name) != shown.get(name):
             fields.refuse(name, "cannot be changed while the container lives; make another one")
-    if found.standalone is None:
-        await _update_task(call, found, changed, restarts=says and restart != found.config.restart)
-    else:
-        await call.node.standalone.update(
-            found.standalone, limits=changed, restart=restart if says else None
-        )
+    await call.node.standalone.update(
+        found.container, limits=changed, restart=restart if says else None
+    )
     warnings = discarded(changed, call.node.supervisor.host.controls)
     return json_response({"Warnings": [*warnings, *unkept] or None})
-
-
-async def _update_task(call: Call, found: Found, limits: Limits, *, restarts: bool) -> None:
-    before = found.config.limits
-    rates = (limits.network_in, limits.network_out) != (before.network_in, before.network_out)
-    for is_asked, what in (
-        (restarts, "its restart policy"),
-        (rates, "the limits of its network"),
-        (companion_of(found.id), "the limits of its companions"),
-    ):
-        if is_asked:
-            text = f"container {found.name} is a task of a service: `swarmlet service update`"
-            raise ApiError(409, f"{text} changes {what}")
-    await call.node.standalone.amendments.update(task_of(found.id), found.record, limits)
-    tell(call.node, found, "update")
 
 
 async def resize_container(call: Call) -> Answer:
@@ -471,14 +339,8 @@ async def resize_container(call: Call) -> Answer:
     return Response(200)
 
 
-def _by_hand(call: Call, what: str, instead: str) -> Container:
-    """The container, which must be one that was run by hand. Raises ApiError."""
-    found: Found = find_container(call.node, call.params["id"])
-    if found.standalone is None:
-        raise ApiError(
-            409, f"container {found.name} is a task of a service: it cannot {what}; {instead}"
-        )
-    return found.standalone
+def _named(call: Call) -> AnyContainer:
+    return find_container(call.node, call.params["id"]).container
 
 
 ROUTES = (

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import field, replace
 
-from swarmlet.api.backend import LocalNode, LocalStatus, TaskContainer
+from swarmlet.api.backend import LocalNode, LocalStatus
 from swarmlet.api.host.batches import in_turns
 from swarmlet.cluster.session import Kind, TaskAssignment
 from swarmlet.engine.container import Container, Phase
@@ -16,45 +15,32 @@ from swarmlet.engine.records import (
     DEFAULT_NETWORK,
     ContainerConfig,
     ContainerRecord,
-    Ended,
     PublishedPort,
     event_attributes,
 )
-from swarmlet.engine.spec import MARK, config_in
 from swarmlet.engine.taskids import (
-    TASK_ID,
-    TASK_NAME,
     attempt_of,
     companion_of,
     task_of,
     undotted,
     with_key,
 )
-from swarmlet.images.errors import ImageError
+from swarmlet.engine.tasks import PHASES, AnyContainer, task_name_of
 from swarmlet.images.reference import Digest
 from swarmlet.manager.errors import Ambiguous
-from swarmlet.model.identifiers import digest_in
-from swarmlet.runtime.state import ContainerState, Status
+from swarmlet.runtime.state import ContainerState
 from swarmlet.util.records import dataclass
-
-PHASES = {
-    Status.CREATING: Phase.CREATED,
-    Status.CREATED: Phase.CREATED,
-    Status.RUNNING: Phase.RUNNING,
-    Status.PAUSED: Phase.PAUSED,
-    Status.EXITED: Phase.EXITED,
-    Status.REMOVING: Phase.REMOVING,
-}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
     """A container, a task's or one run by hand, as it was when it was looked up.
 
-    *state* is the supervisor's; a container that was never started has none. *standalone* is
-    there for one that was run by hand: only that can be started, changed and removed.
+    *state* is the supervisor's; a container that was never started has none. *container* is what
+    the engine's verbs take.
     """
 
+    container: AnyContainer
     record: ContainerRecord
     phase: Phase
     runs: bool  # its process does, frozen or not
@@ -64,7 +50,6 @@ class Found:
     health: HealthLog = field(default_factory=HealthLog)
     error: str = ""  # why its last start failed
     fault: str = ""  # what went wrong with it in the daemon
-    standalone: Container | None = None
     is_renamed: bool = False  # a task's, by hand
     is_log_only: bool = False  # a task's whose files are not kept: it needs no image
 
@@ -97,7 +82,7 @@ class Found:
     @property
     def task(self) -> str:
         """The task that it belongs to; "" if it was run by hand."""
-        return self.state.spec.annotations.get(TASK_ID, "") if self.state is not None else ""
+        return self.record.task
 
     @property
     def pid(self) -> int:
@@ -153,14 +138,14 @@ def _describe(
         if (container := node.standalone.containers.get(id_)) is not None and by_hand(container):
             yield _by_hand(node, container)
     for state in map(node.supervisor.state_of, list(node.supervisor.containers)):
-        if state is not None and _is_of_task(node, state) and of_task(state):
+        if state is not None and node.standalone.tasks.has(state) and of_task(state):
             yield _task_of(node, state)
 
 
 async def _gather(node: LocalNode, each: Iterator[Found]) -> list[Found]:
     """Without those that went meanwhile: the short id of a task's would mean its successor."""
     found = await in_turns(lambda one: one, each)
-    there = {*node.standalone.containers, *(state.id for state in _states_of_tasks(node))}
+    there = {*node.standalone.containers, *(state.id for state in node.standalone.tasks.states())}
     return _newest_first(one for one in found if one.id in there)
 
 
@@ -170,18 +155,7 @@ def _newest_first(found: Iterable[Found]) -> list[Found]:
 
 def all_phases(node: LocalNode) -> list[Phase]:
     by_hand = [container.phase for container in node.standalone.containers.values()]
-    return by_hand + [PHASES[state.status] for state in _states_of_tasks(node)]
-
-
-def _states_of_tasks(node: LocalNode) -> list[ContainerState]:
-    return [one for one in node.supervisor.containers.values() if _is_of_task(node, one)]
-
-
-def _is_of_task(node: LocalNode, state: ContainerState) -> bool:
-    """Not after `rm`: for users it is gone, though the agent may still need it."""
-    if MARK in state.spec.annotations:
-        return False
-    return state.status.running or not node.standalone.amendments.is_removed(state.id)
+    return by_hand + [PHASES[state.status] for state in node.standalone.tasks.states()]
 
 
 def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
@@ -192,7 +166,8 @@ def keyed_ids(node: LocalNode, task: str = "") -> dict[str, str]:
     """
     states = node.supervisor.beginning_with(task)
     own = sorted(
-        (s.id for s in states if _is_of_task(node, s) and not companion_of(s.id)), key=attempt_of
+        (s.id for s in states if node.standalone.tasks.has(s) and not companion_of(s.id)),
+        key=attempt_of,
     )
     latest = {task_of(id_): id_ for id_ in own}
     return {id_: with_key(id_) for id_ in own if id_ != latest[task_of(id_)]}
@@ -212,7 +187,7 @@ def find_container(node: LocalNode, reference: str) -> Found:
     if (container := node.standalone.containers.get(reference)) is not None:
         return _by_hand(node, container)
     state = node.supervisor.state_of(reference) or node.supervisor.state_of(undotted(reference))
-    if state is not None and _is_of_task(node, state):
+    if state is not None and node.standalone.tasks.has(state):
         return _task_of(node, state)
     name = reference.removeprefix("/")
     if not name:
@@ -248,13 +223,13 @@ def _tasks_where(node: LocalNode, fits: Callable[[ContainerState], bool]) -> lis
 
 
 def _tasks_among(node: LocalNode, states: Iterable[ContainerState]) -> list[Found]:
-    return [_task_of(node, state) for state in states if _is_of_task(node, state)]
+    return [_task_of(node, state) for state in states if node.standalone.tasks.has(state)]
 
 
 def _tasks_named(node: LocalNode, name: str) -> list[Found]:
     """web.1.ID: several containers of a task differ in the last part."""
     place = name.rpartition(".")[0]
-    alike = _tasks_where(node, lambda s: _name_of(s).rpartition(".")[0] == place)
+    alike = _tasks_where(node, lambda s: task_name_of(s).rpartition(".")[0] == place)
     return [found for found in alike if found.name == name]
 
 
@@ -266,7 +241,7 @@ def _tasks_in_place(node: LocalNode, place: str) -> list[Found]:
 
 def _places_of(here: LocalStatus, state: ContainerState) -> tuple[str, str]:
     """`web.1`, and of a task of a global service `web.h2`."""
-    place = _name_of(state).rpartition(".")[0]
+    place = task_name_of(state).rpartition(".")[0]
     return place, f"{place.removesuffix(f'.{here.node_id}')}.{here.name}"
 
 
@@ -276,10 +251,6 @@ def tell(node: LocalNode, found: Found, action: str, **more: str) -> None:
     node.events.tell(
         "container", action, found.id, event_attributes(found.config.labels, names | more)
     )
-
-
-def _name_of(state: ContainerState) -> str:
-    return state.spec.annotations.get(TASK_NAME, state.id)
 
 
 def _by_hand(node: LocalNode, container: Container) -> Found:
@@ -297,7 +268,7 @@ def _by_hand(node: LocalNode, container: Container) -> Found:
         health=_shown(container.health, container.phase),
         error=container.error,
         fault=container.fault or container.damage,
-        standalone=container,
+        container=container,
     )
 
 
@@ -319,58 +290,19 @@ def _reached(
 
 
 def _task_of(node: LocalNode, state: ContainerState) -> Found:
-    return _of_task(node, state, node.task_container(state.id))
-
-
-def _of_task(node: LocalNode, state: ContainerState, known: TaskContainer | None) -> Found:
-    """*known* is None for what is left of a swarm that this host is in no more."""
-    config = known.config if known is not None else config_in(state.spec)
-    runs, end = state.status.running, state.exit
-    ended = None
-    if end is not None:
-        ended = Ended(code=end.code, at=end.finished_at, oom_killed=end.oom_killed)
-    addresses = [attachment.address.partition("/")[0] for attachment in config.attachments]
-    if config.network == DEFAULT_NETWORK:
-        addresses = [node.standalone.bridge_address_of(task_of(state.id))]
-    if runs:
-        config = _amended(node, state, config)
-    digest = digest_in(config.image) or config.image
-    given = node.standalone.amendments.name_of(state.id)
+    container = node.standalone.tasks.get(state)
+    record = container.record
+    if record.ports:
+        record = record.changed(ports=_reached(node, task_of(state.id), record.ports))
     return Found(
-        record=ContainerRecord(
-            id=state.id,
-            name=given or (known.name if known is not None else _name_of(state)),
-            created_at=state.created_at,
-            config=config,
-            image=digest,
-            image_id=_id_of(node, digest),
-            started_at=state.started_at,
-            ended=ended,
-            restarts=known.restarts if known is not None else 0,
-            ports=_reached(node, task_of(state.id), known.ports) if known and runs else (),
-        ),
-        phase=PHASES[state.status],
-        runs=runs,
-        is_up=runs,
+        container=container,
+        record=record,
+        phase=container.phase,
+        runs=container.runs,
+        is_up=container.runs,
         state=state,
-        address=next(iter(addresses), "") if runs else "",
-        health=_shown(known.health, PHASES[state.status]) if known is not None else HealthLog(),
-        is_renamed=bool(given),
-        is_log_only=known is not None and known.is_log_only,
+        address=container.address,
+        health=_shown(container.health, container.phase),
+        is_renamed=container.is_renamed,
+        is_log_only=container.is_log_only,
     )
-
-
-def _amended(node: LocalNode, state: ContainerState, config: ContainerConfig) -> ContainerConfig:
-    """Return *config* with what a user has changed of this one task."""
-    amendments, task = node.standalone.amendments, task_of(state.id)
-    if more := amendments.networks_of(task):
-        config = replace(config, attachments=(*config.attachments, *more))
-    limits = amendments.limits_of(task, config.limits)
-    return config if limits is None or companion_of(state.id) else replace(config, limits=limits)
-
-
-def _id_of(node: LocalNode, digest: str) -> str:
-    """The id of an image; "" if it is gone. (By the digest Docker's client would hide its name.)"""
-    with suppress(ImageError):
-        return node.images.find(Digest(digest)).id
-    return ""

@@ -158,8 +158,7 @@ def _link_names(node: LocalNode) -> dict[str, list[str]]:
 
 async def sizes_of(node: LocalNode, containers: list[Found]) -> dict[str, dict[str, int]]:
     """SizeRw and SizeRootFs by the containers' ids, and InodesRw, which Docker has not."""
-    asked = [(one.record, None if one.standalone else one.state) for one in containers]
-    sizes = await node.standalone.sizes_of(asked)
+    sizes = await node.standalone.sizes_of([one.container for one in containers])
     return {
         one.id: {"SizeRw": own, "SizeRootFs": own + image, "InodesRw": inodes}
         for one, (own, image, inodes) in zip(containers, sizes, strict=True)
@@ -189,7 +188,7 @@ async def inspect_as_docker(call: Call) -> Answer:
     tries_each_kind = call.request.is_of_docker_cli
     if tries_each_kind and TASK.fullmatch(reference):
         with suppress(NoSuch):
-            if find_container(call.node, reference).standalone is not None:
+            if not find_container(call.node, reference).task:
                 return await INSPECT(call)
         raise NoSuch("container", reference)
     return await INSPECT(call)
@@ -283,12 +282,8 @@ async def container_logs(call: Call) -> Answer:
     options = parse_log_options(call.request.query)
     times = LineTimes(call.request, options)
     read = times.to_read
-    if found.standalone is not None:
-        asked = {**_asked(read), "timed": read.timestamps, "whole": True}
-        log = await call.node.standalone.logs(found.standalone, **asked)
-    else:
-        assert found.state is not None
-        (log,) = await open_logs(call.node, [found.state], read, timed=read.timestamps, whole=True)
+    asked = {**_asked(read), "timed": read.timestamps, "piece_bytes": read.piece_bytes}
+    log = await call.node.standalone.logs(found.container, whole=True, **asked)
     details = found.state.spec.log.attributes if found.state is not None else {}
     log = times.of(log, details)
     return _stream_logs(call, [log], times.to_write, details, terminal=found.config.tty)
@@ -379,12 +374,7 @@ def _stream_logs(
 
 
 async def open_logs(
-    node: LocalNode,
-    states: list[ContainerState],
-    options: LogOptions,
-    *,
-    timed: bool = True,
-    whole: bool = False,
+    node: LocalNode, states: list[ContainerState], options: LogOptions
 ) -> list[AsyncGenerator[list[Entries]]]:
     """The logs of one container after the other; the last is followed. Raises RuntimeFailure.
 
@@ -397,7 +387,11 @@ async def open_logs(
     states = [s for s in earlier if s.exit and s.exit.finished_at >= options.since] + [last]
     for state in reversed(states):
         follow = options.follow and state is states[-1]
-        asked = {**_asked(options), "follow": follow, "tail": left, "timed": timed, "whole": whole}
+        asked = {
+            **_asked(options),
+            "follow": follow,
+            "tail": left,
+        }
         logs.insert(
             0, node.supervisor.log_pieces(state.id, **asked, piece_bytes=options.piece_bytes)
         )

@@ -82,7 +82,7 @@ def write_row(container: Found, around: Around, aliases: Iterable[str] = ()) -> 
     """A row of `docker ps`. *aliases* are its names in containers with a `--link` to it."""
     record, config = container.record, container.config
     is_renamed = (
-        container.standalone is not None
+        not container.task
         and around.image_of(config.image) != record.image
         and record.image_id not in around.ids_of(config.image)
     )
@@ -421,7 +421,7 @@ def write_endpoints(container: Found, around: Around) -> dict[str, Any]:
         network = around.networks.get(attachment.network)
         name, has = _name_of(attachment, around), attachment
         # Its record keeps the address, to ask for it again; another container may have it now.
-        if container.standalone is not None and around.has_lost(container.id, attachment):
+        if not container.task and around.has_lost(container.id, attachment):
             has = replace(attachment, address="", address_ipv6="", mac="")
         found[name] = _write_endpoint(container, has, network, around)
     return found

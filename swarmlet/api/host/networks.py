@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any
 
 from swarmlet.api.backend import LocalNode, LocalState
-from swarmlet.api.containers.lookup import Found, connected_containers, find_container
+from swarmlet.api.containers.lookup import connected_containers, find_container
 from swarmlet.api.containers.recreate import forget_given_macs
 from swarmlet.api.convert import firstrelease
 from swarmlet.api.convert.containers import mac_on_bridge
@@ -65,8 +65,8 @@ from swarmlet.api.http.rights import Right
 from swarmlet.api.http.router import answer_as
 from swarmlet.cluster.session import Kind, NetworkView
 from swarmlet.engine.errors import Forbidden, NoSuch, not_connected
-from swarmlet.engine.records import BUILT_IN, DEFAULT_NETWORK, HOST_NETWORK
-from swarmlet.engine.taskids import TASK_ID, task_of
+from swarmlet.engine.records import BUILT_IN, DEFAULT_NETWORK
+from swarmlet.engine.taskids import TASK_ID
 from swarmlet.fields.reader import Fields
 from swarmlet.manager.errors import Conflicting, ControlError, NotFound, Unavailable
 from swarmlet.model import Role
@@ -395,13 +395,7 @@ async def connect_network(call: Call) -> Answer:
     network = name_of_built_in(call.params["id"])
     asked = read_endpoint(network, endpoint)
     found = find_container(call.node, reference)
-    if found.standalone is not None:
-        await call.node.standalone.connect(found.standalone, network, asked)
-    else:
-        _check_own(call.node, found, network, "--network-add` connects")
-        await call.node.standalone.amendments.connect(
-            task_of(found.id), found.record, network, asked
-        )
+    await call.node.standalone.connect(found.container, network, asked)
     return Response(200)
 
 
@@ -412,7 +406,7 @@ async def disconnect_network(call: Call) -> Answer:
     found = find_container(call.node, reference)
     network = name_of_built_in(call.params["id"])
     try:
-        await _disconnect(call.node, found, network)
+        await call.node.standalone.disconnect(found.container, network)
     except NoSuch as exc:
         # Of the swarm's networks the host knows only those that the container is on.
         if exc.kind == "network" and _is_among(network, await _rows_of_cluster(call)):
@@ -423,47 +417,6 @@ async def disconnect_network(call: Call) -> Answer:
 
 def _is_among(reference: str, rows: Iterable[Mapping[str, Any]]) -> bool:
     return any(row["Name"] == reference or row["Id"].startswith(reference) for row in rows)
-
-
-async def _disconnect(node: LocalNode, found: Found, network: str) -> None:
-    amendments = node.standalone.amendments
-    if found.standalone is not None:
-        if network == found.config.network == HOST_NETWORK and not found.is_up:
-            return  # Portainer asks before it replaces a container; a start goes by the mode anyway
-        await node.standalone.disconnect(found.standalone, network)
-        return
-    network = _in_full(node, found, network)
-    if _is_of_service(node, found, network) and amendments.is_ending(task_of(found.id)):
-        pass  # it is leaving anyway; Ansible disconnects all before it removes a network
-    else:
-        _check_own(node, found, network, "--network-rm` disconnects")
-        await amendments.disconnect(task_of(found.id), found.record, network)
-
-
-def _in_full(node: LocalNode, task: Found, reference: str) -> str:
-    """Return the id of the one network of *task* that begins so, unless *reference* is a name."""
-    on = task.config.attachments
-    if any(a.name == reference for a in on) or not node.standalone.networks.strangers([reference]):
-        return reference
-    begun = [a.network for a in on if a.network.startswith(reference) and a.network not in BUILT_IN]
-    return begun[0] if len(begun) == 1 else reference
-
-
-def _is_of_service(node: LocalNode, task: Found, network: str) -> bool:
-    """Whether it is the service that has put *task* on *network*."""
-    more = node.standalone.amendments.networks_of(task_of(task.id))
-    is_on_it = any(network in (a.name, a.network) for a in task.config.attachments if a not in more)
-    return is_on_it and bool(node.standalone.networks.strangers([network]))
-
-
-def _check_own(node: LocalNode, task: Found, network: str, instead: str) -> None:
-    """What the service has given a task, or has kept from it, is not changed for one task."""
-    if network in BUILT_IN or _is_of_service(node, task, network):
-        raise ApiError(
-            409,
-            f"container {task.name} is a task of a service, which decides whether it is on "
-            f"{network}: `docker service update {instead} a service's tasks",
-        )
 
 
 async def prune_networks(call: Call) -> Answer:
