@@ -345,7 +345,7 @@ class Ended:
 
 
 class Owner(enum.StrEnum):
-    """Who decides when a container starts, and when it is removed."""
+    """The party that decides when a container starts, and when it is removed."""
 
     USER = "user"
     TASK = "task"

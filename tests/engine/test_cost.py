@@ -44,7 +44,7 @@ async def test_an_image_is_measured_once_for_all_its_containers(
     async with open_engine(tmp_path) as (engine, images, _nursery):
         made = [await engine.create(CONFIG, name=name) for name in ("one", "two")]
         measured = count(monkeypatch, images, "summary")
-        one, two = await engine.sizes_of([(container.record, None) for container in made])
+        one, two = await engine.sizes_of(made)
         assert one[1] == two[1] > 0
         assert measured.call_count == 1
 
@@ -52,7 +52,7 @@ async def test_an_image_is_measured_once_for_all_its_containers(
 async def test_ps_and_info_describe_no_stopped_container(tmp_path, monkeypatch):
     async with open_engine(tmp_path) as (engine, _images, _nursery):
         await engine.create(CONFIG, name="one")
-        node = Mock(standalone=engine, supervisor=Mock(containers={}), task_containers=dict)
+        node = Mock(standalone=engine, supervisor=Mock(containers={}))
         described = count(monkeypatch, lookup, "_by_hand")
         assert lookup.all_containers(node, stopped=False) == []
         assert container_counts(node)["ContainersStopped"] == 1

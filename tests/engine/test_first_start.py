@@ -13,7 +13,6 @@ import pytest
 import trio
 
 from swarmlet.api.convert.mounts import read_bind, read_tmpfs
-from swarmlet.engine import start
 from swarmlet.engine.container import Container
 from swarmlet.engine.engine import Engine
 from swarmlet.engine.errors import LocalError
@@ -57,7 +56,10 @@ async def test_a_volume_is_filled_once(engine: Engine, monkeypatch: pytest.Monke
 
     # The first start makes up for a creation that could not fill it.
     with monkeypatch.context() as patch:
-        patch.setattr(start, "fill_volume", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        patch.setattr(
+            "swarmlet.engine.volumes.prepare.fill_volume",
+            Mock(side_effect=OSError(errno.ENOSPC, "full")),
+        )
         late = await create(engine, "rm /var/www/index.html", "late:/var/www")
     assert [await succeeds(engine, late) for _ in range(2)] == [True, False]
 
